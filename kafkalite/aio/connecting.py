@@ -4,6 +4,7 @@ import os
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import Any, Unpack
 
 from kafkalite.aio.store import Store
@@ -63,13 +64,10 @@ def connect(
         AuthenticationError: The credentials were rejected, or the broker's certificate is not trusted.
         UnsupportedError: The `kafka` extra is missing, or store settings were passed for Apache Kafka.
     """
-
-    def connected() -> sync.Store:
-        return blocking_connect(
-            target, durability=durability, create=create, read_only=read_only, config=config, **settings
-        )
-
-    return Connecting(connected)
+    opener = partial(
+        blocking_connect, target, durability=durability, create=create, read_only=read_only, config=config, **settings
+    )
+    return Connecting(opener)
 
 
 class Connecting(Awaitable[Store], AbstractAsyncContextManager[Store]):

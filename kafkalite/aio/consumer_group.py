@@ -267,8 +267,7 @@ class ConsumerGroup(Generic[K, V]):
         Raises:
             FencedMemberError: A partition is not assigned to this member.
         """
-        wanted = list(partitions)
-        await self._run_step(lambda: self._sync.pause(wanted))
+        await self._steps.do(partial(self._checked_sync().pause, list(partitions)))
 
     async def resume(self, partitions: Iterable[TopicPartition]) -> None:
         """Resume delivery from paused partitions.
@@ -281,8 +280,7 @@ class ConsumerGroup(Generic[K, V]):
         Raises:
             FencedMemberError: A partition is not assigned to this member.
         """
-        wanted = list(partitions)
-        await self._run_step(lambda: self._sync.resume(wanted))
+        await self._steps.do(partial(self._checked_sync().resume, list(partitions)))
 
     lag = as_step(sync.ConsumerGroup.lag)
     members = as_step(sync.ConsumerGroup.members)
@@ -290,10 +288,6 @@ class ConsumerGroup(Generic[K, V]):
     def _checked_sync(self) -> sync.ConsumerGroup[K, V]:
         self._context.check_open()
         return self._sync
-
-    async def _run_step(self, work: Callable[[], T]) -> T:
-        self._context.check_open()
-        return await self._steps.do(work)
 
 
 class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
@@ -309,7 +303,7 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
 
     async def __anext__(self) -> Record[K, V]:
         if self._count == self._limit:
-            await self._group._run_step(lambda: self._group._sync._confirm(self))
+            await self._group._steps.do(partial(self._group._checked_sync()._confirm, self))
             raise StopAsyncIteration
         if self._count % RECORDS_PER_YIELD == RECORDS_PER_YIELD - 1:
             await asyncio.sleep(0)
@@ -323,10 +317,7 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
             self._run = run
 
     def _next_run(self, left: float | None) -> Iterator[Record[Any, Any]] | None:
-        try:
-            return self._group._sync._next_run(self, self._ends(), left, self._limit)
-        except StopIteration:
-            return None
+        return self._group._sync._next_run(self, self._ends(), left, self._limit)
 
 
 class _GroupBatches(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
@@ -338,12 +329,10 @@ class _GroupBatches(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
         self._timeout = timeout
 
     async def __anext__(self) -> RecordBatch[K, V]:
-        found = await self._group._take(
-            lambda left: self._group._sync._next_batch(
-                requester=self, ends=self._ends(), limit=None, deadline=Deadline(left)
-            ),
-            self._timeout,
-        )
+        found = await self._group._take(self._next_batch, self._timeout)
         if found is None:
             raise StopAsyncIteration
         return found
+
+    def _next_batch(self, left: float | None) -> RecordBatch[K, V] | None:
+        return self._group._sync._next_batch(self, self._ends(), None, Deadline(left))

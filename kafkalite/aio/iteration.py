@@ -13,11 +13,10 @@ from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
-from kafkalite.aio.steps import CANCELLED
+from kafkalite.aio.steps import CANCELLED, OneTask
 from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
 from kafkalite.api.following import Follower
 from kafkalite.backend import Fetched, Reader
-from kafkalite.errors import ConcurrentUseError
 from kafkalite.model import Record
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, outcome
@@ -52,12 +51,12 @@ class _Feed(Generic[S]):
         """
         self._context = context
         self._begin = begin
-        self._is_in_use = False
+        self._one_task = OneTask("another task is waiting for this iterator: use a separate iterator for each task")
         self._batches = None if in_thread else begin()
 
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
         """Return the next records or batch, waiting if necessary. Raises `StopAsyncIteration` at the end."""
-        with self._one_task():
+        with self._one_task:
             self._context.check_open()
             await self._context.yield_to_loop()
             deadline = Deadline(timeout)
@@ -85,20 +84,6 @@ class _Feed(Generic[S]):
         reader = source._reader if isinstance(source, SplittingReader) and not source._parts else source
         return reader if isinstance(reader, Follower) else None
 
-    def spend(self, count: int) -> None:
-        """Count delivered records toward the next yield to other tasks."""
-        self._context.spent += count
-
-    @contextlib.contextmanager
-    def _one_task(self) -> Iterator[None]:
-        if self._is_in_use:
-            raise ConcurrentUseError("another task is waiting for this iterator: use a separate iterator for each task")
-        self._is_in_use = True
-        try:
-            yield
-        finally:
-            self._is_in_use = False
-
 
 class ThreadFeed(_Feed[S]):
     """A feed that reads in a dedicated thread, for sources that block, such as a network connection."""
@@ -111,7 +96,7 @@ class ThreadFeed(_Feed[S]):
 
     async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
         """Return the next records or batch. If the task is canceled, the next call returns its result."""
-        with self._one_task():
+        with self._one_task:
             found: Any = _NOTHING_YET
             deadline = Deadline(timeout)
             while found is _NOTHING_YET:
@@ -188,7 +173,7 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
 
     async def __anext__(self) -> RecordBatch[K, V]:
         batch = await _next(self._feed, decode_batch, self._timeout)
-        self._feed.spend(len(batch))
+        self._owner._context.spent += len(batch)
         return batch
 
 

@@ -138,10 +138,6 @@ class _CommitScheduler:
             self._is_running = should_continue
         return should_continue
 
-    def flush_for_close(self) -> None:
-        """Commit everything, and raise what `close` is to raise. Runs in a thread."""
-        self.producer._flush(Deadline(self.producer._delivery_timeout))
-
 
 class Producer:
     """Sends records to a store's topics in batches. Created by `Store.producer`.
@@ -314,11 +310,9 @@ class Producer:
                 )
             waiter: asyncio.Future[None] = loop.create_future()
             self._memory_waiters.add(waiter)
-            timer = loop.call_later(min(deadline.left(), MEMORY_POLL_SECONDS), _wake, waiter)
             try:
-                await waiter
+                await asyncio.wait([waiter], timeout=min(deadline.left(), MEMORY_POLL_SECONDS))
             finally:
-                timer.cancel()
                 self._memory_waiters.discard(waiter)
 
     @overload
@@ -535,7 +529,7 @@ class Producer:
             await transaction.close()
         try:
             await self._after_sends()
-            await self._context.threads.call(self._scheduler.flush_for_close)
+            await self._context.threads.call(lambda: self._sync._flush(Deadline(self._sync._delivery_timeout)))
         except KafkaTimeoutError:
             self._sync._mark_closed()
             raise

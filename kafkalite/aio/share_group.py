@@ -52,13 +52,8 @@ class ShareGroup(Generic[K, V]):
         self.group_id = group_id
 
     def __repr__(self) -> str:
-        path = self._context.backend.location
-        return f"<aio.ShareGroup {self.group_id!r} of {path!r}{self._state()}>"
-
-    def _state(self) -> str:
-        if self._sync is None:
-            return ", not entered"
-        return ", closed" if self._sync._closed else ""
+        state = ", not entered" if self._sync is None else ", closed" if self._sync._closed else ""
+        return f"<aio.ShareGroup {self.group_id!r} of {self._context.backend.location!r}{state}>"
 
     @property
     def archived_count(self) -> int:
@@ -269,9 +264,7 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         if not self._left:
             self._left = RECORDS_PER_YIELD
             await asyncio.sleep(0)
-        found = self._next_ready()
-        if found is None:
-            found = await self._group._take(self._next, self._timeout)
+        found = self._next_ready() or await self._group._take(self._next, self._timeout)
         if found is None:
             raise StopAsyncIteration
         return found
@@ -280,16 +273,11 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         """Return the next record if it is already acquired and no thread is using the member. Runs in the loop."""
         if self._reading is None or self._reading.is_over or not self._group._steps.is_idle:
             return None
-        with self._group._steps.one_task():
+        with self._group._steps.one_task:
             return self._group._checked_sync()._next_ready(self._reading)
 
     def _next(self, left: float | None) -> ShareRecord[K, V] | None:
         """Return the next record, or None at the end. Runs in a thread."""
         if self._reading is None:
             self._reading = self._begin()
-        if self._reading.is_over:
-            return None
-        try:
-            return self._group._checked_sync()._next(self._reading, left)
-        except StopIteration:
-            return None
+        return self._group._checked_sync()._next(self._reading, left)

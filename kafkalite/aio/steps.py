@@ -8,7 +8,7 @@ canceled; another step then puts back the records that it fetched.
 import asyncio
 import contextlib
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Future, wait
 from typing import Any, Final, TypeVar
 
@@ -25,6 +25,22 @@ CANCELLED: Final = (asyncio.CancelledError, GeneratorExit)
 """The exceptions raised at an `await` when a task is canceled or a coroutine is closed."""
 
 
+class OneTask:
+    """A block for one task at a time. Any other gets a `ConcurrentUseError` with this message."""
+
+    def __init__(self, message: str) -> None:
+        self._message = message
+        self._is_in_use = False
+
+    def __enter__(self) -> None:
+        if self._is_in_use:
+            raise ConcurrentUseError(self._message)
+        self._is_in_use = True
+
+    def __exit__(self, *_: object) -> None:
+        self._is_in_use = False
+
+
 class Steps:
     """The steps of one member, or of one transaction, in threads of this pool. Errors call it `name`."""
 
@@ -38,7 +54,7 @@ class Steps:
     def _reset(self) -> None:
         """Reset to no running step, initially and in a forked child, which has none of the parent's threads."""
         self._last: Future[Any] | None = None
-        self._is_taking = False
+        self.one_task = OneTask(f"another task is taking records as this {self._name}: create one for each task")
         self._thread = DedicatedThread() if self._context.is_remote else None  # its steps wait for the network
 
     @property
@@ -74,7 +90,7 @@ class Steps:
         If the task is canceled, `put_back` runs next, because no task received the step's result.
         """
         deadline = Deadline(timeout)
-        with self.one_task():
+        with self.one_task:
             while True:
                 self._context.check_open()
                 try:
@@ -86,17 +102,6 @@ class Steps:
                     interest, is_ready, soonest = nothing.interest, nothing.ready, nothing.deadline
                 if not self._context.is_remote:  # otherwise the step itself has waited for a moment
                     await self._context.until(interest, is_ready, soonest, self._pool)
-
-    @contextlib.contextmanager
-    def one_task(self) -> Iterator[None]:
-        """Let one task at a time take records; raises `ConcurrentUseError`."""
-        if self._is_taking:
-            raise ConcurrentUseError(f"another task is taking records as this {self._name}: create one for each task")
-        self._is_taking = True
-        try:
-            yield
-        finally:
-            self._is_taking = False
 
 
 def _after(previous: "Future[Any] | None", work: Callable[[], T]) -> T:

@@ -29,7 +29,7 @@ from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
-from kafkalite.api.options import GroupOptions, TopicOptions
+from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.backend import Commit, Writer
 from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 _GroupOptions = GroupOptions["ConsumerGroup[Any, Any]"]
+_ShareOptions = ShareOptions[Topic[Any, Any]]
 T = TypeVar("T")
 
 
@@ -69,8 +70,7 @@ class Store:
         self._context = Context(store, threads or Threads())
         self._appender = BatchQueue(partial(_commit_all, store._handle.writer), self._context.threads)
         lifecycle.reset_in_child(self._appender.reset)
-        self._children: weakref.WeakSet[Producer | Transaction | ConsumerGroup[Any, Any] | ShareGroup[Any, Any]]
-        self._children = weakref.WeakSet()
+        self._children: weakref.WeakSet[Any] = weakref.WeakSet()
         self._closing: Future[None] | None = None
 
     @property
@@ -105,6 +105,11 @@ class Store:
     def _checked_sync(self) -> sync.Store:
         self._context.check_open()
         return self._sync
+
+    def _adopt(self, child: T) -> T:
+        """Return a producer, transaction or group, and close it with the store."""
+        self._children.add(child)
+        return child
 
     # Topics
 
@@ -169,20 +174,18 @@ class Store:
             ConfigError: A setting or type is invalid, or the classes of a union cannot be told apart.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
-        self._context.check_open()
-        found = await self._context.threads.call(
-            lambda: self._sync.topic(
-                name,
-                key=key,
-                value=value,
-                partitions=partitions,
-                create=create,
-                validate=validate,
-                config=config,
-                **settings,
-            )
+        find = partial(
+            self._checked_sync().topic,
+            name,
+            key=key,
+            value=value,
+            partitions=partitions,
+            create=create,
+            validate=validate,
+            config=config,
+            **settings,
         )
-        return Topic(self, found)
+        return Topic(self, await self._context.threads.call(find))
 
     topics = in_thread(sync.Store.topics)
     delete_topic = in_thread(sync.Store.delete_topic)
@@ -282,12 +285,9 @@ class Store:
         Raises:
             ConfigError: A setting is unknown or invalid.
         """
-        self._context.check_open()
-        self._sync._handle.check_writable()
+        self._checked_sync()._handle.check_writable()
         given = settings_table.given("producer", settings, config)
-        producer = Producer(self._context, sync.producer_settings({"linger_ms": 0.0} | given, None))
-        self._children.add(producer)
-        return producer
+        return self._adopt(Producer(self._context, sync.producer_settings({"linger_ms": 0.0} | given, None)))
 
     def transaction(self, group: ConsumerGroup[Any, Any] | None = None) -> Transaction:
         """Create a transaction without a producer. Any number of these may be open at the same time.
@@ -303,10 +303,7 @@ class Store:
         Raises:
             ConfigError: `group` is not a consumer group.
         """
-        self._context.check_open()
-        transaction = Transaction(self._context, self._sync.transaction, group)
-        self._children.add(transaction)
-        return transaction
+        return self._adopt(Transaction(self._context, self._checked_sync().transaction, group))
 
     # Groups
 
@@ -383,51 +380,25 @@ class Store:
             InvalidGroupIdError: The group id is invalid.
             ConfigError: A setting, topic or callback is invalid.
         """
-        self._context.check_open()
-        self._sync._handle.check_writable()
+        self._checked_sync()._handle.check_writable()
         given = [topics] if isinstance(topics, str) or not isinstance(topics, Iterable) else topics
         wanted = subscription(
             [one._sync if isinstance(one, Topic) else one for one in given], resolve_key(key), resolve(value)
         )
-        callbacks = (on_assigned, on_revoked, on_lost)
-        group: ConsumerGroup[Any, Any] = ConsumerGroup(
-            self._context, group_id, wanted, given_group_settings(settings, config), callbacks
-        )
-        self._children.add(group)
-        return group
+        found = given_group_settings(settings, config)
+        return self._adopt(ConsumerGroup(self._context, group_id, wanted, found, (on_assigned, on_revoked, on_lost)))
 
     @overload
     def share_group(
-        self,
-        group_id: str,
-        topics: Topic[K, V] | Sequence[Topic[K, V]],
-        *,
-        priority: bool = False,
-        max_delivery_count: int = 5,
-        acquire_timeout_ms: int = 30_000,
-        dead_letter: str | Topic[Any, Any] | None = None,
+        self, group_id: str, topics: Topic[K, V] | Sequence[Topic[K, V]], **options: Unpack[_ShareOptions]
     ) -> ShareGroup[K, V]: ...
     @overload
     def share_group(
-        self,
-        group_id: str,
-        topics: str | Sequence[str],
-        *,
-        priority: bool = False,
-        max_delivery_count: int = 5,
-        acquire_timeout_ms: int = 30_000,
-        dead_letter: str | Topic[Any, Any] | None = None,
+        self, group_id: str, topics: str | Sequence[str], **options: Unpack[_ShareOptions]
     ) -> ShareGroup[bytes, Raw]: ...
     @overload
     def share_group(
-        self,
-        group_id: str,
-        topics: Sequence[str | Topic[Any, Any]],
-        *,
-        priority: bool = False,
-        max_delivery_count: int = 5,
-        acquire_timeout_ms: int = 30_000,
-        dead_letter: str | Topic[Any, Any] | None = None,
+        self, group_id: str, topics: Sequence[str | Topic[Any, Any]], **options: Unpack[_ShareOptions]
     ) -> ShareGroup[Any, Any]: ...
     def share_group(
         self,
@@ -466,8 +437,7 @@ class Store:
             UnsupportedError: The store is an Apache Kafka cluster, and is older than 4.2, applies other limits, or
                 was passed `priority` or `dead_letter`.
         """
-        self._context.check_open()
-        self._sync._handle.check_writable()
+        self._checked_sync()._handle.check_writable()
         sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
         wanted = [handle_of(one) for one in sync_share_group.listed(topics)]
         letters = None if dead_letter is None else handle_of(dead_letter)
@@ -482,9 +452,7 @@ class Store:
                 dead_letter=letters,
             )
 
-        group: ShareGroup[Any, Any] = ShareGroup(self._context, group_id, make)
-        self._children.add(group)
-        return group
+        return self._adopt(ShareGroup(self._context, group_id, make))
 
     # The store as a whole
 
@@ -496,8 +464,7 @@ class Store:
 
         Over `kafka://`, this returns the most recently fetched values, so that it does not block.
         """
-        self._context.check_open()
-        return self._context.backend.admin.settings(may_block=False)
+        return self._checked_sync()._backend.admin.settings(may_block=False)
 
     ping = in_thread(sync.Store.ping, MAINTENANCE)
     flush = in_thread(sync.Store.flush)

@@ -285,8 +285,7 @@ class Topic(Generic[K, V]):
             TopicSettingsError: The topic has no key index.
             DeserializationError: A record does not match the topic's types. Iteration can continue after it.
         """
-        self._context.check_open()
-        return RecordIterator(self, self._sync._table_reader, in_thread=True)
+        return RecordIterator(self, self._checked_sync()._table_reader, in_thread=True)
 
     def read(
         self,
@@ -325,9 +324,8 @@ class Topic(Generic[K, V]):
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
-        self._context.check_open()
+        reader = partial(self._checked_sync()._reader, partition, key, start, until, timeout, nothing_yet)
         check_timeout(timeout)
-        reader = partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet)
         return RecordIterator(self, reader, timeout)
 
     def batches(
@@ -366,9 +364,8 @@ class Topic(Generic[K, V]):
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
-        self._context.check_open()
+        reader = partial(self._checked_sync()._reader, partition, key, start, until, timeout, nothing_yet)
         check_timeout(timeout)
-        reader = partial(self._sync._reader, partition, key, start, until, timeout, nothing_yet)
         return BatchIterator(self, reader, timeout)
 
     def tail(self, n: int = 10, *, key: K | None = None) -> AsyncIterator[Record[K, V]]:

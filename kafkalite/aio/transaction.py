@@ -13,6 +13,7 @@ from typing import Any, Self, TypeVar, Unpack, overload
 
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
+from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.steps import Steps
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
@@ -121,7 +122,7 @@ class Transaction:
             UnsupportedError: The store is an Apache Kafka cluster, which cannot check the precondition.
         """
         handle = handle_of(topic)
-        self._check_open()
+        self._checked_sync()
         if self._steps.is_idle and self._sync._has_read(handle, key, partition):
             return self._sync.get(handle, key, partition=partition)
         return await self._steps.do(partial(self._sync.get, handle, key, partition=partition))
@@ -300,20 +301,7 @@ class Transaction:
         """
         await self._add(self._sync.cancel, topic, schedule_id, missing_ok=missing_ok)
 
-    async def has_outdated_reads(self) -> bool:
-        """Look up the keys that `get` has read again, and return whether the commit would have a conflict on one.
-
-        Keys that were read at different times may be inconsistent with each other. So if a computation on them raises
-        an exception, this tells whether to repeat it.
-
-        Returns:
-            True if one of the keys has changed.
-
-        Raises:
-            TransactionStateError: The transaction is not open.
-        """
-        self._check_open()
-        return await self._steps.do(self._sync.has_outdated_reads)
+    has_outdated_reads = as_step(sync.Transaction.has_outdated_reads)
 
     async def apply(self, function: Callable[[sync.Transaction], T]) -> T:
         """Call a function that was written for the blocking API in a thread, as part of this transaction.
@@ -327,30 +315,31 @@ class Transaction:
         Raises:
             TransactionStateError: The transaction is not open.
         """
-        self._check_open()
-        return await self._steps.do(partial(self._sync.apply, function))
+        return await self._steps.do(partial(self._checked_sync().apply, function))
 
     async def _add(self, add: Callable[..., T], topic: Any, *given: Any, **more: Any) -> T:
         """Add records to the synchronous transaction, which takes no lock."""
         handle = handle_of(topic)
-        self._check_open()
+        self._checked_sync()
         # A connection may have to look up the topic. A step that is running, such as a `get`, holds the transaction.
         if self._context.is_remote or not self._steps.is_idle:
             return await self._steps.do(partial(add, handle, *given, **more))
         if not self._context.can_read_now():
             await self._context.wait_until_readable()
-            self._check_open()
+            self._checked_sync()
         return add(handle, *given, **more)
 
-    def _check_open(self) -> None:
-        """Raise `TransactionStateError` unless the transaction is open. Takes no lock: a thread holds it while it ends
-        the transaction.
+    def _checked_sync(self) -> sync.Transaction:
+        """Return the blocking transaction, or raise `TransactionStateError` unless it is open.
+
+        Takes no lock: a thread holds it while it ends the transaction.
         """
         self._context.check_open()
         if not self._is_open:
             self._sync._batches.refuse_forked()
             self._sync._check_open()
             raise TransactionStateError("another task is beginning or ending this transaction: begin one for each task")
+        return self._sync
 
     async def send_offsets(
         self,
@@ -378,8 +367,7 @@ class Transaction:
             TransactionStateError: The transaction is not open.
             UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """
-        self._check_open()
-        await self._steps.do(partial(self._sync.send_offsets, offsets, group, metadata=metadata))
+        await self._steps.do(partial(self._checked_sync().send_offsets, offsets, group, metadata=metadata))
 
     def require_free_space(self, fraction: float) -> None:
         """Make it a precondition of the commit that a part of the store remains free. This call does no I/O.
@@ -396,8 +384,7 @@ class Transaction:
             ConfigError: `fraction` is not in that range.
             TransactionStateError: The transaction is not open.
         """
-        self._check_open()
-        self._sync.require_free_space(fraction)
+        self._checked_sync().require_free_space(fraction)
 
     # Ending
 
@@ -423,7 +410,7 @@ class Transaction:
             OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have
                 been committed.
         """
-        self._check_open()
+        self._checked_sync()
         self._is_open = False
         try:
             await shielded_outcome(self._steps.begin(partial(self._sync.commit, timeout)))
@@ -438,7 +425,7 @@ class Transaction:
         Raises:
             TransactionStateError: The transaction is not open.
         """
-        self._check_open()
+        self._checked_sync()
         self._is_open = False
         await shielded_outcome(self._steps.begin(self._sync.abort))
 

@@ -111,7 +111,7 @@ def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:
         keys = columns.keys if source.key.is_identity else source.key.deserialize_many(columns.keys)
         values = columns.values if source.value.is_identity else source.value.deserialize_many(columns.values)
     except DeserializationError:
-        list(PerRecordDecoder(fetched))  # raises an error that names the record
+        list(_decode_each(fetched))  # raises an error that names the record
         raise
     return RecordBatch(fetched, keys, values)
 
@@ -121,18 +121,13 @@ def decode_records(fetched: Fetched) -> Iterator[Record[Any, Any]]:
     try:
         return iter(decode_batch(fetched))
     except DeserializationError:
-        return PerRecordDecoder(fetched)
+        return _decode_each(fetched)
 
 
-class PerRecordDecoder(Iterator[Record[Any, Any]]):
-    """Deserializes a batch record by record, so that only the invalid records raise an error."""
-
-    def __init__(self, fetched: Fetched) -> None:
-        self._source = fetched.source
-        self._raw: Iterator[Record[Any, Any]] = iter(RecordBatch(fetched, fetched.columns.keys, fetched.columns.values))
-
-    def __next__(self) -> Record[Any, Any]:
-        return deserialized(self._source, next(self._raw))
+def _decode_each(fetched: Fetched) -> Iterator[Record[Any, Any]]:
+    """Deserialize record by record, so that only the invalid ones raise an error. `map` continues after one."""
+    raw: RecordBatch[Any, Any] = RecordBatch(fetched, fetched.columns.keys, fetched.columns.values)
+    return map(partial(deserialized, fetched.source), raw)
 
 
 def deserialized(source: Source, raw: Record[Any, Any]) -> Record[Any, Any]:
@@ -209,7 +204,7 @@ class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
         """Return the records of all batches."""
         if self._timeout is not None:
             return _Resumable(self.next_records, self._owner)
-        records = cast("_Chained", _Chained.from_iterable(Runs(self.next_records)))
+        records = cast("_Chained", _Chained.from_iterable(runs(self.next_records)))
         records.owner = self._owner
         return records
 
@@ -242,22 +237,21 @@ class _Resumable(Iterator[Record[K, V]], Generic[K, V]):
             self._run = self._next_run()
 
 
-class Runs(Iterator[Iterator[Record[K, V]]], Generic[K, V]):
-    """Runs of records, for `chain`. If `next_run` raises, this returns a run that raises the error.
+def runs(next_run: Callable[[], Iterator[T] | None]) -> Iterator[Iterator[T]]:
+    """Return runs of records for `chain`, up to None. If `next_run` raises, the next run raises its error.
 
-    Only Ctrl-C at the very entry of `__next__` still ends the chain.
+    Only Ctrl-C at the very entry of `attempt` still ends the chain.
     """
 
-    def __init__(self, next_run: Callable[[], Iterator[Record[K, V]]]) -> None:
-        self._next = next_run
-
-    def __next__(self) -> Iterator[Record[K, V]]:
+    def attempt() -> Iterator[T] | None:
         try:
-            return self._next()
+            return next_run()
         except StopIteration:
-            raise
+            return None
         except BaseException as error:  # noqa: BLE001  (raised below)
             return _raising(error)
+
+    return iter(attempt, None)
 
 
 def _raising(error: BaseException) -> Iterator[Any]:

@@ -26,8 +26,8 @@ from operator import itemgetter
 from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
-from kafkalite.api.batches import RecordBatch, Runs, decode_batch
-from kafkalite.api.groups.in_flight import ConfirmAtEnd, InFlight, InFlightBatch
+from kafkalite.api.batches import RecordBatch, decode_batch, runs
+from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
 from kafkalite.api.groups.subscription import CHOICES, check_topics
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.topic import Topic
@@ -258,11 +258,11 @@ class ConsumerGroup(Generic[K, V]):
         """
         _check_reading(until, max_records, timeout)
         requester, ends = object(), self._ends(until, timeout)
-        found = chain.from_iterable(Runs(partial(self._next_run, requester, ends, timeout, max_records)))
+        found = chain.from_iterable(runs(partial(self._next_run, requester, ends, timeout, max_records)))
         if max_records is None:
             return found
         some = map(itemgetter(1), zip(repeat(None, max_records), found, strict=False))  # `islice` ends at an error
-        return chain(some, ConfirmAtEnd(partial(self._confirm, requester)))
+        return chain(some, iter(partial(self._confirm, requester), None))  # calls it once, and yields nothing
 
     @lifecycle.call
     def _confirm(self, requester: object) -> None:
@@ -332,12 +332,12 @@ class ConsumerGroup(Generic[K, V]):
     @lifecycle.resumable
     def _next_run(
         self, requester: object, ends: Ends, timeout: float | None, limit: int | None = None
-    ) -> Iterator[Record[K, V]]:
-        """Return the next run of records. Raises StopIteration at the end."""
+    ) -> Iterator[Record[K, V]] | None:
+        """Return the next run of records, or None at the end."""
         with _Call(self):
             self._begin_request(requester)
             if (taken := self._take_next(ends, limit, Deadline(timeout))) is None:
-                raise StopIteration
+                return None
             self._in_flight = run = InFlight(self._taking, *taken, self._checked_member().tracker(self._taking))
             if self._stop_requested:
                 run.interrupt()

@@ -19,6 +19,7 @@ import contextlib
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from functools import cache, cached_property, partial
 from typing import Any, Final, NamedTuple
 
@@ -255,29 +256,24 @@ class _Backlog:
         yield from self._letters.read(start=self._starts)
 
 
+@dataclass(eq=False)
 class _Resender:
     """One call of `resend`."""
 
-    def __init__(
-        self,
-        store: Store,
-        producer: Producer,
-        letters: RawTopic,
-        where: Callable[[DeadLetter], bool] | None,
-        to: str | None,
-    ) -> None:
-        self._store = store
-        self._producer = producer
-        self._letters = letters
-        self._where = where
-        self._to = to
+    _store: Store
+    _producer: Producer
+    _letters: RawTopic
+    _where: Callable[[DeadLetter], bool] | None
+    _to: str | None
+
+    def __post_init__(self) -> None:
         self._sent: Counter[str] = Counter()
         self._lost = 0
         self._rejected: defaultdict[int, set[int]] = defaultdict(set)
         """The offsets that `where` rejected, by partition."""
-        self._destination = cache(partial(_destination, store, letters))
-        if to is not None:
-            self._destination(to)
+        self._destination = cache(partial(_destination, self._store, self._letters))
+        if self._to is not None:
+            self._destination(self._to)
 
     def run(self) -> ResendReport:
         """Consume both topics, until all letters that exist now were resent or rejected."""

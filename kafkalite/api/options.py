@@ -11,6 +11,7 @@ from kafkalite.config import ConfigMapping, GroupSettings, TopicSettings
 from kafkalite.model import Headers, TopicPartition
 
 G = TypeVar("G")
+T = TypeVar("T")
 
 
 class TopicOptions(TopicSettings, total=False):
@@ -29,6 +30,15 @@ class GroupOptions(GroupSettings, Generic[G], total=False):
     on_revoked: Callable[[G, list[TopicPartition]], object] | None
     on_lost: Callable[[G, list[TopicPartition]], object] | None
     config: ConfigMapping | None
+
+
+class ShareOptions(TypedDict, Generic[T], total=False):
+    """For `Store.share_group`. `T` is the type of a topic."""
+
+    priority: bool
+    max_delivery_count: int
+    acquire_timeout_ms: int
+    dead_letter: str | T | None
 
 
 class _DeliveryOptions(TypedDict, total=False):

@@ -2,10 +2,11 @@
 
 from collections import deque
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from kafkalite.backend import Backend, Fetched, Range, Source, Topics
+from kafkalite.backend import Backend, Range, Source, Topics
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
 from kafkalite.model import EPOCH, Position, Until
@@ -47,15 +48,11 @@ def tail_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) ->
 def _last_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> dict[int, Sequence[int]]:
     found = {one.partition: deque[int](maxlen=min(counts[one.partition], MAX_OFFSET)) for one in source.ranges}
 
-    def collect(fetched: Fetched) -> None:
-        found[fetched.partition].extend(fetched.columns.offsets)
-
     reader = backend.reader([source], follow=False, wait=None)
-    try:
+    with suppress(StopIteration):
         while True:
-            reader.take(collect, None)
-    except StopIteration:
-        return dict(found)
+            reader.take(lambda fetched: found[fetched.partition].extend(fetched.columns.offsets), None)
+    return dict(found)
 
 
 def resolve_range(
@@ -75,11 +72,9 @@ def resolve_range(
                 f"offsets {first} to {end}: "
                 "start within them, or from 'earliest' or 'latest'"
             )
-    default_end = None if until is None else bounds
-    return [
-        Range(partition, offset, ends.get(partition, default_end[partition][1] if default_end else None))
-        for partition, offset in starts.items()
-    ]
+    if until is not None:
+        ends = {partition: end for partition, (_, end) in bounds.items()} | ends
+    return [Range(partition, offset, ends.get(partition)) for partition, offset in starts.items()]
 
 
 def _offsets(

@@ -479,7 +479,6 @@ class Producer:
             UnsupportedError: A delay was passed for Apache Kafka.
         """
         target = self._recent_target(topic)
-        buffer = target.buffer
         if partition is not None:
             target.encoder.check_partition(partition := plain(partition), self._max_block)
         due_ms = due_time(delay, deliver_at, self._writer)
@@ -491,10 +490,13 @@ class Producer:
         for first in range(0, sys.maxsize, STREAM_RECORDS):
             taken = [None if stream is None else list(islice(stream, STREAM_RECORDS)) for stream in streams]
             if not taken[0]:
-                _refuse_longer(taken[1:])
                 break
-            chunks.append(self._send_columns(target.encoder, buffer, taken, partition, due_ms, first))
+            chunks.append(self._send_columns(target, taken, partition, due_ms, first))
             self._hooks.on_full()
+        if any(taken):
+            raise ConfigError(
+                "keys=, headers= or timestamps_ms= has more entries than there are values: pass one per value"
+            )
         return delivery_of(PendingGroup(chunks))
 
     @lifecycle.call
@@ -509,16 +511,10 @@ class Producer:
 
     @lifecycle.call
     def _send_columns(
-        self,
-        encoder: TopicEncoder[Any, Any],
-        buffer: _Buffer,
-        taken: Sequence[list[Any] | None],
-        partition: int | None,
-        due_ms: int | None,
-        first: int,
+        self, target: _SendTarget, taken: Sequence[Any], partition: int | None, due_ms: int | None, first: int
     ) -> list[PendingBatch]:
+        encoder, buffer = target.encoder, target.buffer
         values, keys, headers, stamps = taken
-        assert values is not None
         columns = encoder.columns(values, keys, headers, stamps, due_ms, first=first, max_block=self._max_block)
         self._writer.validate(columns.stamps or (), columns.headers or (), False)
         expires = clock.monotonic() + self._delivery_timeout
@@ -725,11 +721,3 @@ class Producer:
             counts = {"were not committed": len(failures) - unknown, "may or may not be committed": unknown}
             summary = ", and ".join(f"{count} records {outcome}" for outcome, count in counts.items() if count)
             raise DeliveryError(f"{summary}: {shown}", failures)
-
-
-def _refuse_longer(columns: Sequence[list[Any] | None]) -> None:
-    """Raise `ConfigError` if other columns have more entries than there are values."""
-    if any(columns):
-        raise ConfigError(
-            "keys=, headers= or timestamps_ms= has more entries than there are values: pass one per value"
-        )

@@ -6,8 +6,9 @@ lock expires or the member's process exits. Records are not processed in order, 
 """
 
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
@@ -19,9 +20,9 @@ from kafkalite.backend import (
     MAX_ACQUIRE_TIMEOUT_MS,
     MAX_DELIVERY_COUNT,
     AcknowledgeType,
+    Backend,
     ShareConfig,
     ShareEnds,
-    Source,
 )
 from kafkalite.common import calls
 from kafkalite.common.backoff import Backoff
@@ -164,7 +165,8 @@ class ShareGroup(Generic[K, V]):
             KafkaliteError: The iterator raises the other errors of `poll` too.
         """
         check_reading(until, max_records, timeout)
-        return _Records(self, calls.patiently(timeout, self._reading, until, max_records), timeout)
+        reading = calls.patiently(timeout, self._reading, until, max_records)
+        return iter(partial(self._next, reading, timeout), None)  # survives an error
 
     def _reading(self, until: Literal["end"] | None, max_records: int | None) -> "IterationState":
         ends = self._checked_acquisitions().member.end_offsets() if until == "end" else None
@@ -218,8 +220,10 @@ class ShareGroup(Generic[K, V]):
             return found
 
     @lifecycle.resumable
-    def _next(self, reading: "IterationState", timeout: float | None) -> ShareRecord[K, V]:
-        """Return the next record, or raise StopIteration."""
+    def _next(self, reading: "IterationState", timeout: float | None) -> ShareRecord[K, V] | None:
+        """Return the next record, or None at the end."""
+        if reading.is_over:
+            return None
         self._checked_acquisitions()
         with self._exclusive():
             deadline = None
@@ -229,7 +233,7 @@ class ShareGroup(Generic[K, V]):
                     reading.is_over = True
                     self._acquisitions.is_stopped = False
                     self._acquisitions.in_time(self._acquisitions.return_ready, deadline)
-                    raise StopIteration
+                    return None
                 self._checked_acquisitions()
             return record
 
@@ -466,20 +470,6 @@ class IterationState:
         self.is_over = False
 
 
-class _Records(Iterator[ShareRecord[K, V]], Generic[K, V]):
-    """The records of a share group, one at a time. It remains usable after an error."""
-
-    def __init__(self, group: ShareGroup[K, V], reading: IterationState, timeout: float | None) -> None:
-        self._group = group
-        self._reading = reading
-        self._timeout = timeout
-
-    def __next__(self) -> ShareRecord[K, V]:
-        if self._reading.is_over:
-            raise StopIteration
-        return self._group._next(self._reading, self._timeout)
-
-
 def check_settings(group_id: str, max_delivery_count: int, acquire_timeout_ms: int, priority: object) -> None:
     """Raise `InvalidGroupIdError` or `ConfigError` for settings that no share group can have."""
     check_group_id(group_id)
@@ -514,20 +504,9 @@ def listed(topics: Any) -> list[Any]:
     return list(topics) if isinstance(topics, Iterable) and not isinstance(topics, str | bytes | Topic) else [topics]
 
 
-def share_config(
-    group_id: str,
-    topics: Sequence[Topic[Any, Any]],
-    max_delivery_count: int,
-    acquire_timeout_ms: int,
-    dead_letter: Topic[Any, Any] | None,
-    priority: bool,
-) -> ShareConfig:
-    """Return a member's configuration. Raises `ConfigError` for topics that a share group cannot have."""
-    names = [topic.name for topic in topics]
+def check_topics(backend: Backend, names: list[str], dead_letter: str | None) -> None:
+    """Raise `ConfigError` for topics that a share group cannot have."""
     if not names or len(set(names)) < len(names):
         raise ConfigError(f"topics={names!r} is not valid: pass at least one topic, each once")
     if dead_letter is not None:
-        check_dead_letter(dead_letter._backend, dead_letter.name, names)
-    sources = [Source(topic._state, topic.key_serde, topic.value_serde) for topic in topics]
-    letters = None if dead_letter is None else dead_letter._state
-    return ShareConfig(group_id, sources, max_delivery_count, acquire_timeout_ms, letters, priority)
+        check_dead_letter(backend, dead_letter, names)

@@ -17,11 +17,11 @@ from kafkalite import config as config_table
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
 from kafkalite.api.handle import Handle
-from kafkalite.api.options import GroupOptions, TopicOptions
+from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
-from kafkalite.backend import Backend, Reader, RemoteAccess
+from kafkalite.backend import Backend, Reader, RemoteAccess, ShareConfig
 from kafkalite.common.topic_state import TopicState, check_name, check_partitions
 from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
@@ -48,6 +48,7 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
 K = TypeVar("K")
 V = TypeVar("V")
 _GroupOptions = GroupOptions["ConsumerGroup[Any, Any]"]
+_ShareOptions = ShareOptions[Topic[Any, Any]]
 
 
 def given_store_settings(
@@ -428,36 +429,15 @@ class Store:
 
     @overload
     def share_group(
-        self,
-        group_id: str,
-        topics: Topic[K, V] | Sequence[Topic[K, V]],
-        *,
-        priority: bool = False,
-        max_delivery_count: int = 5,
-        acquire_timeout_ms: int = 30_000,
-        dead_letter: str | Topic[Any, Any] | None = None,
+        self, group_id: str, topics: Topic[K, V] | Sequence[Topic[K, V]], **options: Unpack[_ShareOptions]
     ) -> "ShareGroup[K, V]": ...
     @overload
     def share_group(
-        self,
-        group_id: str,
-        topics: str | Sequence[str],
-        *,
-        priority: bool = False,
-        max_delivery_count: int = 5,
-        acquire_timeout_ms: int = 30_000,
-        dead_letter: str | Topic[Any, Any] | None = None,
+        self, group_id: str, topics: str | Sequence[str], **options: Unpack[_ShareOptions]
     ) -> "ShareGroup[bytes, Raw]": ...
     @overload
     def share_group(
-        self,
-        group_id: str,
-        topics: Sequence[str | Topic[Any, Any]],
-        *,
-        priority: bool = False,
-        max_delivery_count: int = 5,
-        acquire_timeout_ms: int = 30_000,
-        dead_letter: str | Topic[Any, Any] | None = None,
+        self, group_id: str, topics: Sequence[str | Topic[Any, Any]], **options: Unpack[_ShareOptions]
     ) -> "ShareGroup[Any, Any]": ...
     def share_group(
         self,
@@ -496,15 +476,16 @@ class Store:
             UnsupportedError: The store is an Apache Kafka cluster, and is older than 4.2, applies other limits, or
                 was passed `priority` or `dead_letter`.
         """
-        from kafkalite.api.share_group import ShareGroup, check_settings, listed, share_config
+        from kafkalite.api.share_group import ShareGroup, check_settings, check_topics, listed
 
         self._handle.check_writable()
         check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
         handles = [self._own_topic(one) for one in listed(topics)]
-        letters = None if dead_letter is None else self._own_topic(dead_letter)
-        group: ShareGroup[Any, Any] = ShareGroup(
-            self, share_config(group_id, handles, max_delivery_count, acquire_timeout_ms, letters, priority)
-        )
+        letters = None if dead_letter is None else self._own_topic(dead_letter)._state
+        check_topics(self._backend, [topic.name for topic in handles], None if letters is None else letters.name)
+        sources = [topic._topic_source for topic in handles]
+        config = ShareConfig(group_id, sources, max_delivery_count, acquire_timeout_ms, letters, priority)
+        group: ShareGroup[Any, Any] = ShareGroup(self, config)
         self._handle.children.add(group)
         return group
 

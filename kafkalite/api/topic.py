@@ -171,7 +171,9 @@ class Topic(Generic[K, V]):
         self._handle.check_writable()
         if partitions is not None:
             check_partitions(partitions)
-        wanted = _given(settings, config, may_be_none=partitions is not None)
+        wanted = config_table.given("topic", settings, config)
+        if not wanted and partitions is None:
+            raise ConfigError("alter() was given no setting: name at least one, such as retention_ms=…")
         self._backend.topics.validate(wanted)
         state = self._current_state()
         config_table.check_topic(state.settings | wanted)
@@ -780,7 +782,12 @@ class Topic(Generic[K, V]):
         state = self._current_state()
         for partition in before:
             state.log_id(partition)  # raises UnknownPartitionError
-        _check_deletion(self.name, before, self._backend.topics.bounds(state, list(before)))
+        for partition, (_, end) in self._backend.topics.bounds(state, list(before)).items():
+            if type(before[partition]) is not int or not 0 <= before[partition] <= end:
+                raise OffsetOutOfRangeError(
+                    f"records before offset {before[partition]!r} of topic {self.name!r}, partition {partition} cannot "
+                    f"be removed: it ends at {end}; pass 0 to {end}"
+                )
         if before:
             self._backend.topics.delete_records(state, before)
 
@@ -829,23 +836,6 @@ def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
 def _check_tail(n: int) -> None:
     if type(n) is not int or n < 0:
         raise ConfigError(f"tail({n!r}) is not valid: pass the number of records, 0 or more")
-
-
-def _check_deletion(name: str, before: Mapping[int, int], bounds: Mapping[int, tuple[int, int]]) -> None:
-    """Raise `OffsetOutOfRangeError` unless every offset is between 0 and its partition's end."""
-    for partition, (_, end) in bounds.items():
-        if type(before[partition]) is not int or not 0 <= before[partition] <= end:
-            raise OffsetOutOfRangeError(
-                f"records before offset {before[partition]!r} of topic {name!r}, partition {partition} cannot be "
-                f"removed: it ends at {end}; pass 0 to {end}"
-            )
-
-
-def _given(settings: Mapping[str, Any], dotted: ConfigMapping | None, *, may_be_none: bool) -> dict[str, Any]:
-    found = config_table.given("topic", settings, dotted)
-    if not found and not may_be_none:
-        raise ConfigError("alter() was given no setting: name at least one, such as retention_ms=…")
-    return found
 
 
 def _unpickled(store: Owner, name: str, key: BatchSerde[Any], value: BatchSerde[Any]) -> Topic[Any, Any]:

@@ -296,7 +296,8 @@ class Transaction:
             return  # the parent process ends its own transaction
         with self._lock:
             if error is not None:
-                self._end_after(error)
+                with noted_on(error, "aborting the transaction"):
+                    self._abort(f"the transaction was aborted by {type(error).__name__}: {text_of(error)}")
             elif self._phase is TransactionPhase.OPEN and not self._why:
                 self._commit(self._max_block, may_try_again=False)
             elif self._phase is TransactionPhase.UNKNOWN:
@@ -304,10 +305,6 @@ class Transaction:
             elif self._why:
                 self._abort(self._why)  # if it is still open, its user was told that nothing was stored
                 raise TransactionStateError(f"nothing was committed: {self._why}")
-
-    def _end_after(self, error: BaseException) -> None:
-        with noted_on(error, "aborting the transaction"):
-            self._abort(f"the transaction was aborted by {type(error).__name__}: {text_of(error)}")
 
     # Reading
 

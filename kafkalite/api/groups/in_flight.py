@@ -38,19 +38,15 @@ class InFlight:
 
     def position(self, *, confirms: bool) -> int:
         """Return the offset after the last delivered record, or without `confirms` that record's offset."""
-        count = self.delivered_count()
+        # Timestamps are consumed after offsets, so truncation skips none.
+        count = len(self.columns) - length_hint(self._stamps)
         if not count:
             return self.start
         return self.columns[count - 1] + 1 if confirms else max(self.start, self.columns[count - 1])
 
-    def commit(self) -> int:
-        """Mark all delivered records as processed, and return the offset after them."""
+    def commit(self) -> None:
+        """Mark all delivered records as processed."""
         self.start = self.position(confirms=True)
-        return self.start
-
-    def delivered_count(self) -> int:
-        """Return the number of delivered records. Timestamps are consumed after offsets, so truncation skips none."""
-        return len(self.columns) - length_hint(self._stamps)
 
     def interrupt(self) -> None:
         """End the run before its next record."""
@@ -72,21 +68,9 @@ class InFlightBatch:
         """Return the offset after the batch, or without `confirms` the offset of the first."""
         return self.columns[-1] + 1 if confirms else self._start
 
-    def commit(self) -> int:
-        """Mark the batch as processed, and return the offset after it."""
+    def commit(self) -> None:
+        """Mark the batch as processed."""
         self._start = self.position(confirms=True)
-        return self._start
 
     def interrupt(self) -> None:
         """Do nothing: the records were all delivered together."""
-
-
-class ConfirmAtEnd(Iterator[Any]):
-    """The end of an iterator: requesting another record confirms the previous ones."""
-
-    def __init__(self, on_end: Callable[[], object]) -> None:
-        self._on_end = on_end
-
-    def __next__(self) -> Any:
-        self._on_end()
-        raise StopIteration

@@ -13,7 +13,7 @@ METHODS = [
     method
     for api in (kafkalite, aio)
     for sender in (api.Producer, api.Transaction)
-    for method in (sender.send, sender.send_many, api.Store.topic, api.Store.consumer_group)
+    for method in (sender.send, sender.send_many, api.Store.topic, api.Store.consumer_group, api.Store.share_group)
 ]
 SETTINGS = {"topic": TopicSettings.__optional_keys__, "consumer_group": GroupSettings.__optional_keys__}
 
