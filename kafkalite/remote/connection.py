@@ -213,11 +213,12 @@ class ClusterConnection:
 
     def call_any(self, api: Api, request: Struct, version: int, timeout: float | None = DEFAULT_TIMEOUT) -> Any:
         """Send an idempotent request to any broker of kafkalite or Apache Kafka. Raises as `versions` does."""
-        retries = Retries(self, timeout)
-        while True:
-            with retries, contextlib.closing(self._open(self._next_broker(), retries.deadline)) as link:
-                return link.call(api, request, retries.deadline, version, SETUP_TIMEOUT)
-            retries.wait()
+
+        def attempt(deadline: Deadline) -> Any:
+            with contextlib.closing(self._open(self._next_broker(), deadline)) as link:
+                return link.call(api, request, deadline, version, SETUP_TIMEOUT)
+
+        return Retries(self, timeout).run(attempt)
 
     def call(
         self,
@@ -320,10 +321,9 @@ class ClusterConnection:
 
         confluent-kafka reads beyond the end of these strings, and returns arbitrary bytes after them.
         """
-        retries = Retries(self, DEFAULT_TIMEOUT)
-        deadline = retries.deadline
-        while True:
-            with retries, contextlib.closing(self._open(self._next_broker(), deadline)) as link:
+
+        def attempt(deadline: Deadline) -> dict[tuple[str, int], str]:
+            with contextlib.closing(self._open(self._next_broker(), deadline)) as link:
                 found = link.call(FIND_COORDINATOR, FindCoordinatorRequest(key=group_id), deadline, 2)
                 if not found.error_code:
                     request = OffsetFetchRequest(group_id=group_id, topics=None)
@@ -336,7 +336,8 @@ class ClusterConnection:
                     for topic in found.topics
                     for one in topic.partitions
                 }
-            retries.wait()
+
+        return Retries(self, DEFAULT_TIMEOUT).run(attempt)
 
     def check_open(self) -> None:
         """Raise `ClosedError` after `close`."""
@@ -499,6 +500,13 @@ class Retries:
         if error is None:
             self._connection.outage.end()
         return False
+
+    def run(self, attempt: Callable[[Deadline], T]) -> T:
+        """Repeat an attempt until it returns. Raises as `wait` does."""
+        while True:
+            with self:
+                return attempt(self.deadline)
+            self.wait()
 
     def wait(self) -> None:
         """Back off before the next attempt. Raises `KafkaTimeoutError` at the deadline, and `ClosedError`."""

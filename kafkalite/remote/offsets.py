@@ -3,9 +3,10 @@
 Every read starts with these lookups. confluent-kafka's admin client can take many seconds to notice a new leader.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, NotLeaderError, UnsupportedError
 from kafkalite.protocol.apis.list_offsets import (
     LIST_OFFSETS,
@@ -25,15 +26,33 @@ VERSION: Final = 5
 PARTITIONS_PER_REQUEST: Final = 10_000
 
 
+Lookup = Callable[[TopicState, Sequence[int], int, bool], dict[int, int]]
+"""`list_offsets` without its connection, or the same for Apache Kafka."""
+
+
+def bounds(
+    look_up: Lookup, topic: TopicState, partitions: Sequence[int], *, is_committed: bool
+) -> dict[int, tuple[int, int]]:
+    """Return each partition's log start offset, and its high watermark or last stable offset."""
+    ends = look_up(topic, partitions, LATEST, is_committed)
+    starts = look_up(topic, partitions, EARLIEST, True)
+    return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
+
+
+def offsets_for_time(
+    look_up: Lookup, topic: TopicState, partitions: Sequence[int], timestamp_ms: int
+) -> dict[int, int]:
+    """Return each partition's first offset at or after a timestamp, or its end offset if there is none."""
+    ends = look_up(topic, partitions, LATEST, True)
+    found = look_up(topic, partitions, max(0, timestamp_ms), True)
+    return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
+
+
 def list_offsets(
-    connection: ClusterConnection,
-    topic: str,
-    partitions: Sequence[int],
-    timestamp_ms: int,
-    *,
-    is_committed: bool = True,
+    connection: ClusterConnection, state: TopicState, partitions: Sequence[int], timestamp_ms: int, is_committed: bool
 ) -> dict[int, int]:
     """Return each partition's offset for a timestamp, `EARLIEST` or `LATEST`."""
+    topic = state.name
     found: dict[int, int] = {}
     retries = Retries(connection, DEFAULT_TIMEOUT)
     while missing := [number for number in partitions if number not in found][:PARTITIONS_PER_REQUEST]:

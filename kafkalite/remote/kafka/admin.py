@@ -15,7 +15,7 @@ from kafkalite.common.offsets import group_not_found
 from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
 from kafkalite.model import Acl, BrokerInfo, CompactReport, GroupInfo, GroupMember, GroupPartition
 from kafkalite.remote.failure import failure, unsupported
-from kafkalite.remote.kafka.cluster import KafkaCluster
+from kafkalite.remote.kafka.cluster import KafkaCluster, config_changes
 from kafkalite.remote.kafka.reader import PartitionKey
 from kafkalite.remote.kafka.topics import known_settings
 from kafkalite.stats import PartitionStats, Stats
@@ -138,20 +138,13 @@ class KafkaAdmin:
                 )
 
     def group_settings(self, group_id: str) -> dict[str, Any]:
-        resource = kafka.ConfigResource(kafka.ResourceType.GROUP, group_id)
-        (entries,) = self._cluster.request(f"settings of group {group_id!r}", "describe_configs", [resource]).values()
+        entries = self._cluster.configs(f"settings of group {group_id!r}", kafka.ResourceType.GROUP, group_id)
         source = kafka.ConfigSource.GROUP_CONFIG.value
         return known_settings("group_config", {one.name: one.value for one in entries.values() if one.source == source})
 
     def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None:
-        entries = [
-            kafka.ConfigEntry(
-                name.replace("_", "."), config.as_text(value),
-                incremental_operation=kafka.AlterConfigOpType.DELETE if value is None else kafka.AlterConfigOpType.SET,
-            )
-            for name, value in changes.items()
-        ]  # fmt: skip
-        resource = kafka.ConfigResource(kafka.ResourceType.GROUP, group_id, incremental_configs=entries)
+        texts = {name.replace("_", "."): None if one is None else config.as_text(one) for name, one in changes.items()}
+        resource = config_changes(kafka.ResourceType.GROUP, group_id, texts)
         self._cluster.request(f"altering group {group_id!r}", "incremental_alter_configs", [resource])
 
         def is_visible() -> bool:
@@ -271,12 +264,16 @@ def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: Metada
     (found,) = cluster.request(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", request).values()
     committed = {(one.topic, one.partition): one.offset for one in found.topic_partitions if one.offset >= 0}
     metadata = metadata_of(group.group_id) if committed else {}
-    offsets = {
-        topic_partition: (offset, metadata.get(topic_partition, "")) for topic_partition, offset in committed.items()
-    }
     partitions = []
-    for name in sorted({topic_partition[0] for topic_partition in (*owners, *offsets)}):
-        partitions += _partitions(topics, name, owners, offsets)
+    for name in sorted({topic_partition[0] for topic_partition in (*owners, *committed)}):
+        try:
+            topic = topics.get(name)
+        except UnknownTopicError:  # it was deleted
+            continue
+        for number, (start, end) in topics.bounds(topic, range(topic.partition_count)).items():
+            at = committed.get(key := (name, number))
+            lag, text = (None, "") if at is None else (max(0, end - at), metadata.get(key, ""))
+            partitions.append(GroupPartition(name, number, owners.get(key), at, end, lag, None, start, text))
     state, kind = group.state.name.capitalize(), group.type.name.capitalize()
     return GroupInfo(
         group.group_id, state, NO_EPOCH, group.partition_assignor, members, tuple(partitions),
@@ -297,19 +294,3 @@ def _member(member: Any) -> GroupMember:
         topic_partitions,
         topic_partitions,
     )
-
-
-def _partitions(
-    topics: Topics, name: str, owners: dict[Any, str], offsets: dict[PartitionKey, Any]
-) -> list[GroupPartition]:
-    """Return a topic's partitions, or none if it was deleted."""
-    try:
-        topic = topics.get(name)
-    except UnknownTopicError:
-        return []
-    found = []
-    for number, (start, end) in topics.bounds(topic, range(topic.partition_count)).items():
-        at, metadata = offsets.get((name, number), (None, ""))
-        lag = None if at is None else max(0, end - at)
-        found.append(GroupPartition(name, number, owners.get((name, number)), at, end, lag, None, start, metadata))
-    return found

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 import confluent_kafka
 import confluent_kafka.admin
 from confluent_kafka import KafkaError, KafkaException, TopicCollection, TopicPartition
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
 from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
@@ -292,6 +293,11 @@ class KafkaCluster:
             lambda seconds: self.request_once(what, method, *arguments, request_timeout=seconds, **options)
         )
 
+    def configs(self, what: str, kind: ResourceType, name: str) -> dict[str, Any]:
+        """Return the library's entries for the settings of a topic, group or broker, by name."""
+        (entries,) = self.request(what, "describe_configs", [ConfigResource(kind, name)]).values()
+        return dict(entries)
+
     def request_once(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:
         """Call a method of `admin` that must not take effect twice, and return its results by key.
 
@@ -395,6 +401,15 @@ def topic_id_of(description: Any) -> bytes:
     """Return a topic's id as bytes, as a store represents it."""
     found = description.topic_id
     return struct.pack(">qq", found.get_most_significant_bits(), found.get_least_significant_bits())
+
+
+def config_changes(kind: ResourceType, name: str, changes: Mapping[str, str | None]) -> ConfigResource:
+    """Return a resource for `incremental_alter_configs`. None restores a setting's default."""
+    resource = ConfigResource(kind, name)
+    for setting, text in changes.items():
+        operation = AlterConfigOpType.DELETE if text is None else AlterConfigOpType.SET
+        resource.add_incremental_config(ConfigEntry(setting, text or "", incremental_operation=operation))
+    return resource
 
 
 def _is_refusal(error: KafkaError) -> bool:

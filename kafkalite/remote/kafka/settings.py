@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import cache, partial
 from typing import Final
 
-from confluent_kafka.admin import ConfigResource, ConfigSource, ResourceType
+from confluent_kafka.admin import ConfigSource, ResourceType
 
 from kafkalite.config import SETTINGS
 from kafkalite.errors import KafkaliteError, StorePermissionError
@@ -75,9 +75,9 @@ def _default(setting: DescribeConfigsResourceResult, broker: Callable[[], Mappin
 
 def _broker_settings(cluster: KafkaCluster) -> dict[str, str | None]:
     """Return the settings of one broker, or none if the user is not authorized to see them."""
-    resource = ConfigResource(ResourceType.BROKER, str(min(cluster.node_ids())))
+    node_id = min(cluster.node_ids())
     try:
-        (entries,) = cluster.request("settings of a broker", "describe_configs", [resource]).values()
+        entries = cluster.configs("settings of a broker", ResourceType.BROKER, str(node_id))
     except StorePermissionError:
         return {}
     return {name: entry.value for name, entry in entries.items()}

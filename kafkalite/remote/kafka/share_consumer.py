@@ -18,7 +18,7 @@ from kafkalite.errors import InvalidRequestError, StorePermissionError, Unsuppor
 from kafkalite.model import TopicPartition
 from kafkalite.noop import never
 from kafkalite.remote.failure import failure, translated, unsupported
-from kafkalite.remote.kafka.cluster import CALL_SECONDS, KafkaCluster
+from kafkalite.remote.kafka.cluster import CALL_SECONDS, KafkaCluster, config_changes
 from kafkalite.remote.kafka.reader import run_of
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -74,14 +74,9 @@ class KafkaShareMember:
 
     # Joining
 
-    def _configs(self, kind: kafka.ResourceType, name: str) -> Mapping[str, Any]:
-        resource = kafka.ConfigResource(kind, name)
-        entries: Mapping[str, Any] = self._cluster.request(self._name, "describe_configs", [resource])[resource]
-        return entries
-
     def _group_configs(self) -> Mapping[str, Any]:
         try:
-            return self._configs(kafka.ResourceType.GROUP, self._config.group_id)
+            return self._cluster.configs(self._name, kafka.ResourceType.GROUP, self._config.group_id)
         except InvalidRequestError:  # this broker has no settings per group
             return {}
 
@@ -91,7 +86,8 @@ class KafkaShareMember:
             entry = entries.get(setting)
             if entry is None:  # the broker has one value for all groups
                 broker = self._cluster.outcome(self._cluster.admin.describe_cluster(), self._name).nodes[0]
-                entry = self._configs(kafka.ResourceType.BROKER, str(broker.id)).get(f"group.{setting}")
+                of_broker = self._cluster.configs(self._name, kafka.ResourceType.BROKER, str(broker.id))
+                entry = of_broker.get(f"group.{setting}")
             if entry is None:
                 raise UnsupportedError(
                     f"{self._cluster.name} does not report its group.{setting}, so {name} is unknown"
@@ -104,14 +100,14 @@ class KafkaShareMember:
 
     def _configure_group(self) -> None:
         entries = self._group_configs()
-        changes = [
-            kafka.ConfigEntry(name, value, incremental_operation=kafka.AlterConfigOpType.SET)
+        changes = {
+            name: value
             for name, value in GROUP_CONFIGS.items()
             if name in entries and entries[name].source != kafka.ConfigSource.GROUP_CONFIG.value
-        ]
+        }
         if not changes:
             return
-        resource = kafka.ConfigResource(kafka.ResourceType.GROUP, self._config.group_id, incremental_configs=changes)
+        resource = config_changes(kafka.ResourceType.GROUP, self._config.group_id, changes)
         try:
             self._cluster.request(self._name, "incremental_alter_configs", [resource])
         except StorePermissionError as error:
@@ -121,7 +117,7 @@ class KafkaShareMember:
 
         def is_visible() -> bool:
             found = self._group_configs()
-            return all(found[one.name].value == one.value for one in changes)
+            return all(found[name].value == value for name, value in changes.items())
 
         self._cluster.await_change(is_visible, self._name)
 

@@ -4,14 +4,12 @@ A topic's state is a `TopicState` like a store's, so records and settings are va
 the time of the lookup, in seconds.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from confluent_kafka import IsolationLevel, KafkaError, TopicCollection, TopicPartition
 from confluent_kafka.admin import (
-    AlterConfigOpType,
-    ConfigEntry,
-    ConfigResource,
     NewPartitions,
     NewTopic,
     OffsetSpec,
@@ -32,9 +30,9 @@ from kafkalite.errors import (
 from kafkalite.model import INTERNAL_TOPICS, SettingInfo
 from kafkalite.remote.connection import ClusterConnection
 from kafkalite.remote.failure import code_of, unsupported
-from kafkalite.remote.kafka.cluster import KafkaCluster, topic_id_of
+from kafkalite.remote.kafka.cluster import KafkaCluster, config_changes, topic_id_of
 from kafkalite.remote.kafka.settings import describe_settings
-from kafkalite.remote.offsets import NO_RECORD
+from kafkalite.remote.offsets import EARLIEST, LATEST, NO_RECORD, bounds, offsets_for_time
 from kafkalite.system import clock
 
 METADATA_SECONDS: Final = 300
@@ -64,6 +62,10 @@ class KafkaTopics:
         self._cluster = cluster
         self._connection = connection
         self._states = RemoteTopicStates(METADATA_SECONDS)
+        look_up = partial(_list_offsets, cluster)
+        self.bounds = partial(bounds, look_up, is_committed=False)
+        self.stable_bounds = partial(bounds, look_up, is_committed=True)
+        self.offsets_for_time = partial(offsets_for_time, look_up)
 
     def names(self) -> list[str]:
         """Return the sorted names of all topics except Kafka's internal ones."""
@@ -80,7 +82,6 @@ class KafkaTopics:
         return describe_settings(self._cluster, self._connection, topic.name)
 
     def _describe(self, name: str, *, needs_settings: bool) -> TopicState:
-        resource = ConfigResource(ResourceType.TOPIC, name)
         try:
             found = self._cluster.request(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
         except UnknownTopicError as error:
@@ -88,7 +89,7 @@ class KafkaTopics:
                 f"there is no topic {name!r} in {self._cluster.name}: create it with store.topic({name!r})"
             ) from error
         try:
-            (entries,) = self._cluster.request(f"settings of topic {name!r}", "describe_configs", [resource]).values()
+            entries = self._cluster.configs(f"settings of topic {name!r}", ResourceType.TOPIC, name)
         except StorePermissionError:  # this user may still be allowed to read and write
             if needs_settings:
                 raise
@@ -137,12 +138,8 @@ class KafkaTopics:
             self._cluster.request_once(
                 f"altering {topic.name!r}", "create_partitions", [NewPartitions(topic.name, partitions)]
             )
-        if _kafka_configs(settings):
-            entries = [
-                ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
-                for name, value in _kafka_configs(settings).items()
-            ]
-            resource = ConfigResource(ResourceType.TOPIC, topic.name, incremental_configs=entries)
+        if changes := _kafka_configs(settings):
+            resource = config_changes(ResourceType.TOPIC, topic.name, changes)
             self._cluster.request_once(f"altering topic {topic.name!r}", "incremental_alter_configs", [resource])
         wanted, settings = partitions or 0, config.normalized(settings)
 
@@ -165,56 +162,35 @@ class KafkaTopics:
     def delete_key(self, topic: TopicState, key: bytes) -> int:
         raise unsupported("delete_key()", "append a tombstone to a compacted topic, or use a kafkalite store or server")
 
-    def _offsets(
-        self,
-        topic: TopicState,
-        partitions: Iterable[int],
-        wanted: OffsetSpec,
-        isolation: IsolationLevel = IsolationLevel.READ_COMMITTED,
-    ) -> dict[int, int]:
-        request = {TopicPartition(topic.name, number): wanted for number in partitions}
-        if not request:
-            return {}
-        what = f"offsets of topic {topic.name!r}"
-
-        def look_up(seconds: float) -> dict[int, int]:
-            found = self._cluster.request_once(
-                what, "list_offsets", request, isolation_level=isolation, request_timeout=seconds
-            )
-            if any(one.offset < NO_RECORD for one in found.values()):  # -1001 without an error, when the leader changes
-                raise KafkaTimeoutError(f"{self._cluster.name}: {what}: a partition has no leader")
-            return {topic_partition.partition: one.offset for topic_partition, one in found.items()}
-
-        try:
-            return self._cluster.with_retries(look_up)
-        except UnknownPartitionError:  # librdkafka's cached metadata may predate partitions that were added
-            self._cluster.request(what, "describe_topics", TopicCollection([topic.name]))
-            return self._cluster.with_retries(look_up)
-
-    def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
-        return self._bounds(topic, partitions, IsolationLevel.READ_UNCOMMITTED)
-
-    def stable_bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
-        return self._bounds(topic, partitions, IsolationLevel.READ_COMMITTED)
-
-    def _bounds(
-        self, topic: TopicState, partitions: Sequence[int], level: IsolationLevel
-    ) -> dict[int, tuple[int, int]]:
-        ends = self._offsets(topic, partitions, OffsetSpec.latest(), level)
-        starts = self._offsets(topic, partitions, OffsetSpec.earliest())
-        return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
-
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
         return ()  # a cluster refuses delays
 
     def scheduled_count(self, topic: TopicState) -> int:
         return 0
 
-    def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
-        """Return each partition's first offset at or after a timestamp, or its end offset if there is none."""
-        ends = self._offsets(topic, partitions, OffsetSpec.latest())
-        found = self._offsets(topic, partitions, OffsetSpec.for_timestamp(max(0, timestamp_ms)))
-        return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
+
+def _list_offsets(
+    cluster: KafkaCluster, topic: TopicState, partitions: Sequence[int], timestamp_ms: int, is_committed: bool
+) -> dict[int, int]:
+    ends = {LATEST: OffsetSpec.latest(), EARLIEST: OffsetSpec.earliest()}
+    wanted = ends[timestamp_ms] if timestamp_ms in ends else OffsetSpec.for_timestamp(timestamp_ms)
+    isolation = IsolationLevel.READ_COMMITTED if is_committed else IsolationLevel.READ_UNCOMMITTED
+    request = {TopicPartition(topic.name, number): wanted for number in partitions}
+    if not request:
+        return {}
+    what = f"offsets of topic {topic.name!r}"
+
+    def look_up(seconds: float) -> dict[int, int]:
+        found = cluster.request_once(what, "list_offsets", request, isolation_level=isolation, request_timeout=seconds)
+        if any(one.offset < NO_RECORD for one in found.values()):  # -1001 without an error, when the leader changes
+            raise KafkaTimeoutError(f"{cluster.name}: {what}: a partition has no leader")
+        return {topic_partition.partition: one.offset for topic_partition, one in found.items()}
+
+    try:
+        return cluster.with_retries(look_up)
+    except UnknownPartitionError:  # librdkafka's cached metadata may predate partitions that were added
+        cluster.request(what, "describe_topics", TopicCollection([topic.name]))
+        return cluster.with_retries(look_up)
 
 
 def _same(topic: TopicState, now: TopicState) -> TopicState:

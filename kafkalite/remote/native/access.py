@@ -31,11 +31,8 @@ class ServerAccess:
 
     def _can_log_in(self, mechanism: str, name: str, password: str) -> bool:
         with contextlib.closing(self._connection.as_user(mechanism, name, password)) as connection:
-            retries = Retries(connection, LOGIN_SECONDS)
-            while True:
-                try:
-                    with retries, connection.link(retries.deadline):
-                        return True
-                except AuthenticationError:
-                    return False
-                retries.wait()
+            try:
+                Retries(connection, LOGIN_SECONDS).run(connection.open_leader).close()
+            except AuthenticationError:
+                return False
+        return True

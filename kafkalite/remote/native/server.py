@@ -5,6 +5,7 @@ A method of `Topics` or `Admin` that is not implemented here is sent to the serv
 
 import contextlib
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend import Admin, Topics
@@ -19,7 +20,7 @@ from kafkalite.remote.kafka.admin import KafkaAdmin
 from kafkalite.remote.kafka.topics import RemoteTopicStates
 from kafkalite.remote.native import extensions
 from kafkalite.remote.native.access import ServerAccess
-from kafkalite.remote.offsets import EARLIEST, LATEST, NO_RECORD, list_offsets
+from kafkalite.remote.offsets import bounds, list_offsets, offsets_for_time
 from kafkalite.stats import PartitionStats
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -42,6 +43,10 @@ class ServerTopics:
     def __init__(self, connection: ClusterConnection) -> None:
         self._connection = connection
         self._states = RemoteTopicStates(METADATA_SECONDS)
+        look_up = partial(list_offsets, connection)
+        self.bounds = partial(bounds, look_up, is_committed=False)
+        self.stable_bounds = partial(bounds, look_up, is_committed=True)
+        self.offsets_for_time = partial(offsets_for_time, look_up)
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         return _forwarded(getattr(Topics, name), self._connection)
@@ -80,24 +85,6 @@ class ServerTopics:
                 check_row(key, value)
                 require("order of scheduled records", key > after)
         return rows
-
-    def bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
-        return self._bounds(topic, partitions, is_committed=False)
-
-    def stable_bounds(self, topic: TopicState, partitions: Sequence[int]) -> Mapping[int, tuple[int, int]]:
-        return self._bounds(topic, partitions, is_committed=True)
-
-    def _bounds(
-        self, topic: TopicState, partitions: Sequence[int], *, is_committed: bool
-    ) -> dict[int, tuple[int, int]]:
-        ends = list_offsets(self._connection, topic.name, partitions, LATEST, is_committed=is_committed)
-        starts = list_offsets(self._connection, topic.name, partitions, EARLIEST)
-        return {number: (starts[number], max(starts[number], ends[number])) for number in partitions}
-
-    def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
-        ends = list_offsets(self._connection, topic.name, partitions, LATEST)
-        found = list_offsets(self._connection, topic.name, partitions, max(0, timestamp_ms))
-        return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
 
 
 class ServerAdmin:

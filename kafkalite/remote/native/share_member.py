@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, Fetched, ShareConfig, ShareEnds
 from kafkalite.common.shapes import require
-from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import FencedMemberError, KafkaTimeoutError, NotLeaderError
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records import batch
@@ -52,7 +51,7 @@ class ServerShareMember:
         self._group_id = config.group_id
         self._sources = {source.topic.name: source for source in config.sources}
         self._settings = ShareSettings(
-            topics=[_topic(source.topic) for source in config.sources],
+            topics=[ShareTopic(name=source.topic.name, topic_id=source.topic.topic_id) for source in config.sources],
             max_delivery_count=config.max_delivery_count,
             acquire_timeout_ms=config.acquire_timeout_ms,
             dead_letter=None
@@ -66,12 +65,7 @@ class ServerShareMember:
         lifecycle.reset_in_child(self._disconnect)
 
     def join(self) -> None:
-        retries = Retries(self._connection, DEFAULT_TIMEOUT)
-        while True:
-            with retries:
-                self._join(retries.deadline)
-                return
-            retries.wait()
+        Retries(self._connection, DEFAULT_TIMEOUT).run(self._join)
 
     def _join(self, deadline: Deadline) -> None:
         self._link = link = self._connection.open_leader(deadline)
@@ -220,10 +214,6 @@ class ServerShareMember:
 
     def _request(self, action: ShareAction, **fields: Any) -> ShareRequest:
         return ShareRequest(action=action, group_id=self._group_id, settings=self._settings, **fields)
-
-
-def _topic(topic: TopicState) -> ShareTopic:
-    return ShareTopic(name=topic.name, topic_id=topic.topic_id)
 
 
 def _numbers(ends: ShareEnds) -> list[PartitionNumber] | None:
