@@ -53,17 +53,11 @@ class PositionSpec(NamedTuple):
             return _before_last(topic, bounds, self.value, key, is_chosen=is_chosen)
         if self.kind == "after_first":
             return {number: _after_first(topic, number, *both, self.value, key) for number, both in bounds.items()}
-        return {
-            partition: self._offset(*both, is_only_partition=len(bounds) == 1) for partition, both in bounds.items()
-        }
-
-    def _offset(self, start: int, end: int, *, is_only_partition: bool) -> int:
         if self.kind in ("earliest", "latest"):
-            return start if self.kind == "earliest" else end
-        offset: int = self.value
-        return (
-            offset if is_only_partition else min(max(start, offset), end)
-        )  # for one partition, a wrong offset is an error
+            return {number: start if self.kind == "earliest" else end for number, (start, end) in bounds.items()}
+        if len(bounds) == 1:  # for one partition, a wrong offset is an error
+            return dict.fromkeys(bounds, self.value)
+        return {number: min(max(start, self.value), end) for number, (start, end) in bounds.items()}
 
 
 def _before_last(

@@ -23,6 +23,7 @@ import base64
 import json
 import re
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kafkalite import Record
@@ -237,18 +238,23 @@ _NAMES: Final = {"v": "value", "k": "key", "p": "partition", "t": "topic", "d": 
 def _decoder(part: FormatField) -> Callable[[bytes], Any]:
     if part.letter in "kv" and part.modifier in _DECODERS:
         return _DECODERS[part.modifier]
-    plain = {"t": _utf8, "p": _whole_number, "d": _whole_number, "h": _header_list}
+    plain: dict[str, Callable[[bytes], Any]] = {"t": _utf8, "p": _whole_number, "d": _whole_number, "h": _header_list}
     if part.letter in plain and part.modifier is None:
         return plain[part.letter]
     shown = f"%{part.letter}" + (f"{{{part.modifier}}}" if part.modifier is not None else "")
     raise FormatError(f"{shown} cannot be read: use %k %v (and {{hex}}, {{base64}}), %t %p %d %h")
 
 
-def _unhex(text: bytes) -> bytes:
+def _converted(convert: Callable[[bytes], Any], expected: str, text: bytes) -> Any:
     try:
-        return bytes.fromhex(text.decode("ascii"))
+        return convert(text)
     except ValueError:
-        raise FormatError(f"{_shown(text)} is not hexadecimal") from None
+        raise FormatError(f"{text[:40].decode('utf-8', 'backslashreplace')!r} is not {expected}") from None
+
+
+_unhex = partial(_converted, lambda text: bytes.fromhex(text.decode("ascii")), "hexadecimal")
+_whole_number = partial(_converted, int, "an integer")
+_utf8 = partial(_converted, bytes.decode, "UTF-8")
 
 
 def unbase64(text: bytes | str) -> bytes:
@@ -262,20 +268,6 @@ def unbase64(text: bytes | str) -> bytes:
 _DECODERS: Final[dict[str | None, Callable[[bytes], bytes]]] = {None: bytes, "hex": _unhex, "base64": unbase64}
 
 
-def _whole_number(text: bytes) -> int:
-    try:
-        return int(text)
-    except ValueError:
-        raise FormatError(f"{_shown(text)} is not an integer") from None
-
-
-def _utf8(text: bytes) -> str:
-    try:
-        return text.decode()
-    except UnicodeDecodeError:
-        raise FormatError(f"{_shown(text)} is not UTF-8") from None
-
-
 def _header_list(text: bytes) -> tuple[tuple[str, bytes | None], ...]:
     return tuple(header(_utf8(pair)) for pair in text.split(b",") if pair)
 
@@ -286,10 +278,6 @@ def header(text: str) -> tuple[str, bytes | None]:
     if not found:
         raise FormatError(f"{text!r} is not a header: write name=value")
     return found[1], None if found[2] is None else found[2].encode()
-
-
-def _shown(text: bytes) -> str:
-    return repr(text[:40].decode("utf-8", "backslashreplace"))
 
 
 # JSON lines

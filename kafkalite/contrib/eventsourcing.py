@@ -231,9 +231,7 @@ class ApplicationRecorder(AggregateRecorder, persistence.ApplicationRecorder):
     @_translated_errors()
     def subscribe(self, gt: int | None = None, topics: Sequence[str] = ()) -> persistence.Subscription[Any]:
         """Return an iterator of the events with ids above `gt`, which waits for new ones until it is stopped."""
-        start = max(0, min(gt or 0, self.topic.end_offsets()[0]))
-        records = self.topic.read(0, start=start, until=None, timeout=STOP_CHECK_SECONDS)
-        return _Subscription(self, gt, topics, records, self._id_type)
+        return _Subscription(self, gt, topics, self._id_type)
 
 
 def _notification(record: Record[Any, bytes], id_type: type[UUID | str]) -> Notification:
@@ -243,17 +241,11 @@ def _notification(record: Record[Any, bytes], id_type: type[UUID | str]) -> Noti
 
 
 class _Subscription(persistence.Subscription[ApplicationRecorder]):
-    def __init__(
-        self,
-        recorder: ApplicationRecorder,
-        gt: int | None,
-        topics: Sequence[str],
-        records: Iterator[Record[str, bytes]],
-        id_type: type[UUID | str],
-    ) -> None:
+    def __init__(self, recorder: ApplicationRecorder, gt: int | None, topics: Sequence[str], id_type: type) -> None:
         super().__init__(recorder, gt, topics)
-        self._records = records
         self._id_type = id_type
+        start = max(0, min(gt or 0, recorder.topic.end_offsets()[0]))
+        self._records = recorder.topic.read(0, start=start, until=None, timeout=STOP_CHECK_SECONDS)
 
     def __next__(self) -> Notification:
         while not self._has_been_stopped:

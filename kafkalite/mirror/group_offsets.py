@@ -20,7 +20,9 @@ Committed = dict[str, dict[TopicPartition, int]]
 class GroupOffsetSync:
     """The groups of one mirror."""
 
-    def __init__(self, source: Store, target: Store) -> None:
+    def __init__(self, source: Store, target: Store, topics: Mapping[str, MirroredTopic]) -> None:
+        """`topics` are those of the session, which updates them in place."""
+        self._topics = topics
         self._source = source
         self._target = target
         self._synced: Committed = {}
@@ -34,17 +36,17 @@ class GroupOffsetSync:
         """Return the offsets that groups have committed in the source."""
         return _committed(self._source.admin.groups())
 
-    def changed(self, committed: Committed, topics: Mapping[str, MirroredTopic]) -> Committed:
+    def changed(self, committed: Committed) -> Committed:
         """Return the offsets that need to be translated."""
         return {
             group_id: updates
             for group_id, offsets in committed.items()
-            if (updates := self._changed(group_id, offsets, topics))
+            if (updates := self._changed(group_id, offsets))
         }
 
-    def sync(self, changed: Committed, topics: Mapping[str, MirroredTopic]) -> None:
+    def sync(self, changed: Committed) -> None:
         """Commit the translated offsets in the target."""
-        for name in {one.topic for offsets in changed.values() for one in offsets if topics[one.topic].is_merged}:
+        for name in {one.topic for offsets in changed.values() for one in offsets if self._topics[one.topic].is_merged}:
             self._merged.add(name)
             rarely.warning(
                 "group offsets of topic %r are not mirrored: its copy has other sources or fewer partitions", name
@@ -54,32 +56,24 @@ class GroupOffsetSync:
         active = {group.group_id for group in groups if group.members}
         for group_id, offsets in changed.items():
             if group_id not in active:
-                self._commit(group_id, offsets, in_target.get(group_id, {}), topics)
+                self._commit(group_id, offsets, in_target.get(group_id, {}))
 
-    def _changed(
-        self, group_id: str, offsets: dict[TopicPartition, int], topics: Mapping[str, MirroredTopic]
-    ) -> dict[TopicPartition, int]:
+    def _changed(self, group_id: str, offsets: dict[TopicPartition, int]) -> dict[TopicPartition, int]:
         synced = self._synced.get(group_id, {})
         return {
             topic_partition: offset
             for topic_partition, offset in offsets.items()
             if synced.get(topic_partition) != offset
-            and topic_partition.topic in topics
+            and topic_partition.topic in self._topics
             and topic_partition.topic not in self._merged
-            and topic_partition.partition < len(topics[topic_partition.topic].partitions)
+            and topic_partition.partition < len(self._topics[topic_partition.topic].partitions)
         }
 
-    def _commit(
-        self,
-        group_id: str,
-        offsets: dict[TopicPartition, int],
-        in_target: dict[TopicPartition, int],
-        topics: Mapping[str, MirroredTopic],
-    ) -> None:
+    def _commit(self, group_id: str, offsets: dict[TopicPartition, int], in_target: dict[TopicPartition, int]) -> None:
         written = self._written.setdefault(group_id, {})
         updates, synced = {}, {}
         for topic_partition, offset in offsets.items():
-            topic = topics[topic_partition.topic]
+            topic = self._topics[topic_partition.topic]
             if topic.is_merged:
                 continue
             translated, is_final = topic.offset_in_copy(topic_partition.partition, offset)

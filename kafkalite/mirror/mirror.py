@@ -256,7 +256,7 @@ class MirrorSession:
         """The topics that are not copied, because their progress cannot be read."""
         self._known: StoredProgress | None = None
         """The last read of the progress topic."""
-        self._groups = GroupOffsetSync(source, target)
+        self._groups = GroupOffsetSync(source, target, self._topics)
         self._commit_bytes = COMMIT_BYTES
         if not is_cluster(target):
             self._commit_bytes = min(COMMIT_BYTES, target.settings["max_commit_bytes"] // 2)
@@ -279,7 +279,7 @@ class MirrorSession:
             is_idle = not self._copy(stop)
             for topic in self._topics.values():
                 topic.finish_creation()
-            if committed and (changed := self._groups.changed(committed, self._topics)):
+            if committed and (changed := self._groups.changed(committed)):
                 self._sync_groups(changed, stop, OPEN_TRANSACTION_SECONDS if until else GROUP_SECONDS)
             self._report(0, self._lag())
             if until == "end" and self._malformed:
@@ -360,7 +360,7 @@ class MirrorSession:
             rarely.warning("group offsets are not mirrored yet: %s", error)
             return
         self._find_other_sources()
-        self._groups.sync(changed, self._topics)
+        self._groups.sync(changed)
 
     def _check_no_loop(self, names: set[str]) -> None:
         """Raise `TopicSettingsError` for a topic that is mirrored from the target into the source."""

@@ -10,6 +10,7 @@ A map has at most `MAX_RUNS` runs. Beyond that, it drops every second run of the
 map exactly, and old ones map to an earlier record.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
@@ -54,10 +55,6 @@ class OffsetTranslator:
 
         An offset before the first run maps to the start of that run.
         """
-        nearest = self.runs[0]
-        for run in self.runs:
-            if run.source > offset:
-                break
-            nearest = run
+        nearest = self.runs[max(0, bisect_right(self.runs, offset, key=lambda run: run.source) - 1)]
         ahead = min(max(0, offset - nearest.source), nearest.records)
         return nearest.source + ahead, nearest.target + ahead

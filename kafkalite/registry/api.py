@@ -224,8 +224,7 @@ def _delete_subject(subjects: RegistryState, request: Request) -> Outcome:
     (subject,) = request.path
     _check_writable(subjects, subject)
     live, versions = subjects.versions(subject), subjects.versions(subject, deleted=True)
-    if not versions:
-        raise ApiError(api_error.SUBJECT_NOT_FOUND, f"Subject '{subject}' not found.")
+    subjects.version(subject, None, deleted=True)  # raises for an unknown subject
     if request.flag("permanent"):
         if live:
             raise ApiError(

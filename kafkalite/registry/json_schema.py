@@ -142,11 +142,8 @@ class _Proof:
         match goal.keyword:
             case "type":
                 rejected = " or ".join(sorted(types - goal.value))
-                return (
-                    (f": the type {rejected} is rejected" if goal.value else ": no value is allowed")
-                    if rejected
-                    else None
-                )
+                problem = f": the type {rejected} is rejected" if goal.value else ": no value is allowed"
+                return problem if rejected else None
             case "required":
                 missing = goal.value - _required(premises)
                 return f": the property {min(missing)!r} is required" if missing else None

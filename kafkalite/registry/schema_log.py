@@ -51,11 +51,9 @@ class SchemaLog:
                     stack.enter_context(self._write_lock)
                 keys, values = zip(*changes, strict=True)
                 self._pending_offset = end
-                try:
+                is_appended = False
+                with contextlib.suppress(OffsetConflictError):
                     topic.append_many(values, keys=keys, expected_end_offset=end)
-                except OffsetConflictError:
-                    is_appended = False
-                else:
                     is_appended = True
                 self._store.flush()  # clients keep ids forever; this also makes others' appends visible
                 self._pending_offset = None

@@ -1,13 +1,13 @@
 """`kafkalite check`: verify a whole store, and report damage."""
 
-import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import rich_click as click
 
 import kafkalite
-from kafkalite.cli.app import FAILED, examples
+from kafkalite.cli.app import examples, fail
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.cli.output import print_fields, print_heading, print_json, print_line, print_message, print_table, size
@@ -35,7 +35,7 @@ def check(store: str, *, as_json: bool) -> None:
     else:
         _print(store, report)
     if not report.ok:
-        sys.exit(FAILED)
+        fail()
 
 
 def report_as_json(store: str, report: Report) -> dict[str, Any]:
@@ -74,6 +74,14 @@ def print_lost(heading: str, lost: Any) -> None:
         print_table(LOST_COLUMNS, rows, right=NUMBERS)
 
 
+def print_section(heading: str, lines: Sequence[object]) -> None:
+    """Print lines under a heading, if there are any."""
+    if lines:
+        print_heading(heading)
+        for line in lines:
+            print_line(str(line))
+
+
 def _print(store: str, report: Report) -> None:
     print_fields(
         {
@@ -88,10 +96,7 @@ def _print(store: str, report: Report) -> None:
             "logs": report.logs,
         }
     )
-    if report.problems:
-        print_heading("Cannot be opened" if report.cannot_open else "Problems")
-        for problem in report.problems:
-            print_line(problem)
+    print_section("Cannot be opened" if report.cannot_open else "Problems", report.problems)
     print_lost("Lost in an earlier repair", report.lost)
     for line in report.notes:
         print_message(line)

@@ -2,7 +2,6 @@
 
 import contextlib
 import signal
-import sys
 import threading
 from collections.abc import Callable
 
@@ -11,7 +10,7 @@ from click import get_current_context
 
 import kafkalite
 from kafkalite.cli import output
-from kafkalite.cli.app import FAILED, LazyGroup, examples
+from kafkalite.cli.app import LazyGroup, examples, fail
 from kafkalite.cli.backup_options import MakeUploader, backup_options, last_upload_failed
 from kafkalite.cli.commands.serve import SecurityOptions, start_registry
 from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
@@ -203,7 +202,7 @@ def status(address: str, *, secret: Secret | None, as_json: bool) -> None:
         output.print_table(["host", "role", "in sync", "epoch", "published", "version", "problem"], rows)
     if degraded := [row.host for row in rows if row.problem]:
         output.print_message(f"the cluster is degraded: check {', '.join(degraded)}")
-        sys.exit(FAILED)
+        fail()
 
 
 @cluster.command(

@@ -212,7 +212,7 @@ def _scans(
         begin = start.kind if is_whole else resolve(start)  # a mapping would exclude partitions added later
         finish = None if follow else "end" if until is None else resolve(until)
         if partitions and (key is not None or not isinstance(begin, dict)):
-            yield from (ReadRange(topic, number, begin, _part(finish, number), key) for number in wanted)
+            yield from (ReadRange(topic, number, begin, finish, key) for number in wanted)
         else:
             yield ReadRange(topic, None, begin, finish, key)
 
@@ -223,10 +223,6 @@ def _latest(opened: kafkalite.Store, names: Sequence[str], key: bytes | None) ->
         topic = get_topic(opened, name)
         found = topic.items() if key is None else filter(None, [topic.get(key)])
         yield from ([record] for record in found)
-
-
-def _part(finish: Any, partition: int) -> Any:
-    return finish[partition] if isinstance(finish, dict) else finish
 
 
 def _all(scans: Sequence[ReadRange], *, follow: bool) -> Iterator[Batch]:

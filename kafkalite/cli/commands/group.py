@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import Any
 
 import rich_click as click
@@ -109,16 +110,12 @@ def _print(found: kafkalite.GroupInfo) -> None:
         ]
         output.print_table(["MEMBER", "CLIENT", "INSTANCE", "EPOCH", "PARTITIONS"], rows, right=["EPOCH", "PARTITIONS"])
     output.print_heading("partitions")
-    partitions: list[tuple[object, ...]] = [
-        (one.topic, str(one.partition), one.committed, one.end, one.lag) for one in found.partitions
-    ]
     if found.type == "Share":
-        columns = ["TOPIC", "PARTITION", "START", "END", "LAG", "IN-FLIGHT", "DELAYED"]
-        last: list[tuple[object, ...]] = [(one.in_flight, one.delayed) for one in found.partitions]
+        columns, last = ["TOPIC", "PARTITION", "START", "END", "LAG", "IN-FLIGHT", "DELAYED"], ["in_flight", "delayed"]
     else:
-        columns = ["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"]
-        last = [(one.owner,) for one in found.partitions]
-    shown = [(*row, *more) for row, more in zip(partitions, last, strict=True)]
+        columns, last = ["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"], ["owner"]
+    progress = attrgetter("committed", "end", "lag", *last)
+    shown = [(one.topic, str(one.partition), *progress(one)) for one in found.partitions]
     output.print_table(columns, shown, right=[*columns[1:5], "IN-FLIGHT", "DELAYED"])
 
 

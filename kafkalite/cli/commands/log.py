@@ -84,7 +84,9 @@ def _show(found: Frame, logs: LogNames, *, records: bool, as_json: bool) -> None
         return
     output.print_line(_line(_cells(found, logs)))
     if records and found.length:
-        _show_records(found)
+        for offset, stamp, key, value in _rows(found):
+            time = output.format_timestamp(stamp)
+            output.print_line(f"  | offset {offset}  {time}  key {_shown(key)}  value {_shown(value)}")
 
 
 def _line(cells: Sequence[str]) -> str:
@@ -152,13 +154,6 @@ def _rows(found: Frame) -> Iterator[tuple[int, int, bytes | None, bytes | None]]
     for offset, stamp, key, value, _ in zip(*batch.decode(found.batch)[1], strict=True):
         is_hidden = value is not None and found.log_id == CATALOG_LOG and is_secret(key)
         yield offset, stamp, key, b"(hidden)" if is_hidden else value
-
-
-def _show_records(found: Frame) -> None:
-    for offset, stamp, key, value in _rows(found):
-        output.print_line(
-            f"  | offset {offset}  {output.format_timestamp(stamp)}  key {_shown(key)}  value {_shown(value)}"
-        )
 
 
 def _shown(data: bytes | None) -> str:

@@ -1,15 +1,13 @@
 """`kafkalite repair`: make a damaged store usable again, keep the original, and list what is lost."""
 
-import sys
-
 import rich_click as click
 
 import kafkalite
-from kafkalite.cli.app import FAILED, examples
+from kafkalite.cli.app import examples, fail
 from kafkalite.cli.command import StoreCommand
-from kafkalite.cli.commands.check import lost_as_json, print_lost
+from kafkalite.cli.commands.check import lost_as_json, print_lost, print_section
 from kafkalite.cli.options import json_option, store_argument
-from kafkalite.cli.output import print_fields, print_heading, print_json, print_line, print_message, print_table, size
+from kafkalite.cli.output import print_fields, print_heading, print_json, print_message, print_table, size
 from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.storage.repair.repair import RepairReport
 
@@ -43,7 +41,7 @@ def repair(store: str, *, dry_run: bool, as_json: bool) -> None:
     else:
         _print(report)
     if dry_run and not report.ok:
-        sys.exit(FAILED)
+        fail()
 
 
 def _fields(report: RepairReport) -> dict[str, object]:
@@ -81,18 +79,12 @@ def _print(report: RepairReport) -> None:
     if report.kept is not None:
         shown["original"] = report.kept
     print_fields(shown)
-    if report.problems:
-        print_heading("Why")
-        for line in report.problems:
-            print_line(line)
+    print_section("Why", report.problems)
     if report.damages:
         print_heading(f"Damage: {report.damaged_bytes:,} bytes")
         rows = [(str(one.segment), str(one.byte), str(one.size), one.what) for one in report.damages]
         print_table(("segment", "byte", "bytes", "what"), rows, right=("segment", "byte", "bytes"))
     print_lost("Lost", report.lost)
-    if report.torn:
-        print_heading("Partially lost commits")
-        for torn in report.torn:
-            print_line(str(torn))
+    print_section("Partially lost commits", report.torn)
     for line in report.warnings():
         print_message(line)

@@ -95,29 +95,23 @@ def _fields(view: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def _topic_columns(view: Mapping[str, Any]) -> tuple[str, ...]:
-    return KAFKA_TOPICS if view["bytes_per_s"] is None else TOPICS
+def _tables(view: Mapping[str, Any]) -> Iterator[tuple[str, tuple[str, ...], list[Any], tuple[str, ...]]]:
+    """Yield the title, the columns, the rows and the numeric columns of each table."""
+    columns = KAFKA_TOPICS if view["bytes_per_s"] is None else TOPICS
+    yield "topics", columns, [_topic_row(one, has_sizes=columns is TOPICS) for one in view["topics"]], columns[1:]
+    groups = [(one["group"], one["state"], one["members"], one["lag"], _rate(one)) for one in view["groups"]]
+    yield "groups", GROUPS, groups, GROUPS[2:]
 
 
-def _topic_rows(view: Mapping[str, Any]) -> list[tuple[object, ...]]:
-    if view["bytes_per_s"] is None:
-        return [
-            (one["topic"], one["partitions"], one.get("offsets", 0), f"{one['records_per_s']:,.0f}")
-            for one in view["topics"]
-        ]
-    return [
-        (
-            one["topic"], one["partitions"], one["records"], output.size(one["bytes"]),
-            f"{one['records_per_s']:,.0f}", output.size(one["bytes_per_s"]),
-        ) for one in view["topics"]
-    ]  # fmt: skip
+def _topic_row(topic: Mapping[str, Any], *, has_sizes: bool) -> tuple[object, ...]:
+    if not has_sizes:
+        return topic["topic"], topic["partitions"], topic.get("offsets", 0), _rate(topic)
+    size, size_per_s = output.size(topic["bytes"]), output.size(topic["bytes_per_s"])
+    return topic["topic"], topic["partitions"], topic["records"], size, _rate(topic), size_per_s
 
 
-def _group_rows(view: Mapping[str, Any]) -> list[tuple[object, ...]]:
-    return [
-        (one["group"], one["state"], one["members"], one["lag"], f"{one['records_per_s']:,.0f}")
-        for one in view["groups"]
-    ]
+def _rate(row: Mapping[str, Any]) -> str:
+    return f"{row['records_per_s']:,.0f}"
 
 
 def _print(view: Mapping[str, Any], *, as_json: bool) -> None:
@@ -125,20 +119,15 @@ def _print(view: Mapping[str, Any], *, as_json: bool) -> None:
         output.print_json(view)
     else:
         output.print_fields(_fields(view))
-        output.print_heading("topics")
-        output.print_table(_topic_columns(view), _topic_rows(view), right=_topic_columns(view)[1:])
-        output.print_heading("groups")
-        output.print_table(GROUPS, _group_rows(view), right=GROUPS[2:])
+        for title, columns, rows, numbers in _tables(view):
+            output.print_heading(title)
+            output.print_table(columns, rows, right=numbers)
         output.print_line()
     output.flush()
 
 
 def _drawn(view: Mapping[str, Any], rows: int) -> Group:
     """Draw a view, with at most `rows` rows in each table."""
-    return Group(
-        *(Text.assemble((name.ljust(9), "bold"), printable(fact)) for name, fact in _fields(view).items()),
-        "",
-        output.table_of(_topic_columns(view), _topic_rows(view)[:rows], right=_topic_columns(view)[1:]),
-        "",
-        output.table_of(GROUPS, _group_rows(view)[:rows], right=GROUPS[2:]),
-    )
+    fields = [Text.assemble((name.ljust(9), "bold"), printable(fact)) for name, fact in _fields(view).items()]
+    topics, groups = (output.table_of(columns, some[:rows], right=right) for _, columns, some, right in _tables(view))
+    return Group(*fields, "", topics, "", groups)

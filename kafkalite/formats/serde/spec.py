@@ -74,7 +74,7 @@ def _resolved(spec: Any) -> BatchSerde[Any]:
     if not isinstance(spec, type) and _has(spec, *_SINGLE):
         is_ours = _has(spec, "serialize_many", "deserialize_many") and hasattr(spec, "is_identity")
         return cast("BatchSerde[Any]", spec) if is_ours else CustomSerde(spec)
-    raise _unusable(spec)
+    raise ConfigError(f"{_shown(spec)} cannot be a topic's key= or value=: {_fix(spec)}")
 
 
 def resolve_key(spec: type[T] | Serde[T] | None, /, validate: bool = True) -> BatchSerde[Any]:
@@ -219,10 +219,6 @@ class CustomSerde(Immutable, Generic[T]):
 
 def _has(spec: object, *methods: str) -> bool:
     return all(callable(getattr(spec, method, None)) for method in methods)
-
-
-def _unusable(spec: Any) -> ConfigError:
-    return ConfigError(f"{_shown(spec)} cannot be a topic's key= or value=: {_fix(spec)}")
 
 
 def _shown(spec: Any) -> str:

@@ -163,7 +163,7 @@ def test_offsets_of_the_empty_group_id_break_no_listing(client: WireClient, stor
     with kafkalite.connect(f"kafka://{host}:{port}") as remote:
         for opened in (store, remote):
             assert [(one.group_id, one.partitions[0].committed) for one in opened.admin.groups()] == [("", 1)]
-        assert GroupOffsetSync(store, remote).committed() == {}
+        assert GroupOffsetSync(store, remote, {}).committed() == {}
 
 
 def test_administrators_see_all_groups(client: WireClient, store: kafkalite.Store) -> None:
