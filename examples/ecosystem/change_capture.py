@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 import kafkalite
 
 JARS = os.environ.get("JARS", Path(__file__).parent / "jars")
-REST = "http://127.0.0.1:8083"
+REST = os.environ.get("CONNECT_URL", "http://127.0.0.1:8083")
 ORDERS = 1000
 WORKER = """
 bootstrap.servers={bootstrap}

@@ -2,7 +2,6 @@
 
 import json
 import os
-import socket
 import subprocess
 import sys
 import time
@@ -19,6 +18,7 @@ import kafkalite
 
 from .shop import STORE_URL, Event, Job
 
+PORT = os.environ.get("SHOP_TEST_PORT", "8001")
 TIMEOUT_S = 60
 
 
@@ -41,12 +41,10 @@ def is_up(client: httpx2.Client) -> bool:
 @pytest.fixture(scope="module")
 def client() -> Iterator[httpx2.Client]:
     assert "KAFKALITE_STORE" in os.environ, "set KAFKALITE_STORE to a store that the tests may write to"
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
     with (
-        running("uvicorn", "examples.web.app:app", f"--port={port}"),
+        running("uvicorn", "examples.web.app:app", f"--port={PORT}"),
         running("examples.web.worker"),
-        httpx2.Client(base_url=f"http://127.0.0.1:{port}", timeout=TIMEOUT_S) as client,
+        httpx2.Client(base_url=f"http://127.0.0.1:{PORT}", timeout=TIMEOUT_S) as client,
     ):
         wait_until(lambda: is_up(client))
         yield client

@@ -27,8 +27,8 @@ import kafkalite
 from tests.benchmarks import report
 from tests.benchmarks.experiments import Row, percentile
 from tests.benchmarks.server import VALUE, acknowledge, produce
-from tests.kit.apache_kafka import KAFKA, VARIABLE, formatted, free_port
-from tests.kit.cluster import free_ports
+from tests.kit.apache_kafka import KAFKA, VARIABLE, formatted
+from tests.kit.ports import reserve_host_ports, reserve_port
 
 NAMES = "abc"
 MARK: Final = "<!-- replicas: `python -m tests.benchmarks.replicas --markdown` writes what follows -->"
@@ -60,7 +60,7 @@ Commands = Mapping[int, Sequence[str]]
 
 def hosts(directory: Path) -> Commands:
     """Three hosts, which start an etcd each."""
-    ports = {name: free_ports() for name in NAMES}
+    ports = {name: reserve_host_ports() for name in NAMES}
     peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
     run = (sys.executable, "-m", "kafkalite", "cluster", "run")
     return {port: (*run, f"{directory / name}/", "--name", name, "--peers", peers) for name, port in ports.items()}
@@ -68,14 +68,14 @@ def hosts(directory: Path) -> Commands:
 
 def alone(directory: Path) -> Commands:
     """A server with the same durability as a host."""
-    path, port = directory / "store", free_port()
+    path, port = directory / "store", reserve_port()
     kafkalite.connect(path, durability="commit").close()
     return {port: (sys.executable, "-m", "kafkalite", "serve", str(path), "--port", str(port))}
 
 
 def brokers(directory: Path, *settings: str) -> Commands:
     """Three brokers of Apache Kafka."""
-    ports = [free_port() for _ in NAMES]
+    ports = [reserve_port() for _ in NAMES]
     return dict(zip(ports, formatted(directory, ports, "min.insync.replicas=2", *settings), strict=True))
 
 

@@ -30,7 +30,8 @@ from kafkalite.protocol.apis.fetch import FETCH
 from tests.benchmarks import report
 from tests.benchmarks.experiments import percentile
 from tests.default.server.kit import BY_NAME, fetch_request
-from tests.kit.apache_kafka import Broker, apache_kafka, free_port, running
+from tests.kit.apache_kafka import Broker, apache_kafka, running
+from tests.kit.ports import reserve_port
 from tests.kit.wire_client import WireClient
 
 VALUE = os.urandom(100)
@@ -228,7 +229,7 @@ def round_of(broker: Broker, count: int, settings: Mapping[str, str]) -> dict[st
 def compare(level: str, options: argparse.Namespace) -> dict[str, Sequence[float]]:
     """Run both brokers at one level of durability, and return the medians of their rounds."""
     with tempfile.TemporaryDirectory() as directory:
-        home, port = Path(directory), free_port()
+        home, port = Path(directory), reserve_port()
         kafkalite.connect(home / "shop.klite", durability=LEVELS[level]).close()
         serve = [sys.executable, "-m", "kafkalite", "serve", str(home / "shop.klite"), "--port", str(port)]
         with running(serve, port, home / "kafkalite.log") as own, apache_kafka(home, 1, version=KAFKA) as kafka:

@@ -1,7 +1,7 @@
 """Apache Kafka for tests: KRaft brokers on loopback, their jars fetched with Maven; a broker ends with its block.
 
 The jars are kept in the directory that `KAFKALITE_KAFKA_JARS` names, else in one that goes with the tests. The broker
-writes into a directory of the test's and listens on ports that were free just before. Needs `java` (17) and `mvn`.
+writes into a directory of the test's and listens on reserved ports. Needs `java` (17) and `mvn`.
 """
 
 import base64
@@ -16,6 +16,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
+
+from tests.kit.ports import reserve_port
 
 KAFKA = "4.1.0"
 LOG4J = "2.24.3"
@@ -102,7 +104,7 @@ class Broker(NamedTuple):
 @contextmanager
 def apache_kafka(directory: Path, partitions: int, *settings: str, version: str = KAFKA) -> Iterator[Broker]:
     """A broker; topics that are created by their first record have so many partitions."""
-    port = free_port()
+    port = reserve_port()
     (command,) = formatted(directory, [port], f"num.partitions={partitions}", *settings, version=version)
     with running(command, port, directory / "broker.log") as broker:
         yield broker
@@ -112,7 +114,7 @@ def formatted(directory: Path, ports: Sequence[int], *settings: str, version: st
     """The commands that run the brokers of a new cluster, one at each port, with more lines of `server.properties`."""
     classes = f"{jars(Path(os.environ.get(VARIABLE) or directory / 'jars'), version)}/*"
     cluster_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
-    controllers = [free_port() for _ in ports]
+    controllers = [reserve_port() for _ in ports]
     voters = ",".join(f"{node}@127.0.0.1:{controller}" for node, controller in enumerate(controllers, 1))
     commands = []
     for node, (port, controller) in enumerate(zip(ports, controllers, strict=True), 1):
@@ -141,13 +143,6 @@ def running(command: list[str], port: int, log: Path) -> Iterator[Broker]:
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
-
-
-def free_port() -> int:
-    """A port that nobody listened at just now."""
-    with socket.create_server(("127.0.0.1", 0)) as found:
-        port: int = found.getsockname()[1]
-        return port
 
 
 def _wait_for(port: int, process: "subprocess.Popen[bytes]", log: Path) -> None:

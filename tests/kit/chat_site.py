@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.kit.forks import until
+from tests.kit.ports import reserve_port
 from tests.kit.procs import Child, is_running
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "chat"
@@ -47,20 +48,17 @@ def running(directory: Path) -> Iterator[Site]:
     """Start the commands of the example's README."""
     tasks_command = [sys.executable, "-m", "kafkalite", "tasks", "run", "chat:tasks", "--workers=2", "--concurrency=50"]
     web_command = [sys.executable, "-m", "uvicorn", "main:web", "--workers=2", "--timeout-worker-healthcheck=60"]
-    with socket.socket() as reserved:  # until uvicorn listens, no other test gets this port
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
-        port = reserved.getsockname()[1]
-        with (
-            Child(tasks_command, cwd=directory) as tasks,
-            Child([*web_command, f"--port={port}"], cwd=directory) as web,
-        ):
-            until(lambda: sum("startup complete" in line for line in web.complaints) == 2, "two web workers")
-            until(lambda: reachable(port), "the port")
-            try:
-                yield Site(f"http://127.0.0.1:{port}", web, tasks)
-            finally:
-                print(*web.complaints[-30:], *tasks.complaints[-30:], sep=os.linesep, file=sys.stderr)
+    port = reserve_port()
+    with (
+        Child(tasks_command, cwd=directory) as tasks,
+        Child([*web_command, f"--port={port}"], cwd=directory) as web,
+    ):
+        until(lambda: sum("startup complete" in line for line in web.complaints) == 2, "two web workers")
+        until(lambda: reachable(port), "the port")
+        try:
+            yield Site(f"http://127.0.0.1:{port}", web, tasks)
+        finally:
+            print(*web.complaints[-30:], *tasks.complaints[-30:], sep=os.linesep, file=sys.stderr)
 
 
 def reachable(port: int) -> bool:

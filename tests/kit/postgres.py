@@ -12,7 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from kafkalite.system.platform import native
-from tests.kit.apache_kafka import free_port, running
+from tests.kit.apache_kafka import running
+from tests.kit.ports import reserve_port
 
 DEBIAN = Path("/usr/lib/postgresql")
 
@@ -20,7 +21,7 @@ DEBIAN = Path("/usr/lib/postgresql")
 @contextmanager
 def postgres(directory: Path) -> Iterator[str]:
     """The URL of an empty database. The server keeps its files in a directory that its user can reach."""
-    data, port, as_user = directory / "postgres", free_port(), []
+    data, port, as_user = directory / "postgres", reserve_port(), []
     data.mkdir(mode=0o700)
     if native.user_id() == 0:
         shutil.chown(data, "postgres", "postgres")

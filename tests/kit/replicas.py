@@ -14,7 +14,7 @@ from kafkalite.replication.member import ClusterMember, parse_peers
 from kafkalite.replication.secret import Secret
 from kafkalite.replication.status import HostStatus, request_status, summarize
 from kafkalite.system import disk
-from tests.kit.cluster import free_ports
+from tests.kit.ports import reserve_host_ports
 
 NAMES = "abc"
 MAX_OUTAGE_S = 120
@@ -29,7 +29,7 @@ class Replicas:
     def __init__(self, directory: Path, *options: str) -> None:
         self.directory = directory
         self._options = options
-        self.peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in NAMES)
+        self.peers = ",".join(f"{name}=127.0.0.1:{reserve_host_ports()}" for name in NAMES)
         self.secret: Path | None = None
         self.source = Path(kafkalite.__file__).parent.parent
         self.program: Callable[[str], list[str]] = lambda _: ["-m", "kafkalite"]

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -11,22 +10,18 @@ from unittest import mock
 
 from kafkalite.backup.bucket import Bucket
 from kafkalite.errors import KafkaliteError
+from tests.kit.ports import reserve_port
 
 BUCKET = "s3://shop"
 STARTUP_S = 120
 SERVICES = ("master", "volume", "filer", "s3")
 
 
-def _free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
-
-
 @contextlib.contextmanager
 def seaweedfs(directory: Path) -> Iterator[None]:
     """Run a server with an empty `BUCKET`. Its address and credentials are in the environment meanwhile."""
     names = [f"{service}.port{kind}" for service in SERVICES for kind in ("", ".grpc")]
-    ports = dict(zip(names, _free_ports(len(names)), strict=True))
+    ports = {name: reserve_port() for name in names}
     variables = {
         "AWS_ACCESS_KEY_ID": "kafkalite-key", "AWS_SECRET_ACCESS_KEY": "kafkalite-secret", "AWS_REGION": "us-east-1",
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{ports['s3.port']}", "AWS_ALLOW_HTTP": "true",

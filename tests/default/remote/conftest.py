@@ -1,4 +1,4 @@
-"""A served store, and connections to it."""
+"""A served store, and connections to it. The ports are reserved, because tests stop and restart the servers."""
 
 from collections.abc import Callable, Iterator
 
@@ -6,6 +6,7 @@ import pytest
 
 import kafkalite
 from tests.kit.plain_server import without_extensions
+from tests.kit.ports import reserve_port
 
 
 @pytest.fixture
@@ -15,7 +16,7 @@ def served(open_store: Callable[..., kafkalite.Store]) -> kafkalite.Store:
 
 @pytest.fixture
 def server(served: kafkalite.Store) -> Iterator[kafkalite.Server]:
-    with kafkalite.serve(served, port=0) as running:
+    with kafkalite.serve(served, port=reserve_port()) as running:
         yield running
 
 
@@ -29,7 +30,7 @@ def cluster(server: kafkalite.Server) -> Iterator[kafkalite.Store]:
 def plain_server(served: kafkalite.Store) -> Iterator[kafkalite.Server]:
     """A server that clients treat as Apache Kafka."""
     with without_extensions():
-        running = kafkalite.serve(served, port=0)
+        running = kafkalite.serve(served, port=reserve_port())
     with running:
         yield running
 

@@ -19,8 +19,8 @@ from kafkalite.replication.host import Host
 from kafkalite.replication.record import LeadershipRecord
 from kafkalite.replication.status import request_status
 from kafkalite.replication.versions import own_versions
-from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_host_ports
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_peers_that_lack_a_host_of_the_cluster_are_refused(tmp_path: Path) -> No
 
 
 def test_a_duplicate_host_name_is_reported_with_a_hint(tmp_path: Path) -> None:
-    port = free_ports()
+    port = reserve_host_ports()
     for address, hint in ((f"127.0.0.1:{port}", "stop it first"), (f"192.0.2.1:{port}", "the name of this machine")):
         host = Host(tmp_path / "store", "a", f"a={address},b=h2,c=h3")
         with socket.create_server(("127.0.0.1", port + 1)), pytest.raises(ConfigError, match=hint):
@@ -82,7 +82,7 @@ def test_a_copy_of_a_leader_that_etcd_does_not_know_is_refused(tmp_path: Path, e
 @pytest.mark.slow
 @pytest.mark.parametrize("body", [b"{}", b"[]", b"[" * 4000])
 def test_a_host_that_waits_for_a_copy_survives_a_malformed_hello(tmp_path: Path, body: bytes) -> None:
-    port = free_ports()
+    port = reserve_host_ports()
     host = Host(tmp_path / "store", "a", f"a=127.0.0.1:{port},b=h2,c=h3")
     etcd = Mock()
     etcd.get.return_value = [VersionedValue(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
@@ -102,7 +102,7 @@ def test_a_host_that_gets_no_copy_says_why(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host_module, "REPORT_SECONDS", 0.0)
-    host = Host(tmp_path / "store", "b", f"a=127.0.0.1:1,b=127.0.0.1:{free_ports()},c=127.0.0.1:5")
+    host = Host(tmp_path / "store", "b", f"a=127.0.0.1:1,b=127.0.0.1:{reserve_host_ports()},c=127.0.0.1:5")
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(host._receive_copy, Mock())
         try:
@@ -114,7 +114,7 @@ def test_a_host_that_gets_no_copy_says_why(
 
 def test_a_host_ends_while_it_receives_a_copy(tmp_path: Path) -> None:
     """A large one takes hours."""
-    port = free_ports()
+    port = reserve_host_ports()
     host = Host(tmp_path / "store", "a", f"a=127.0.0.1:{port},b=h2,c=h3")
     etcd = Mock()
     etcd.get.return_value = [VersionedValue(LeadershipRecord(2, "b:1", ["b:1"], "", "id")._asdict(), 1)]
@@ -133,7 +133,7 @@ def test_a_host_ends_while_it_receives_a_copy(tmp_path: Path) -> None:
 def test_a_host_does_not_wait_forever_for_a_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader may have died while it sent one; then this host's own store may have to lead."""
     monkeypatch.setattr(host_module, "COPY_SECONDS", 0.0)
-    port = free_ports()
+    port = reserve_host_ports()
     host = Host(tmp_path / "store", "a", f"a=127.0.0.1:{port},b=h2,c=h3")
     waiting = threading.Thread(target=host._receive_copy, args=(Mock(),), daemon=True)
     waiting.start()

@@ -12,7 +12,7 @@ from kafkalite.replication.member import parse_peers
 from kafkalite.replication.secret import BEGIN, Secret
 from tests.conftest import OpenStore
 from tests.default.replication.test_copying import transfer
-from tests.kit.cluster import free_ports
+from tests.kit.ports import reserve_host_ports
 from tests.kit.table import for_each
 
 KEY = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n"
@@ -46,7 +46,7 @@ def test_etcd_is_not_started_on_a_link(tmp_path: Path, monkeypatch: pytest.Monke
     link = tmp_path / "store-etcd" / name
     link.parent.mkdir(parents=True, exist_ok=True)
     link.symlink_to(tmp_path)
-    members = parse_peers(f"a=127.0.0.1:{free_ports()}")
+    members = parse_peers(f"a=127.0.0.1:{reserve_host_ports()}")
     with pytest.raises(StoreLocationError, match="link"):
         EtcdProcess(tmp_path / "store-etcd", "a", members, bool)
 

@@ -13,6 +13,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from tests.kit import apache_kafka
 from tests.kit.lag import backlog
+from tests.kit.ports import reserve_port
 from tests.kit.procs import Child
 from tests.system.clients.table import FRAMEWORKS, PROGRAMS
 from tests.system.clients.test_clients import PATIENCE_S, wait_until
@@ -37,7 +38,7 @@ def compiled(name: str, home: Path) -> list[str]:
 
 
 def test_flink_copies_exactly_once_while_the_server_is_killed_twice(tmp_path: Path) -> None:
-    path, port = tmp_path / "s.klite", apache_kafka.free_port()
+    path, port = tmp_path / "s.klite", reserve_port()
     serve = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", str(port)]
     serve += ["-c", "transaction.max.timeout.ms=3600000"]
     job = [*compiled("Flink", tmp_path), f"127.0.0.1:{port}", "input", "output"]

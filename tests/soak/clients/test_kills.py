@@ -17,7 +17,7 @@ from typing import Final
 import pytest
 
 import kafkalite
-from tests.kit.apache_kafka import free_port
+from tests.kit.ports import reserve_port
 from tests.kit.procs import Child, function
 from tests.system.clients import workload
 from tests.system.clients.workload import COPIES, EVENTS, PARTITIONS, PARTS
@@ -35,7 +35,7 @@ class Processes:
     """Keeps one process for each role, and what all of them printed."""
 
     def __init__(self, path: Path) -> None:
-        port = free_port()
+        port = reserve_port()
         bootstrap = f"127.0.0.1:{port}"
         serve = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", str(port)]
 

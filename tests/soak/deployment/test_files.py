@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.kit import workload
-from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_port
 from tests.kit.probes import get, scrape
 from tests.kit.procs import Child
 
@@ -33,7 +33,7 @@ class Machine:
     """Moves the files' paths, ports and host names to a directory and to the loopback interface."""
 
     def __init__(self, directory: Path) -> None:
-        self.kafka = free_ports()
+        self.kafka = reserve_port(3)
         self.http, self.web = self.kafka + 1, self.kafka + 2
         self._changes = {
             "/opt/kafkalite/bin/": "", "/etc/kafkalite": directory, "/var/lib/kafkalite": directory,

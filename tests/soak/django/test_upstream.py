@@ -21,6 +21,7 @@ import kafkalite
 from tests.default.contrib.django_kit import APPS, compat, tasks_setting, write_project
 from tests.kit import procs
 from tests.kit.forks import until
+from tests.kit.ports import reserve_port
 
 LITERAL_BLOCK = re.compile(r"^(?!\.\.).*::\n\n((?: {4}.*\n|\n)+)", re.MULTILINE)
 SESSION = re.compile(r"^\.\. code-block:: pycon\n\n((?: {4}.*\n|\n)+)", re.MULTILINE)
@@ -140,8 +141,7 @@ def test_the_examples_of_the_guide_run_unchanged(source: Path, tmp_path: Path, s
     (tmp_path / "guide").mkdir()
     for name, text in (FILES | {f"guide/{name}.py": text for name, text in modules.items()}).items():
         (tmp_path / name).write_text(textwrap.dedent(text))
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = f"127.0.0.1:{reserve_port()}"
 
     def run(code: str) -> Any:
         with urllib.request.urlopen(f"http://{address}/", code.encode(), timeout=procs.PATIENCE_S) as response:

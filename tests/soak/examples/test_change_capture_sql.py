@@ -24,6 +24,7 @@ import kafkalite
 from examples.ecosystem import change_capture
 from kafkalite.errors import UnknownTopicError
 from tests.kit import apache_kafka
+from tests.kit.ports import reserve_port
 from tests.kit.postgres import postgres
 from tests.kit.procs import Child
 
@@ -92,7 +93,7 @@ def debezium(database: str, bootstrap: str, directory: Path, monkeypatch: pytest
     project = Path(change_capture.__file__).with_name("pom.xml").read_text()
     cache = Path(os.environ.get(apache_kafka.VARIABLE) or directory / "jars")
     jars = apache_kafka.fetched(cache / f"ecosystem-{zlib.crc32(project.encode()):08x}", project)
-    port, settings = apache_kafka.free_port(), directory / "worker.properties"
+    port, settings = reserve_port(), directory / "worker.properties"
     monkeypatch.setattr(change_capture, "REST", f"http://127.0.0.1:{port}")
     settings.write_text(change_capture.WORKER.format(bootstrap=bootstrap, rest=change_capture.REST))
     command = ["java", "-cp", f"{jars}/*", "org.apache.kafka.connect.cli.ConnectDistributed", str(settings)]

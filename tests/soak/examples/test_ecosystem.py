@@ -11,6 +11,7 @@ import pytest
 
 import kafkalite
 from tests.kit import apache_kafka
+from tests.kit.ports import reserve_port
 from tests.kit.postgres import postgres
 
 HOME = Path(kafkalite.__file__).parent.parent
@@ -47,8 +48,11 @@ def test_kafka_streams_adds_up_exactly_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.needs("javac", "mvn", "psql")
-def test_kafka_connect_copies_every_change_once(tmp_path: Path, open_to_all: Path) -> None:
+def test_kafka_connect_copies_every_change_once(
+    tmp_path: Path, open_to_all: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Debezium reads a table, and the worker is killed once."""
+    monkeypatch.setenv("CONNECT_URL", f"http://127.0.0.1:{reserve_port()}")
     with postgres(open_to_all) as database:
         printed = run("change_capture", tmp_path, database)
     assert "changes: {'r': 1, 'c': 1000, 'u': 1001, 'd': 1001}\nlines in the file: 3003\n" in printed

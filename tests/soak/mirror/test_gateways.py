@@ -13,7 +13,8 @@ from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, Resourc
 import kafkalite
 from kafkalite.mirror import Mirror
 from tests.kit import procs
-from tests.kit.apache_kafka import formatted, free_port, running
+from tests.kit.apache_kafka import formatted, running
+from tests.kit.ports import reserve_port
 
 YEAR_MS = 365 * 86_400_000
 PARTITIONS = {"berlin": 2, "lima": 3}
@@ -63,7 +64,7 @@ def committed(bootstrap: str) -> dict[tuple[str, int], list[int]]:
 
 
 def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
-    draw, port = random.Random(seed), free_port()
+    draw, port = random.Random(seed), reserve_port()
     bootstrap, (command,) = f"127.0.0.1:{port}", formatted(tmp_path, [port])
     url, paths = f"kafka://{bootstrap}", {site: tmp_path / site / "gateway.klite" for site in PARTITIONS}
     for site, path in paths.items():

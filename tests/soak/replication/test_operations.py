@@ -28,7 +28,7 @@ from kafkalite.replication.etcd_process import own_etcd
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.secret import Secret
 from kafkalite.system import disk
-from tests.kit.cluster import free_ports
+from tests.kit.ports import reserve_host_ports
 from tests.kit.replicas import MAX_OUTAGE_S, NAMES, Replicas
 
 ROOT = Path(__file__).parents[3]
@@ -231,7 +231,7 @@ def replace(hosts: Replicas, name: str, address: str, *, is_dead: bool) -> None:
         hosts.kill(name)
         for pid, _ in disk.processes_with(directory / f"{name}-etcd" / "etcd.log"):
             os.kill(pid, signal.Signals["SIGKILL"])
-    hosts.peers = old_peers.replace(parse_peers(old_peers)[name].bootstrap, f"{address}:{free_ports()}")
+    hosts.peers = old_peers.replace(parse_peers(old_peers)[name].bootstrap, f"{address}:{reserve_host_ports()}")
     hosts.secret = directory / f"{address}.pem"
     cluster(hosts, "secret", hosts.secret, "--from", old_secret)
     cluster(hosts, "replace", name, "--secret", hosts.secret)

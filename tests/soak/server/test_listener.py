@@ -13,7 +13,8 @@ from kafkalite.protocol.apis.fetch import FETCH
 from kafkalite.protocol.apis.produce import PRODUCE
 from tests.default.server.kit import BY_NAME, fetch_request, produce_request, sent
 from tests.kit import LONG_SECONDS
-from tests.kit.apache_kafka import free_port, running
+from tests.kit.apache_kafka import running
+from tests.kit.ports import reserve_port
 from tests.kit.wire_client import WireClient
 
 IDLE = 1000
@@ -44,7 +45,7 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
 ) -> None:
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # for the server, too
-    path, port = tmp_path / "shop.klite", free_port()
+    path, port = tmp_path / "shop.klite", reserve_port()
     with kafkalite.connect(path, durability="interval") as store:
         store.topic("orders")
     command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", str(port), "-c", "max.connections=2000"]

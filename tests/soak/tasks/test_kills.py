@@ -11,7 +11,6 @@ import random
 import re
 import runpy
 import signal
-import socket
 import sys
 import time
 from collections import Counter
@@ -28,6 +27,7 @@ import kafkalite
 from kafkalite.tasks import TaskState
 from tests.kit import procs
 from tests.kit.forks import until
+from tests.kit.ports import reserve_port
 
 KILLS, CHAINS_PER_KILL = 50, 110
 DEPLOYS = {12: 0, 17: 1, 32: 1, 37: 0}
@@ -133,8 +133,7 @@ def bank(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 def test_each_step_happens_once(bank: Any, seed: int) -> None:
     rng, app = random.Random(seed), bank.app
     firsts, indexed, canceled = list[str](), list[tuple[int, str]](), set[str]()
-    with socket.create_server(("127.0.0.1", 0)) as reserved:
-        port = reserved.getsockname()[1]
+    port = reserve_port()
     serve = [*KAFKALITE, "serve", app.store.location, "--port", str(port)]
 
     def backlog() -> list[TaskState]:

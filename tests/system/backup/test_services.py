@@ -16,8 +16,8 @@ import kafkalite
 from kafkalite.backup import Uploader, restore
 from kafkalite.errors import AuthenticationError, BackupError
 from tests.kit import procs
-from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_port
 from tests.kit.replicas import replicas
 
 SECRETS = {"AWS_ACCESS_KEY_ID": "AKIAHUNTER1", "AWS_SECRET_ACCESS_KEY": "hunter2", "AWS_SESSION_TOKEN": "hunter3"}
@@ -153,7 +153,7 @@ def test_a_silent_bucket_delays_no_append_and_fills_no_disk(tmp_path: Path, monk
 def test_an_uploader_starts_while_the_bucket_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    use_endpoint(monkeypatch, free_ports())
+    use_endpoint(monkeypatch, reserve_port())
     with kafkalite.connect(tmp_path / "shop.klite") as store:
         with Uploader(store, "s3://b/shop") as uploader:
             until(lambda: "will be tried again" in caplog.text)

@@ -13,7 +13,7 @@ import pytest
 
 import kafkalite
 from kafkalite.system.clock import Deadline
-from tests.kit.apache_kafka import free_port
+from tests.kit.ports import reserve_port
 from tests.kit.procs import Child, function
 from tests.system.clients import workload
 
@@ -121,7 +121,7 @@ def test_members_that_come_and_go_read_each_record_once(group: Group, seed: int)
 
 @pytest.mark.full
 def test_kills_miss_no_record(tmp_path: Path, seed: int) -> None:
-    chance, port = random.Random(seed), free_port()
+    chance, port = random.Random(seed), reserve_port()
     settings = ["-c", "group.consumer.heartbeat.interval.ms=100", "-c", "group.consumer.session.timeout.ms=3000"]
     command = [sys.executable, "-m", "kafkalite", "serve", str(tmp_path / "s.klite"), "--port", str(port), *settings]
     with kafkalite.connect(tmp_path / "s.klite") as store:

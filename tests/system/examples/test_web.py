@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from tests.kit.ports import reserve_port
 from tests.kit.procs import Child
 from tests.kit.replicas import replicas
 
@@ -14,7 +15,7 @@ ROOT = Path(__file__).parents[3]
 
 def run_the_shops_tests(url: str) -> None:
     command = [sys.executable, "-m", "pytest", "-q", "-s", "-p", "no:cacheprovider", "examples/web"]
-    with Child(command, env={"KAFKALITE_STORE": url}, cwd=ROOT) as tests:
+    with Child(command, env={"KAFKALITE_STORE": url, "SHOP_TEST_PORT": str(reserve_port())}, cwd=ROOT) as tests:
         assert tests.succeed(timeout=240)[-1].startswith("8 passed in")
         assert [line for line in tests.complaints if line.startswith(("Traceback", "ERROR"))] == []
 

@@ -19,6 +19,7 @@ from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import rows
 from tests.default.mirror.test_mirrored_topic import OpenTransaction, add, add_unusual_records
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_port
 
 
 class Served:
@@ -34,7 +35,7 @@ class Served:
         self.store.close()
         self.store = kafkalite.connect(shutil.copyfile(self._backup, self.store.path))
         add(self.store, range(20, 30))
-        self.server = kafkalite.serve(self.store, port=0)
+        self.server = kafkalite.serve(self.store, port=reserve_port())
         self.url = f"kafka://{self.server.bootstrap}"
 
     def close(self) -> None:

@@ -9,9 +9,9 @@ from pathlib import Path
 from confluent_kafka import Consumer, Producer
 
 import kafkalite
-from tests.kit.apache_kafka import free_port
 from tests.kit.lag import backlog
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_port
 from tests.kit.procs import Child
 
 
@@ -21,7 +21,7 @@ def is_listening(port: int) -> bool:
 
 
 def test_confluent_kafka_shares_a_served_store_with_a_local_process(path: Path) -> None:
-    port, values = free_port(), [b"%d" % number for number in range(2000)]
+    port, values = reserve_port(), [b"%d" % number for number in range(2000)]
     address = {"bootstrap.servers": f"127.0.0.1:{port}"}
     with (
         kafkalite.connect(path) as store,

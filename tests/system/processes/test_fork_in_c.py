@@ -6,7 +6,6 @@ import ctypes
 import os
 import pickle
 import signal
-import socket
 import sys
 import threading
 import time
@@ -29,6 +28,7 @@ from kafkalite.storage import engine as engine_module
 from kafkalite.system import disk, lifecycle
 from tests.kit import procs
 from tests.kit.forks import PATIENCE_S, until
+from tests.kit.ports import reserve_port
 from tests.system.processes.conftest import Fork
 
 
@@ -268,8 +268,7 @@ def application(environment, start_response):
 @pytest.mark.parametrize("options", [["-p", "4"], ["-p", "4", "--master", "--threads", "4"], ["-p", "1"]], ids=" ".join)
 def test_uwsgi_serves_a_store_that_was_opened_at_import(tmp_path: Path, options: list[str]) -> None:
     (tmp_path / "shop.py").write_text(APPLICATION)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = f"127.0.0.1:{reserve_port()}"
     command = [str(Path(sys.executable).with_name("uwsgi")), "--http-socket", address, "--wsgi-file", "shop.py"]
 
     def get(number: int) -> bytes:

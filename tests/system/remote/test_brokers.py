@@ -12,8 +12,9 @@ import pytest
 
 import kafkalite
 from kafkalite import BrokerInfo
-from tests.kit.apache_kafka import formatted, free_port, running
+from tests.kit.apache_kafka import formatted, running
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_port
 from tests.kit.replicas import replicas
 
 TOOLS = "org.apache.kafka.tools"
@@ -56,7 +57,7 @@ def test_a_replicated_store_agrees_with_cluster_status(tmp_path: Path) -> None:
 
 @pytest.mark.full
 def test_apache_kafka_agrees_with_its_tools(tmp_path: Path) -> None:
-    ports = [free_port() for _ in range(3)]
+    ports = [reserve_port() for _ in range(3)]
     commands = formatted(
         tmp_path, ports, "default.replication.factor=2", "log.retention.hours=5", "message.max.bytes=7000"
     )

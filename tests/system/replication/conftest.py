@@ -8,13 +8,13 @@ import pytest
 
 import kafkalite
 from kafkalite.replication import node as node_module
-from tests.kit.cluster import free_ports
+from tests.kit.ports import reserve_port
 from tests.system.replication.kit import Hosts
 
 
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[str]:
-    port = free_ports()
+    port = reserve_port(2)
     client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
     command = [
         "etcd", "--name", "only", "--data-dir", str(tmp_path / "etcd"), "--log-level", "error", "--listen-client-urls",

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit.cluster import free_ports
+from tests.kit.ports import reserve_host_ports
 
 pytestmark = [pytest.mark.full, pytest.mark.needs("etcd")]
 
@@ -22,7 +22,7 @@ def roles(port: int, secret: str) -> list[str]:
 
 
 def test_hosts_recover_from_a_lost_disk_and_from_lost_etcd_data(tmp_path: Path) -> None:
-    ports = {name: free_ports() for name in "abc"}
+    ports = {name: reserve_host_ports() for name in "abc"}
     peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
     secret = str(tmp_path / "cluster.pem")
     subprocess.run([sys.executable, "-m", "kafkalite", "cluster", "secret", secret, "--peers", peers], check=True)

@@ -20,14 +20,14 @@ from kafkalite.replication.member import ClusterMember, parse_peers
 from kafkalite.replication.record import RECORD, LeadershipRecord
 from kafkalite.replication.secret import Secret, make_secret
 from kafkalite.replication.status import peer_problems, request_status
-from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_host_ports
 from tests.system.replication.kit import needs_etcd
 
 
 @pytest.fixture
 def members() -> dict[str, ClusterMember]:
-    return parse_peers(",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc"))
+    return parse_peers(",".join(f"{name}=127.0.0.1:{reserve_host_ports()}" for name in "abc"))
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def test_a_host_reaches_etcd_at_the_new_addresses_of_replaced_hosts(
     until(lambda: all(map(is_member, members.values())))
     moved = {name: [members[name].host, members[name].port] for name in "bc"}
     record = LeadershipRecord(1, "b:1", ["b:1", "c:1"], "term", "store", moved=moved).to_write()
-    first_peers = [members["a"], *(members[name]._replace(port=free_ports()) for name in moved)]
+    first_peers = [members["a"], *(members[name]._replace(port=reserve_host_ports()) for name in moved)]
 
     def reads_record() -> bool:
         with contextlib.suppress(EtcdUnavailableError):
@@ -151,7 +151,7 @@ def test_an_etcd_that_lost_its_data_makes_no_majority_with_one_that_missed_a_cha
 @pytest.mark.full
 @pytest.mark.parametrize("is_port_taken", [False, True], ids=["free", "while another process has etcd's port"])
 def test_hosts_without_data_begin_a_cluster_once_all_run(tmp_path: Path, *, is_port_taken: bool) -> None:
-    peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc")
+    peers = ",".join(f"{name}=127.0.0.1:{reserve_host_ports()}" for name in "abc")
     hosts = {name: Host(tmp_path / name, name, peers, config={"super.users": "User:ANONYMOUS"}) for name in "abc"}
     with ThreadPoolExecutor() as pool:
         try:
@@ -184,7 +184,7 @@ def test_members_with_a_secret_accept_connections_from_any_address(tmp_path: Pat
     """These come from 127.0.0.1, which the certificate does not name."""
     addresses = {name: f"127.0.0.{number}" for number, name in enumerate("abc", 71)}
     make_secret(str(tmp_path / "cluster.pem"), addresses.values())
-    peers = ",".join(f"{name}={address}:{free_ports()}" for name, address in addresses.items())
+    peers = ",".join(f"{name}={address}:{reserve_host_ports()}" for name, address in addresses.items())
     with started(tmp_path, parse_peers(peers, Secret(tmp_path / "cluster.pem"))):
         pass
 
@@ -192,7 +192,7 @@ def test_members_with_a_secret_accept_connections_from_any_address(tmp_path: Pat
 @needs_etcd
 @pytest.mark.needs("loopbacks")
 def test_etcd_listens_only_at_the_address_of_its_name(tmp_path: Path) -> None:
-    members = parse_peers(",".join(f"{name}=localhost:{free_ports()}" for name in "abc"))
+    members = parse_peers(",".join(f"{name}=localhost:{reserve_host_ports()}" for name in "abc"))
     with started(tmp_path, members):
         for port in (members["a"].port + 2, members["a"].port + 3):
             with pytest.raises(ConnectionRefusedError):
@@ -200,7 +200,7 @@ def test_etcd_listens_only_at_the_address_of_its_name(tmp_path: Path) -> None:
 
 
 def test_not_even_insecure_opens_etcd_to_the_network(tmp_path: Path) -> None:
-    host = Host(tmp_path / "a", "a", f"a=0.0.0.0:{free_ports()},b=h2,c=h3", insecure=True)
+    host = Host(tmp_path / "a", "a", f"a=0.0.0.0:{reserve_host_ports()},b=h2,c=h3", insecure=True)
     with pytest.raises(ConfigError, match="without authentication"):
         host.run()
 
@@ -209,7 +209,9 @@ def test_not_even_insecure_opens_etcd_to_the_network(tmp_path: Path) -> None:
 @pytest.mark.needs("openssl")
 def test_a_secret_for_other_addresses_is_refused(tmp_path: Path) -> None:
     make_secret(str(tmp_path / "cluster.pem"), ["127.0.0.1", "h2"])
-    host = Host(tmp_path / "a", "a", f"a=127.0.0.1:{free_ports()},b=h2,c=h3", secret=Secret(tmp_path / "cluster.pem"))
+    host = Host(
+        tmp_path / "a", "a", f"a=127.0.0.1:{reserve_host_ports()},b=h2,c=h3", secret=Secret(tmp_path / "cluster.pem")
+    )
     with pytest.raises(ConfigError, match="not created for h3"):
         host.run()
 
@@ -234,7 +236,7 @@ def test_a_waiting_host_names_the_missing_peers(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host_module, "REPORT_SECONDS", 0.0)
-    peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc")
+    peers = ",".join(f"{name}=127.0.0.1:{reserve_host_ports()}" for name in "abc")
     make_secret(str(tmp_path / "cluster.pem"), ["127.0.0.1"])
     hosts = [
         Host(tmp_path / "a", "a", peers),
@@ -259,7 +261,7 @@ def test_a_host_at_an_unknown_address_does_not_become_a_fourth_member(
     tmp_path: Path, members: dict[str, ClusterMember], running: dict[str, EtcdProcess]
 ) -> None:
     until(lambda: all(map(is_member, members.values())))
-    moved = members | {"c": members["c"]._replace(port=free_ports())}
+    moved = members | {"c": members["c"]._replace(port=reserve_host_ports())}
     running["new"] = EtcdProcess(tmp_path / "new", "c", moved, lambda _: False)
     until(lambda: "kafkalite cluster replace" in running["new"].problem())
     with contextlib.closing(own_etcd([members["a"]])) as etcd:
@@ -273,7 +275,7 @@ def test_a_cluster_forms_although_one_host_has_started_its_etcd_alone(
 ) -> None:
     """A firewall may let only that host see the others. If its etcd has worked before, the operator must decide."""
     monkeypatch.setattr(host_module, "REPORT_SECONDS", 0.0)
-    peers = ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc")
+    peers = ",".join(f"{name}=127.0.0.1:{reserve_host_ports()}" for name in "abc")
     hosts = {name: Host(tmp_path / name, name, peers, config={"super.users": "User:ANONYMOUS"}) for name in "abc"}
     first = hosts["a"].members["a"]
     with contextlib.closing(EtcdProcess(tmp_path / "c-etcd", "c", hosts["c"].members, lambda _: True)) as alone:

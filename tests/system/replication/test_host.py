@@ -51,9 +51,9 @@ from kafkalite.server.apis.describe_quorum import METADATA as METADATA_LOG
 from kafkalite.server.configs import BROKER
 from kafkalite.storage.replica.follower import FollowerJournal
 from tests.default.server.kit import fetch, produce, sent
-from tests.kit.cluster import free_ports
 from tests.kit.lag import backlog
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_host_ports
 from tests.kit.settings_script import GROUP, SET, TOPIC, Script
 from tests.kit.wire_client import WireClient
 from tests.system.replication.kit import (
@@ -329,7 +329,7 @@ def test_clients_do_not_wait_for_a_host_that_is_gone(hosts: Hosts, name: str) ->
 
 def test_a_host_reopens_its_port_while_a_process_is_being_started(tmp_path: Path) -> None:
     """Until it runs its program, a child such as etcd has a copy of every socket."""
-    host = Host(tmp_path / "a", "a", ",".join(f"{name}=127.0.0.1:{free_ports()}" for name in "abc"))
+    host = Host(tmp_path / "a", "a", ",".join(f"{name}=127.0.0.1:{reserve_host_ports()}" for name in "abc"))
     with ThreadPoolExecutor(1) as thread:
         started = thread.submit(lambda: [subprocess.run(["true"], check=True) for _ in range(100)])
         while not started.done():

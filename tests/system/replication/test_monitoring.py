@@ -12,8 +12,8 @@ import kafkalite
 from kafkalite.metrics import StoreCollector
 from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.server.http.monitoring_port import MonitoringPort
-from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_host_ports
 from tests.kit.probes import get, scrape
 from tests.kit.procs import Child
 from tests.system.replication.kit import Hosts, create_topic, needs_etcd
@@ -76,7 +76,7 @@ def test_probes_and_counters_through_a_failover(hosts: Hosts, start: Callable[[s
 @pytest.mark.full
 def test_a_rolling_restart_can_wait_for_readiness_and_liveness_needs_no_etcd(tmp_path: Path) -> None:
     """Real processes with their own etcd, configured by one file and a few variables."""
-    ports, kafka = {name: free_ports() for name in "abc"}, {name: free_ports() for name in "abc"}
+    ports, kafka = {name: reserve_host_ports() for name in "abc"}, {name: reserve_host_ports() for name in "abc"}
     peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in kafka.items())
     (tmp_path / "k.toml").write_text(f'log-format = "json"\n[cluster.run]\npeers = "{peers}"')
     with contextlib.ExitStack() as stack:

@@ -12,8 +12,8 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 import kafkalite
 from kafkalite.registry import Registry
 from kafkalite.replication.secret import make_secret
-from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_host_ports
 from tests.system.replication.kit import Hosts, needs_etcd
 
 pytestmark = needs_etcd
@@ -49,7 +49,7 @@ def test_registries_never_assign_an_id_twice_while_the_leader_changes(hosts: Hos
 
 @pytest.mark.full
 def test_cluster_run_serves_a_registry_with_tls_and_logins(tmp_path: Path, etcd: str) -> None:
-    ports, registries = ({name: free_ports() for name in "abc"} for _ in range(2))
+    ports, registries = ({name: reserve_host_ports() for name in "abc"} for _ in range(2))
     peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
     certificate = make_secret(tmp_path / "cluster.pem", ["127.0.0.1"])
     with kafkalite.connect(tmp_path / "a") as store:

@@ -10,8 +10,8 @@ from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.replication.etcd import Etcd
 from kafkalite.replication.member import parse_peers
 from kafkalite.replication.replacing import replace_host
-from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_host_ports
 from tests.system.replication.kit import Hosts, needs_etcd
 
 pytestmark = needs_etcd
@@ -25,7 +25,7 @@ def test_a_running_host_is_replaced(hosts: Hosts, name: str) -> None:
     with kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports['c']}") as store:
         store.topic("t").append(b"before")
         until(lambda: not hosts.problems())
-        stale, port = hosts.peers, free_ports()
+        stale, port = hosts.peers, reserve_host_ports()
         hosts.peers = current = stale.replace(f":{hosts.ports[name]}", f":{port}")
         with contextlib.closing(Etcd([hosts.etcd])) as etcd:
             for _ in range(2):

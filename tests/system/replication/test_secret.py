@@ -21,8 +21,8 @@ from kafkalite.replication.host import Host
 from kafkalite.replication.secret import Secret, make_secret
 from kafkalite.replication.status import request_cluster_status
 from tests.default.server.kit import produce, sent
-from tests.kit.cluster import free_ports
 from tests.kit.manual_clock import until
+from tests.kit.ports import reserve_host_ports
 from tests.kit.wire_client import WireClient
 from tests.system.replication.kit import Hosts, create_topic, needs_etcd
 
@@ -107,7 +107,7 @@ def greet(address: tuple[str, int], secret: Secret | None) -> None:
 
 
 def test_a_host_that_others_reach_needs_a_secret_and_a_user(tmp_path: Path, secret: Secret) -> None:
-    port = free_ports()
+    port = reserve_host_ports()
     peers = f"a=0.0.0.0:{port},b=h2,c=h3"
     with pytest.raises(ConfigError, match="kafkalite cluster secret"):
         Host(tmp_path / "a", "a", peers, ["http://127.0.0.1:1"]).run()
