@@ -47,6 +47,7 @@ from kafkalite.storage.repair.check import Report, check
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 from tests.kit import lock_order
+from tests.kit.apache_kafka import apache_kafka
 from tests.kit.ledger import Reporter
 from tests.kit.moving_batches import MovingBatches
 
@@ -62,6 +63,9 @@ FULL_TIMEOUT_S = 1200
 MEMORY = disk.memory_directory()
 LAYOUT_PARAMETERS = {"layout", "path", "place", "suffix"}
 """Names of fixtures and parameters that stand for the layout of a store."""
+
+SUPER_USERS = "User:ANONYMOUS;User:admin"
+AUTHORIZER = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
 TRIALS = {
     "unshare": ("unshare", "--mount", "true"),
@@ -285,6 +289,26 @@ def engine(path: Path) -> Iterator[Engine]:
     report = check(found.index, found.journal, found.place)
     found.close()
     assert report.ok, report
+
+
+@pytest.fixture(scope="session")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """One Apache Kafka for the contract tests of all tiers: its address. `KAFKALITE_BROKER` names one that runs already."""
+    if running := os.environ.get("KAFKALITE_BROKER"):
+        yield running
+        return
+    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1, AUTHORIZER, f"super.users={SUPER_USERS}") as found:
+        yield found.bootstrap
+
+
+@pytest.fixture(scope="session")
+def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """One replicated store for the contract tests of all tiers: its `Replicas`."""
+    from tests.kit.replicas import replicas  # the local targets also run without the optional packages
+
+    options = "-c", f"super.users={SUPER_USERS}", "-c", "auto.create.topics.enable=false"
+    with replicas(tmp_path_factory.mktemp("replicas"), *options) as hosts:
+        yield hosts
 
 
 @pytest.fixture

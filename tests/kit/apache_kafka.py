@@ -122,7 +122,7 @@ def formatted(directory: Path, ports: Sequence[int], *settings: str, version: st
         basic = SETTINGS.format(node=node, voters=voters, port=port, controller=controller, data=data)
         file.write_text("\n".join((basic, *settings)))
         format_it = ("kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", str(file))
-        _done("java", "-cp", classes, *format_it)
+        _done("java", "-XX:TieredStopAtLevel=1", "-cp", classes, *format_it)
         commands.append(["java", "-Xms256m", "-Xmx512m", "-cp", classes, "kafka.Kafka", str(file)])
     return commands
 

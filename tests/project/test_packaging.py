@@ -37,6 +37,8 @@ SDIST_CONTENTS = {
 }
 GENERATED = re.compile(r"/(\.venv|build|dist|jars|__pycache__|\.\w+_cache|\.hypothesis)/|\.(pyc|so)$|\.klite(-|$)")
 
+pytestmark = pytest.mark.xdist_group("packaging")  # two builds must not share the checkout
+
 
 def find_in_project(pattern: re.Pattern[str]) -> list[tuple[Path, str]]:
     """Return the matches in all text files but this one."""

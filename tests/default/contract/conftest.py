@@ -8,45 +8,20 @@ A test that takes `store` or `connect` runs once with the blocking API, and once
 """
 
 import contextlib
-import os
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite import aio
 from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError
+from tests.conftest import SUPER_USERS
 from tests.default.contract.kit import TARGETS, case
-from tests.kit.apache_kafka import apache_kafka
 from tests.kit.awaiting import running_loop
 
-SUPER_USERS = "User:ANONYMOUS;User:admin"
-AUTHORIZER = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
-
 OpenStore = Callable[..., kafkalite.Store]
-
-
-@pytest.fixture(scope="session")
-def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """One Apache Kafka for all tests: its address. `KAFKALITE_BROKER` names one that runs already."""
-    if running := os.environ.get("KAFKALITE_BROKER"):
-        yield running
-        return
-    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1, AUTHORIZER, f"super.users={SUPER_USERS}") as found:
-        yield found.bootstrap
-
-
-@pytest.fixture(scope="session")
-def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """One replicated store for all tests: its `Replicas`."""
-    from tests.kit.replicas import replicas  # the local targets also run without the optional packages
-
-    options = "-c", f"super.users={SUPER_USERS}", "-c", "auto.create.topics.enable=false"
-    with replicas(tmp_path_factory.mktemp("replicas"), *options) as hosts:
-        yield hosts
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ def blocking_only(_reason: str) -> pytest.MarkDecorator:
 
 def case(name: str) -> object:
     """Return a target as a parameter."""
-    marks = [pytest.mark.full] if name in ("replicated", "kafka") else []
+    marks = [pytest.mark.full, pytest.mark.xdist_group(name)] if name in ("replicated", "kafka") else []
     if name == "replicated":
         marks.append(pytest.mark.needs("etcd"))
     if name in ("served", "plain"):

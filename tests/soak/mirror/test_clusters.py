@@ -17,6 +17,8 @@ from tests.kit import procs
 from tests.kit.apache_kafka import apache_kafka
 from tests.system.mirror.test_kills import MIRROR, READ, WRITE
 
+pytestmark = pytest.mark.xdist_group("mirror")
+
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:

@@ -26,6 +26,7 @@ from tests.kit.wire_client import WireClient
 from tests.system.clients.table import CLIENTS, CODECS, PROGRAMS
 
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
+pytestmark = pytest.mark.xdist_group("clients")  # each worker would build the programs again
 
 PATIENCE_S = 120
 PARTITIONS = 4

@@ -88,7 +88,10 @@ class Site:
         page.screenshot(path=path)
 
 
-@pytest.fixture(scope="module", params=["file-light", "file-dark", "file-phone", "server-light", "kafka-light"])
+SITES = "file-light", "file-dark", "file-phone", "server-light", "kafka-light"
+
+
+@pytest.fixture(scope="module", params=[pytest.param(one, marks=pytest.mark.xdist_group(one)) for one in SITES])
 def site(request: pytest.FixtureRequest, browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     backend, view = request.param.split("-")
     directory = tmp_path_factory.mktemp(request.param)

@@ -1,13 +1,5 @@
 """The fixtures of `tests/default/contract`."""
 
-from tests.default.contract.conftest import (
-    broker,
-    connect,
-    pytest_itemcollected,
-    replicated,
-    served_store,
-    store,
-    target,
-)
+from tests.default.contract.conftest import connect, pytest_itemcollected, served_store, store, target
 
-__all__ = ["broker", "connect", "pytest_itemcollected", "replicated", "store", "served_store", "target"]
+__all__ = ["connect", "pytest_itemcollected", "store", "served_store", "target"]
