@@ -9,7 +9,7 @@
     seed         a number for the test's random choices; a failure prints how to replay it
 
 Without `--full`, a run is a fixed sample: one layout for each case, the first case of a test marked `matrix`, nothing
-marked `full`, and the same seeds every time. `--full` runs all cases, with new seeds, on the real disk.
+marked `full`. `--full` runs all cases, on the real disk. The seeds are the same in every run without `--new-seeds`.
 
 `@pytest.mark.needs("root", "mount")` skips a test on a machine that lacks these. With CI=true that is an error
 on Linux. It also takes the names of `CAPABILITIES`.
@@ -114,18 +114,6 @@ CAPABILITIES: dict[str, tuple[str, Callable[[], bool]]] = {
 """What only some platforms have: its description, and the test for it."""
 IMPLIED = {"root": "modes", "nobody": "modes", "etcd": "replication"} | dict.fromkeys(TRIALS, "proc")
 
-hypothesis.settings.register_profile(
-    "full",
-    max_examples=150,
-    deadline=None,
-    derandomize=False,
-    print_blob=True,
-    suppress_health_check=[hypothesis.HealthCheck.too_slow],  # a busy machine is not a failure
-)
-hypothesis.settings.register_profile(
-    "sample", hypothesis.settings.get_profile("full"), max_examples=25, derandomize=True, database=None
-)
-
 
 @cache
 def has(tool: str) -> bool:
@@ -149,10 +137,12 @@ def _works(command: tuple[str, ...]) -> bool:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--full", action="store_true", help="run all cases with new seeds, instead of a fixed sample")
+    parser.addoption("--full", action="store_true", help="run all cases, instead of a fixed sample")
+    parser.addoption("--new-seeds", action="store_true", help=f"choose a random {SEED_VARIABLE}, unless it is set")
     parser.addoption("--moves", type=int, default=0, help="move batches this many times between a lookup and its read")
 
 
+@pytest.hookimpl(tryfirst=True)  # before Hypothesis reads its seed
 def pytest_configure(config: pytest.Config) -> None:
     """Choose the run's seed, which xdist workers inherit. Let Ctrl-C reach the tests' processes."""
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:  # as in a background job; child processes would inherit it
@@ -160,13 +150,29 @@ def pytest_configure(config: pytest.Config) -> None:
     isolate_from_the_shell()
     lock_order.install()
     is_full = config.getoption("full")
-    os.environ.setdefault(SEED_VARIABLE, str(random.randrange(2**32) if is_full else 0))
-    hypothesis.settings.load_profile("full" if is_full else "sample")
+    os.environ.setdefault(SEED_VARIABLE, str(random.randrange(1, 2**32) if config.getoption("new_seeds") else 0))
+    configure_hypothesis(config, int(os.environ[SEED_VARIABLE]))
     if not is_full and has_much_memory():
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))  # where `tmp_path` is
     config.pluginmanager.register(Reporter(), "fault ledger")
     if moves := config.getoption("moves"):
         config.pluginmanager.register(MovingBatches(moves), "moving batches")
+
+
+def configure_hypothesis(config: pytest.Config, run_seed: int) -> None:
+    """Derive the examples from the run's seed, and not from earlier runs."""
+    if run_seed:
+        config.option.hypothesis_seed = str(run_seed)
+    hypothesis.settings.register_profile(
+        "kafkalite",
+        max_examples=150 if config.getoption("full") else 25,
+        deadline=None,
+        derandomize=config.option.hypothesis_seed is None,
+        database=None,
+        print_blob=True,
+        suppress_health_check=[hypothesis.HealthCheck.too_slow],  # a busy machine is not a failure
+    )
+    hypothesis.settings.load_profile("kafkalite")
 
 
 def isolate_from_the_shell() -> None:
@@ -234,6 +240,12 @@ def repetitions(items: list[pytest.Item]) -> Iterator[pytest.Item]:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     require(*(tool for marker in item.iter_markers("needs") for tool in marker.args))
+    random.seed(f"{os.environ[SEED_VARIABLE]} {id_of(item)}")
+
+
+def id_of(item: pytest.Item) -> str:
+    """Return a test's id without the group that xdist appends, so that a replay gets the same seed."""
+    return re.sub(r"@[\w-]+$", "", item.nodeid)
 
 
 def require(*needed: str) -> None:
@@ -258,8 +270,9 @@ def require(*needed: str) -> None:
 def seed(request: pytest.FixtureRequest) -> int:
     """This test's seed, other than its neighbours', the same in every run with the same KAFKALITE_SEED."""
     base = int(os.environ[SEED_VARIABLE])
-    print(f"seed: replay with {SEED_VARIABLE}={base} python -m pytest '{request.node.nodeid}'")
-    return base ^ zlib.crc32(request.node.nodeid.encode())
+    full = " --full" if request.config.getoption("full") else ""
+    print(f"seed: replay with {SEED_VARIABLE}={base} python -m pytest{full} '{id_of(request.node)}'")
+    return base ^ zlib.crc32(id_of(request.node).encode())
 
 
 @pytest.fixture(params=["file", "directory", "memory"])

@@ -5,7 +5,7 @@ stores of one path, handles kept from earlier, and a producer that keeps its rec
 does: reads of every form, altered settings, handles of deleted topics, stores opened for reading, copies that are
 opened, crashes with records under way.
 
-It is derandomized here. The soak tier runs it with new seeds, and prints the seed of each round.
+It is derandomized here. The soak tier runs it with more seeds, and prints the seed of each round.
 """
 
 import shutil

@@ -1,6 +1,5 @@
 """Soak tests that extend `tests/default/local/groups/test_state_machine_simulation.py`."""
 
-import random
 import time
 
 from tests.default.local.groups.simulation import EVERY_ENTRY, World
@@ -20,10 +19,9 @@ def test_random_events_reach_every_transition() -> None:
     assert refused > len(SEEDS)
 
 
-def test_long_simulation() -> None:
+def test_long_simulation(seed: int) -> None:
     """KAFKALITE_LONG_SECONDS says for how long."""
     end = time.monotonic() + LONG_SECONDS
-    seed = random.SystemRandom().randrange(2**40)
     while time.monotonic() < end:
         seed += 1
         print(f"group simulation: seed {seed}")
