@@ -11,6 +11,7 @@ import pytest
 
 import kafkalite
 from tests.kit import apache_kafka
+from tests.kit.environments import python_with
 from tests.kit.ports import reserve_port
 from tests.kit.postgres import postgres
 
@@ -74,8 +75,6 @@ def test_mirror_maker_copies_both_ways(tmp_path: Path) -> None:
 )
 def test_frameworks_in_python(script: str, packages: list[str], tmp_path: Path) -> None:
     """A copy of the script passes its own test, in a virtual environment with what it names."""
-    python = tmp_path / "environment" / "bin" / "python"
-    subprocess.run([sys.executable, "-m", "venv", tmp_path / "environment"], check=True)
-    subprocess.run([python, "-m", "pip", "install", "-q", f"{HOME}[wire]", *packages, "pytest"], check=True)
+    python = python_with(tmp_path, *packages, "pytest")
     shutil.copy(SCRIPTS / f"{script}.py", tmp_path)
     subprocess.run([python, "-m", "pytest", "-q", f"{script}.py"], cwd=tmp_path, check=True, timeout=PATIENCE_S)
