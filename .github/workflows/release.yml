@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 5
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
       - name: The tag matches the package's version
         if: github.ref_type == 'tag'
         run: |
@@ -31,10 +31,12 @@ jobs:
 
   sdist:
     needs: version
+    outputs:
+      artifact: ${{ steps.upload.outputs.artifact-id }}
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
       - name: Make the README's links absolute, for PyPI
         run: |
           repository=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
@@ -43,7 +45,8 @@ jobs:
       - run: pipx run build --sdist
       - run: pipx run twine check --strict dist/*
       - run: python3 .ci/check-dist dist/*.tar.gz
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        id: upload
         with:
           name: dist-source
           path: dist/*.tar.gz
@@ -51,6 +54,11 @@ jobs:
 
   wheels:
     needs: sdist
+    outputs: # an empty value does not replace that of another job in the matrix
+      ubuntu-latest: ${{ matrix.os == 'ubuntu-latest' && steps.upload.outputs.artifact-id || '' }}
+      ubuntu-24-04-arm: ${{ matrix.os == 'ubuntu-24.04-arm' && steps.upload.outputs.artifact-id || '' }}
+      macos-latest: ${{ matrix.os == 'macos-latest' && steps.upload.outputs.artifact-id || '' }}
+      windows-latest: ${{ matrix.os == 'windows-latest' && steps.upload.outputs.artifact-id || '' }}
     strategy:
       fail-fast: false
       matrix:
@@ -58,13 +66,13 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+      - uses: actions/setup-python@ece7cb06caefa5fff74198d8649806c4678c61a1 # v6.3.0
         with:
           python-version: "3.13" # the wheels are built with 3.11, so this also tests the limited API
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
-          name: dist-source
+          artifact-ids: ${{ needs.sdist.outputs.artifact }}
           path: sdist
       - run: pipx run cibuildwheel --output-dir dist sdist/*.tar.gz
       - name: Test the wheels
@@ -73,7 +81,8 @@ jobs:
           for wheel in dist/*.whl; do
             [[ $wheel == *musllinux* ]] || python .ci/check-dist "$wheel"
           done
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        id: upload
         with:
           name: dist-${{ matrix.os }}
           path: dist/*.whl
@@ -81,10 +90,12 @@ jobs:
 
   image:
     needs: version
+    outputs:
+      artifact: ${{ steps.upload.outputs.artifact-id }}
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
       - run: >-
           docker build -f examples/deploy/Dockerfile --target server -t kafkalite
           --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
@@ -94,7 +105,8 @@ jobs:
           trap 'docker logs server' EXIT
           curl --fail --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:9308/readyz
       - run: docker save --output image.tar kafkalite
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        id: upload
         with:
           name: image
           path: image.tar
@@ -105,13 +117,13 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+      - uses: actions/setup-python@ece7cb06caefa5fff74198d8649806c4678c61a1 # v6.3.0
         with:
           python-version: "3.13"
       - run: python -m pip install ".[docs]"
       - run: zensical build --strict --clean
-      - uses: actions/upload-pages-artifact@v4
+      - uses: actions/upload-pages-artifact@7b1f4a764d45c48632c6b24a0339c27f5614fb0b # v4.0.0
         with:
           path: build/site
 
@@ -125,23 +137,31 @@ jobs:
     permissions:
       id-token: write # trusted publishing
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
-          pattern: dist-*
+          # Any job can upload or replace an artifact with a given name, but not one with a given id.
+          artifact-ids: >-
+            ${{ needs.sdist.outputs.artifact }},
+            ${{ needs.wheels.outputs.ubuntu-latest }},
+            ${{ needs.wheels.outputs.ubuntu-24-04-arm }},
+            ${{ needs.wheels.outputs.macos-latest }},
+            ${{ needs.wheels.outputs.windows-latest }}
           merge-multiple: true
           path: dist
-      - uses: pypa/gh-action-pypi-publish@release/v1
+      - name: Every platform has a distribution # the download only warns of a missing artifact
+        run: ls dist/*.tar.gz dist/*manylinux*x86_64.whl dist/*manylinux*aarch64.whl dist/*macosx*.whl dist/*win_amd64.whl
+      - uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
 
   publish-image:
-    needs: publish-package
+    needs: [image, publish-package]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     permissions:
       packages: write
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
-          name: image
+          artifact-ids: ${{ needs.image.outputs.artifact }}
       - env:
           TOKEN: ${{ github.token }}
         run: |
@@ -160,4 +180,4 @@ jobs:
       pages: write
       id-token: write
     steps:
-      - uses: actions/deploy-pages@v4
+      - uses: actions/deploy-pages@d6db90164ac5ed86f2b6aed7e0febac5b3c0c03e # v4.0.5

@@ -1,0 +1,39 @@
+"""The GitHub workflows run fixed versions of their actions, and publish only the distributions that they tested."""
+
+import re
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from tests.kit.table import for_each
+
+WORKFLOWS = Path(__file__).parents[2] / ".github" / "workflows"
+
+
+def inputs_of(job: dict[str, Any], action: str) -> list[dict[str, Any]]:
+    return [step.get("with", {}) for step in job["steps"] if step.get("uses", "").startswith(f"actions/{action}@")]
+
+
+@for_each(sorted(WORKFLOWS.iterdir()))
+def test_actions_are_pinned_by_commit_hash(path: Path) -> None:
+    actions = re.findall(r"\buses: *(.*)", path.read_text())
+    assert actions
+    assert [one for one in actions if not re.fullmatch(r"[\w/-]+@[0-9a-f]{40} # v\d+\.\d+\.\d+", one)] == []
+
+
+def test_distributions_are_downloaded_by_the_ids_that_their_jobs_report() -> None:
+    jobs = yaml.safe_load((WORKFLOWS / "release.yml").read_text())["jobs"]
+    systems = jobs["wheels"]["strategy"]["matrix"]["os"]
+    outputs = [system.replace(".", "-") for system in systems]
+    assert jobs["sdist"]["outputs"] == {"artifact": "${{ steps.upload.outputs.artifact-id }}"}
+    assert jobs["wheels"]["outputs"] == {
+        output: f"${{{{ matrix.os == '{system}' && steps.upload.outputs.artifact-id || '' }}}}"
+        for system, output in zip(systems, outputs, strict=True)
+    }
+    source = "${{ needs.sdist.outputs.artifact }}"
+    wheels = [f"${{{{ needs.wheels.outputs.{output} }}}}" for output in outputs]
+    assert inputs_of(jobs["wheels"], "download-artifact") == [{"artifact-ids": source, "path": "sdist"}]
+    assert inputs_of(jobs["publish-package"], "download-artifact") == [
+        {"artifact-ids": ", ".join([source, *wheels]), "merge-multiple": True, "path": "dist"}
+    ]
