@@ -37,3 +37,9 @@ def test_the_default_tier_imports_no_other_tier(path: Path) -> None:
 def test_every_test_is_in_a_tier() -> None:
     tiers = {path.relative_to(TESTS).parts[0] for path in TESTS.rglob("test_*.py")}
     assert tiers == {"default", "system", "project", "soak"}
+
+
+@for_each(sorted(TESTS.rglob("test_*.py")))
+def test_every_test_file_has_a_test(path: Path) -> None:
+    names = [getattr(node, "name", "") for node in ast.parse(path.read_bytes()).body]
+    assert any(name.startswith(("test_", "Test")) for name in names), "remove the file, or rename it if it is a helper"

@@ -1,1 +1,0 @@
-"""Topics as Kafka's clients see them."""
