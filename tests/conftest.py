@@ -327,7 +327,7 @@ def engine(path: Path) -> Iterator[Engine]:
 
 @pytest.fixture(scope="session")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """One Apache Kafka for the contract tests of all tiers: its address. `KAFKALITE_BROKER` names one that runs already."""
+    """One Apache Kafka for all contract tests: its address. `KAFKALITE_BROKER` names one that runs already."""
     if running := os.environ.get("KAFKALITE_BROKER"):
         yield running
         return
@@ -337,7 +337,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def replicated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """One replicated store for the contract tests of all tiers: its `Replicas`."""
+    """One replicated store for all contract tests: its `Replicas`."""
     from tests.kit.replicas import replicas  # the local targets also run without the optional packages
 
     options = "-c", f"super.users={SUPER_USERS}", "-c", "auto.create.topics.enable=false"

@@ -16,6 +16,7 @@ from tests.conftest import OpenStore
 from tests.kit import procs
 from tests.kit.manual_clock import until
 from tests.kit.plain_server import without_extensions
+from tests.kit.ports import reserve_port
 
 
 @pytest.mark.parametrize(
@@ -45,7 +46,7 @@ def test_appends_continue_after_the_cluster_lost_records(open_store: OpenStore, 
     """The client library disables such a producer for good, and an application may keep its connection for months."""
     store = open_store(tmp_path / "store")
     with without_extensions():
-        server = kafkalite.serve(store, port=0)
+        server = kafkalite.serve(store, port=reserve_port())
         with kafkalite.connect(f"kafka://{server.bootstrap}") as cluster:
             topic = cluster.topic("t")
             topic.append(b"0")
