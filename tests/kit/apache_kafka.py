@@ -27,7 +27,7 @@ VARIABLE = "KAFKALITE_KAFKA_JARS"
 START_SECONDS = 300.0
 """On a busy machine, three brokers that start together need more than a minute."""
 STOP_SECONDS = 30.0
-COLOUR = re.compile(r"\x1b\[[0-9;]*m")
+COLOR = re.compile(r"\x1b\[[0-9;]*m")
 
 PROJECT = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 <modelVersion>4.0.0</modelVersion><groupId>kafkalite</groupId><artifactId>broker</artifactId><version>1</version>
@@ -85,7 +85,7 @@ def fetched(folder: Path, project: str) -> Path:
 def _done(*command: str) -> None:
     """Run a command that must succeed."""
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=900)
-    assert done.returncode == 0, COLOUR.sub("", f"{command[0]} failed:\n{done.stdout[-2000:]}{done.stderr[-2000:]}")
+    assert done.returncode == 0, COLOR.sub("", f"{command[0]} failed:\n{done.stdout[-2000:]}{done.stderr[-2000:]}")
 
 
 class Broker(NamedTuple):

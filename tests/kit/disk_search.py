@@ -52,12 +52,12 @@ def files_of(store: Path) -> list[Path]:
     return sorted(one for top in tops for one in (top, *top.rglob("*")) if one.is_file())
 
 
-def remains(store: Path, pattern: bytes) -> dict[bytes, set[str]]:
+def search_store(store: Path, pattern: bytes) -> dict[bytes, set[str]]:
     """Every match of a regular expression in a store, with the names of the files that have it."""
-    return remains_in(files_of(store), pattern)
+    return search_files(files_of(store), pattern)
 
 
-def remains_in(files: Iterable[Path], pattern: bytes) -> dict[bytes, set[str]]:
+def search_files(files: Iterable[Path], pattern: bytes) -> dict[bytes, set[str]]:
     found: dict[bytes, set[str]] = {}
     for file in files:
         if file.name.endswith("-lock"):  # closing it would release this process's locks in LMDB's table of readers

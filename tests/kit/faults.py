@@ -11,7 +11,7 @@ and strikes at the n-th, so that a test goes through all by counting up until no
 
     crash        the process ends there: `Crash` is raised, and again by each step that its end would still take
     torn         the same in the middle of a write: its first half is on the disk
-    error        the system says no: once, or for ever, that is until the block ends
+    error        the system says no: once, or forever, that is until the block ends
     short        a write takes half of what it is given; the rest may be taken then, or refused as well
 
 An index commit is LMDB's business, so there an error is LMDB's, and the transaction is gone as it is then. A flush that
@@ -56,7 +56,7 @@ class Kind:
     is_lasting: bool = False
     is_short: bool = False
     """A write takes half first."""
-    looks: bool = False
+    fails_reads: bool = False
     """Steps that change nothing are met as well."""
 
 
@@ -70,14 +70,14 @@ def torn() -> Kind:
     return Kind("torn write, crash", WRITES.__contains__, is_crash=True, is_short=True)
 
 
-def failing(code: int, *, lasting: bool, looks: bool = False) -> Kind:
-    """The system refuses a step that changes something; with `looks` also one that only looks."""
-    return Kind(_name(errno.errorcode[code], lasting), _is_the_disks, code, is_lasting=lasting, looks=looks)
+def failing(code: int, *, lasting: bool, fails_reads: bool = False) -> Kind:
+    """The system refuses a step that changes something; with `fails_reads` also one that only reads."""
+    return Kind(_name(errno.errorcode[code], lasting), _is_the_disks, code, is_lasting=lasting, fails_reads=fails_reads)
 
 
 def no_descriptor(*, lasting: bool) -> Kind:
     """The process has as many files open as it may."""
-    return Kind(_name("EMFILE", lasting), _opens, errno.EMFILE, is_lasting=lasting, looks=True)
+    return Kind(_name("EMFILE", lasting), _opens, errno.EMFILE, is_lasting=lasting, fails_reads=True)
 
 
 def short(*, lasting: bool) -> Kind:
@@ -98,7 +98,7 @@ def failing_flush(code: int, *, lasting: bool) -> Kind:
 
 
 def _name(name: str, lasting: bool) -> str:
-    return f"{name}, for ever" if lasting else f"{name}, once"
+    return f"{name}, forever" if lasting else f"{name}, once"
 
 
 def _is_the_disks(name: str) -> bool:
@@ -178,7 +178,7 @@ class Injector:
     def __enter__(self) -> Self:
         assert disk.on_step is None
         assert disk.on_read_step is None
-        disk.on_step, disk.on_read_step = self._step, self._look
+        disk.on_step, disk.on_read_step = self._step, self._read_step
         self._kept = disk._pwritev, disk.flush
         disk._pwritev, disk.flush = self._pwritev, self._flush
         return self
@@ -190,19 +190,19 @@ class Injector:
         disk._pwritev, disk.flush = self._kept
 
     def _step(self, name: str) -> None:
-        self._meet(name, looks=False)
+        self._meet(name, is_read=False)
 
-    def _look(self, name: str) -> None:
-        self._meet(name, looks=True)
+    def _read_step(self, name: str) -> None:
+        self._meet(name, is_read=True)
 
-    def _meet(self, name: str, *, looks: bool) -> None:
+    def _meet(self, name: str, *, is_read: bool) -> None:
         if self._is_dead:
             raise Crash(name)
         self.steps.append(name)
         if self._refuses_rest:
             self._refuses_rest = False
             raise self._error(name)
-        if (looks and not self.kind.looks) or not self.kind.meets(name):
+        if (is_read and not self.kind.fails_reads) or not self.kind.meets(name):
             return
         self._met += 1
         if self._at and (self._met == self._at or (self.kind.is_lasting and self._met > self._at)):

@@ -20,8 +20,8 @@ def forked(work: Callable[[], str]) -> str:
 
     A child that takes longer than `PATIENCE_S` seconds ends with SIGALRM. The caller has no store open.
     """
-    with ForkedChild(work) as apart:
-        return apart()
+    with ForkedChild(work) as child:
+        return child()
 
 
 class ForkedChild:

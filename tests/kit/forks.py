@@ -29,6 +29,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite.system import disk
+from tests.kit import do_nothing
 
 assert sys.platform != "win32" or not TYPE_CHECKING  # tests that use this module need "fork"
 
@@ -210,9 +211,9 @@ def until(condition: Callable[[], object], what: str, timeout: float = PATIENCE_
         time.sleep(0.001)
 
 
-def die_at(step: int, note: Path) -> Callable[[], int]:
+def die_at(step: int, step_file: Path) -> Callable[[], int]:
     """From now on count this process's steps, and end it by SIGKILL at number `step`, having written the step's name
-    to `note`. Returns what tells how many there were.
+    to `step_file`. Returns a function that counts the steps.
     """
     count = 0
 
@@ -220,15 +221,15 @@ def die_at(step: int, note: Path) -> Callable[[], int]:
         nonlocal count
         count += 1
         if count == step:
-            note.write_text(name)
+            step_file.write_text(name)
             os.kill(os.getpid(), signal.SIGKILL)
 
     disk.on_step = hook
     return lambda: count
 
 
-def signal_at(name: str, number: signal.Signals, *, after: Callable[[], object] = bool) -> None:
-    """Send this process a signal at its next step `name`, once; `after()` is called when it goes on."""
+def signal_at(name: str, number: signal.Signals, *, after: Callable[[], object] = do_nothing) -> None:
+    """Send this process a signal at its next step `name`, once; `after()` is called when it resumes."""
 
     def hook(step: str) -> None:
         if step == name:

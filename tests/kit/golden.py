@@ -92,7 +92,7 @@ class _Block:
 
 
 def _blocks(script: str, name: str) -> Iterator[_Block]:
-    """Cut a script behind every answer."""
+    """Cut a script after every answer."""
     lines = script.splitlines()
     number = 0
     while number < len(lines):

@@ -1,12 +1,12 @@
 """Histories: the requests of several processes and their results, recorded outside the store.
 
-Each process notes what it does in a file of its own, a line before it asks and a line once it is answered, each with
+Each process records what it does in a file of its own, a line before it asks and a line once it is answered, each with
 the time of the clock that all processes of the machine share:
 
     recorder = Recorder(path, client=7)
     number = recorder.writes(parts=3)                    three records, named (7, number, 0) to (7, number, 2)
     recorder.acknowledged(number, [("t/0", 12, 15)])     or .refused(number, actual), .unknown(number, why)
-    number = recorder.looks()
+    number = recorder.reads()
     recorder.saw(number, {"t/0": (12, names)}, ends={"t/0": 15})
 
 A process may be killed at any moment: a line without its answer is an operation that may have happened or not, a torn
@@ -60,7 +60,7 @@ def name_of(value: bytes | None) -> Name:
     return client, number, part
 
 
-# What is noted
+# What is recorded
 
 
 @dataclass(slots=True)
@@ -91,10 +91,10 @@ class Write:
 
 
 @dataclass(slots=True)
-class Look:
+class Read:
     """What a client was shown: runs of records, and the ends of logs, all at one moment when there are several.
 
-    A look of a `reader` with a name goes on where that reader's last one ended.
+    A read of a `reader` with a name continues where that reader's last one ended.
     """
 
     client: int
@@ -106,11 +106,11 @@ class Look:
     reader: str = ""
 
     def __str__(self) -> str:
-        return f"look {self.number} of client {self.client}"
+        return f"read {self.number} of client {self.client}"
 
 
 class Recorder:
-    """Notes one client's history; safe to use from several threads. `path` is only appended to."""
+    """Records one client's history; safe to use from several threads. `path` is only appended to."""
 
     def __init__(self, path: Path, client: int) -> None:
         self.client = client
@@ -140,9 +140,9 @@ class Recorder:
         """Something went wrong, before or after."""
         self._end(number, outcome="unknown", why=why)
 
-    def looks(self) -> int:
-        """About to read; returns the look's number."""
-        return self._begin("look")
+    def reads(self) -> int:
+        """About to read; returns the read's number."""
+        return self._begin("read")
 
     def saw(
         self, number: int, seen: Mapping[Log, Run], *, ends: Mapping[Log, int] | None = None, reader: str = ""
@@ -151,9 +151,9 @@ class Recorder:
         runs = {log: [start, " ".join(f"{a}.{b}.{c}" for a, b, c in names)] for log, (start, names) in seen.items()}
         self._end(number, seen=runs, ends=ends or {}, reader=reader)
 
-    def note(self, what: str, **details: object) -> None:
+    def annotate(self, what: str, **details: object) -> None:
         """Anything else, such as a fault; `load` gives it back."""
-        self._write({"note": what, **details})
+        self._write({"annotation": what, **details})
 
     def close(self) -> None:
         """Let go of the file."""
@@ -175,14 +175,14 @@ class Recorder:
         assert written == len(line), f"{written} of {len(line)} bytes were written: is the disk full?"
 
 
-class Note(NamedTuple):
-    """What a client noted besides its operations."""
+class Annotation(NamedTuple):
+    """What a client recorded besides its operations."""
 
     what: str
     details: Mapping[str, Any]
 
 
-def load(path: Path) -> Iterator[Write | Look | Note]:
+def load(path: Path) -> Iterator[Write | Read | Annotation]:
     """The operations of one client's file in the order of their answers, then the writes that were not answered."""
     under_way: dict[int, dict[str, Any]] = {}
     with path.open("rb") as lines:
@@ -195,14 +195,14 @@ def load(path: Path) -> Iterator[Write | Look | Note]:
             elif "end" in entry:
                 yield _operation(under_way.pop(entry["end"]), entry)
             else:
-                yield Note(entry.pop("note"), entry)
+                yield Annotation(entry.pop("annotation"), entry)
     yield from (_operation(begin, {}) for begin in under_way.values() if begin["begin"] == "write")
 
 
-def _operation(begin: Mapping[str, Any], end: Mapping[str, Any]) -> Write | Look:
-    if begin["begin"] == "look":
+def _operation(begin: Mapping[str, Any], end: Mapping[str, Any]) -> Write | Read:
+    if begin["begin"] == "read":
         seen = {log: (start, _names(names)) for log, (start, names) in end["seen"].items()}
-        return Look(begin["client"], begin["number"], begin["began"], end["ended"], seen, end["ends"], end["reader"])
+        return Read(begin["client"], begin["number"], begin["began"], end["ended"], seen, end["ends"], end["reader"])
     outcome = end.get("outcome", "unknown")
     return Write(
         begin["client"],

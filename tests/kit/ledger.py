@@ -8,7 +8,7 @@
     LEDGER.dead(n)                      processes that a fault killed and that should have gone on
 
 The class of a fault is the test module's `FAULT_CLASS` (such as "power cuts"), or the module's name without `test_`.
-Only the process that runs the tests counts: what a child injects, its parent enters. `with LEDGER.apart() as mine:`
+Only the process that runs the tests counts: what a child injects, its parent enters. `with LEDGER.isolated() as mine:`
 keeps what is counted in the block out of the run's totals, for canaries, whose breakages are meant to lose and to tear.
 
 `Reporter` is the plugin: it adds up what the workers of pytest-xdist counted, prints the line `faults injected: …`, and
@@ -72,7 +72,7 @@ class Ledger:
         self.results["dead"] += count
 
     @contextlib.contextmanager
-    def apart(self) -> Iterator["Ledger"]:
+    def isolated(self) -> Iterator["Ledger"]:
         """Within the block all that is counted goes into the ledger given, and nowhere else."""
         mine = Ledger()
         mine.fault_class = self.fault_class
@@ -102,7 +102,7 @@ class Ledger:
         return f"faults injected: {len(self.faults)} distinct ({of_each or 'none'}), {results}"
 
     def complaints(self, floor: int) -> list[str]:
-        """What is wrong with these figures."""
+        """What is wrong with these counts."""
         found = [f"{name}: {self.results[name]}, not 0" for name in BAD_RESULTS if self.results[name]]
         if len(self.faults) < floor:
             found.append(
@@ -113,7 +113,7 @@ class Ledger:
 
 
 def natural(item: tuple[str, int]) -> tuple[bool, int, str]:
-    """F2 before F10, names behind numbers."""
+    """F2 before F10, names after numbers."""
     name = item[0]
     number = name.removeprefix("F")
     return (not number.isdecimal(), int(number) if number.isdecimal() else 0, name)
@@ -151,7 +151,7 @@ class Reporter:
         self._is_whole = bool(modules) and modules <= present and not by_name and not self._is_picked
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Hand the figures over, or judge them."""
+        """Hand the counts over, or judge them."""
         output = getattr(session.config, "workeroutput", None)
         if output is not None:
             output[OUTPUT] = json.dumps({"is_whole": self._is_whole, "ledger": self._ledger.dump()})

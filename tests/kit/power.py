@@ -358,10 +358,10 @@ class Machine:
     # What is recorded
 
     def _record(self, change: Change) -> None:
-        self.indexes.append(self._look_at_index())
+        self.indexes.append(self._read_index())
         self.changes.append(change)
 
-    def _look_at_index(self) -> bytes | None:
+    def _read_index(self) -> bytes | None:
         if self._index is None:
             return None
         try:
@@ -428,36 +428,36 @@ class Machine:
     def _write(self, fd: int, buffers: Sequence[bytes | memoryview], position: int, size: int) -> None:
         with self._lock:
             self._real["write"](fd, buffers, position, size)
-            self._note(fd, Change("write", position=position, size=size, data=b"".join(buffers)))
+            self._record_for_file(fd, Change("write", position=position, size=size, data=b"".join(buffers)))
 
     def _fill_with_zeros(self, fd: int, start: int, end: int) -> None:
         with self._lock:
             self._real["fill_with_zeros"](fd, start, end)
-            self._note(fd, Change("zeros", position=start, size=end - start))
+            self._record_for_file(fd, Change("zeros", position=start, size=end - start))
 
     def _punch_hole(self, fd: int, start: int, end: int) -> bool:
         with self._lock:
             done: bool = self._real["punch_hole"](fd, start, end)
-            self._note(fd, Change("zeros", position=start, size=end - start))
+            self._record_for_file(fd, Change("zeros", position=start, size=end - start))
             return done
 
     def _preallocate(self, fd: int, start: int, end: int) -> None:
         with self._lock:
             self._real["preallocate"](fd, start, end)
-            self._note(fd, Change("preallocate", position=start, size=end - start))
+            self._record_for_file(fd, Change("preallocate", position=start, size=end - start))
 
     def _truncate(self, fd: int, size: int) -> None:
         with self._lock:
             self._real["truncate"](fd, size)
-            self._note(fd, Change("truncate", size=size))
+            self._record_for_file(fd, Change("truncate", size=size))
 
     def _flush(self, fd: int) -> None:
         began = len(self.changes)
         self._real["flush"](fd)  # others write meanwhile
         with self._lock:
-            self._note(fd, Change("flush", size=len(self.changes) - began))
+            self._record_for_file(fd, Change("flush", size=len(self.changes) - began))
 
-    def _note(self, fd: int, change: Change) -> None:
+    def _record_for_file(self, fd: int, change: Change) -> None:
         inode = self._inode_of(fd)
         if inode is not None:
             self._record(change._replace(inode=inode))

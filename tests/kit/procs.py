@@ -12,7 +12,7 @@ late. All waiting ends: with the line, with the child's end, or after `timeout` 
 hang meets it, not a slow machine), and then the error holds all that the child said. Leaving the block kills
 what still runs, and what that had started in turn.
 
-`AckFile` is memory outside the store and outside the process: what a writer noted there before SIGKILL is there
+`AckFile` is memory outside the store and outside the process: what a writer recorded there before SIGKILL is there
 after it, so a test can hold the store to every acknowledgement it gave.
 """
 
@@ -262,7 +262,7 @@ def whole_lines(data: bytes) -> Iterator[tuple[int, ...]]:
 class AckFile:
     """Lines of whole numbers, in a file that is only ever appended to: one `write` a line, straight to the system.
 
-    Such a line survives the process, not the machine. A writer notes a line after the store has acknowledged; killed
+    Such a line survives the process, not the machine. A writer adds a line after the store has acknowledged; killed
     between the two it leaves one line too few, never one too many. Processes may share the file. A line counts once its
     full stop is there: SIGKILL can tear one where a page of the file ends.
     """
@@ -280,7 +280,7 @@ class AckFile:
         self.close()
 
     def append(self, *numbers: int) -> None:
-        """Note one line, such as partition, offset and checksum."""
+        """Append one line, such as partition, offset and checksum."""
         if self._fd is None:
             self._fd = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | getattr(os, "O_BINARY", 0), 0o600)
         line = b"\n%b ." % " ".join(map(str, numbers)).encode()

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Literal, NamedTuple, Self
 
 from kafkalite.protocol.apis.commit import COMMIT
+from tests.kit import do_nothing
 
 HANDSHAKE_BYTES = 64
 """A shorter Commit request has no commits."""
@@ -21,7 +22,7 @@ class Cut(NamedTuple):
 
     where: Literal["request", "response", "hold"]
     share: float = 0.0
-    then: Callable[[], object] = bool
+    then: Callable[[], object] = do_nothing
 
 
 def _receive(source: socket.socket, size: int) -> bytes:

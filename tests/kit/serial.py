@@ -7,7 +7,7 @@ the end give the order. What must hold, and how it is found:
   refused is not there; nothing is there that nobody wrote;
 - there is one order of all commits that agrees with every log. A commit's *reach* is, for each log, the end that it
   implies: its own and that of all commits before it;
-- real time: once somebody was told of a commit (it was acknowledged, or seen), whatever begins later is behind its
+- real time: once somebody was told of a commit (it was acknowledged, or seen), whatever begins later is after its
   reach: appends get offsets there, readers see at least so far, ends do not go back. So a half of a commit that is seen
   before the other is found as well;
 - a record is not seen before somebody began to write it, and what is seen is what is there at the end; a reader that
@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple, Self
 
-from tests.kit.history import NEVER, Log, Look, Name, Note, Run, Write
+from tests.kit.history import NEVER, Annotation, Log, Name, Read, Run, Write
 
 MAX_PROBLEMS: Final = 20
 """So many problems of each kind are described; all are counted."""
@@ -44,7 +44,7 @@ class Verdict:
     writes: int = 0
     refused: int = 0
     unknown: int = 0
-    looks: int = 0
+    reads: int = 0
     seen: int = 0
     counts: Counter[str] = field(default_factory=Counter)
     problems: list[str] = field(default_factory=list)
@@ -61,33 +61,33 @@ class Verdict:
             self.problems.append(f"{kind}: {problem}")
 
     def __str__(self) -> str:
-        figures = (
-            f"{self.writes} writes ({self.refused} refused, {self.unknown} unanswered), {self.looks} looks, "
+        summary = (
+            f"{self.writes} writes ({self.refused} refused, {self.unknown} unanswered), {self.reads} reads, "
             f"{self.records} records, {self.acknowledged} of them acknowledged, {self.seen} read; "
             f"lost: {self.counts['lost']}, torn: {self.counts['torn']}, wrong: {self.counts['wrong']}"
         )
-        return "\n".join([figures, *self.problems])
+        return "\n".join([summary, *self.problems])
 
 
-def judge(final: Mapping[Log, Sequence[Name]], operations: Iterable[Write | Look | Note]) -> Verdict:
+def judge(final: Mapping[Log, Sequence[Name]], operations: Iterable[Write | Read | Annotation]) -> Verdict:
     """Hold what clients were told against the logs as they are in the end, every offset from 0 on.
 
-    A client's looks come in the order in which they were made; otherwise the order does not matter.
+    A client's reads come in the order in which they were made; otherwise the order does not matter.
     """
     verdict = Verdict(records=sum(map(len, final.values())))
-    looks = _Looks(final, verdict)
+    reads = _Reads(final, verdict)
     writes = []
     for operation in operations:
         if isinstance(operation, Write):
             writes.append(operation)
-        elif isinstance(operation, Look):
-            looks.take(operation)
+        elif isinstance(operation, Read):
+            reads.take(operation)
     places = _places(final, verdict)
-    _hold_writes(writes, places, verdict)
-    _nothing_else(final, writes, looks, verdict)
+    _check_writes(writes, places, verdict)
+    _nothing_else(final, writes, reads, verdict)
     order = _Order.of(final, writes, places, verdict) if len(places) == verdict.records else None
     if order is not None:
-        _Sweep(order, verdict).run(writes, looks.kept, places)
+        _Sweep(order, verdict).run(writes, reads.kept, places)
     return verdict
 
 
@@ -110,7 +110,7 @@ def _places(final: Mapping[Log, Sequence[Name]], verdict: Verdict) -> dict[Name,
     return places
 
 
-def _hold_writes(writes: Iterable[Write], places: Mapping[Name, _Place], verdict: Verdict) -> None:
+def _check_writes(writes: Iterable[Write], places: Mapping[Name, _Place], verdict: Verdict) -> None:
     """Each write by itself: all there, or not there, and where it was said."""
     for write in writes:
         found = [places[name] for name in write.names() if name in places]
@@ -146,55 +146,55 @@ def _is_within(write: Write, found: Sequence[_Place]) -> bool:
     return not write.is_atomic or sum(end - start for _, start, end in write.ranges) == write.parts
 
 
-class _Looks:
-    """Compares what was seen with what is there, and keeps of a look what the sweep needs: logs and ends."""
+class _Reads:
+    """Compares what was seen with what is there, and keeps of a read what the sweep needs: logs and ends."""
 
     def __init__(self, final: Mapping[Log, Sequence[Name]], verdict: Verdict) -> None:
         self._final = final
         self._verdict = verdict
         self._next: dict[tuple[int, str, Log], int] = {}
-        self.kept: list[Look] = []
+        self.kept: list[Read] = []
         self.ghosts: dict[Name, str] = {}
         """Records that were seen and are not where they were seen, with who saw them."""
 
-    def take(self, look: Look) -> None:
-        self._verdict.looks += 1
+    def take(self, read: Read) -> None:
+        self._verdict.reads += 1
         shown: dict[Log, Run] = {}
-        for log, (start, names) in look.seen.items():
+        for log, (start, names) in read.seen.items():
             self._verdict.seen += len(names)
-            self._compare(look, log, start, names)
-            if look.reader:
-                self._follow(look, log, start, len(names))
+            self._compare(read, log, start, names)
+            if read.reader:
+                self._follow(read, log, start, len(names))
             if names:
                 shown[log] = (start + len(names), ())
-        self.kept.append(Look(look.client, look.number, look.began, look.ended, shown, look.ends))
+        self.kept.append(Read(read.client, read.number, read.began, read.ended, shown, read.ends))
 
-    def _compare(self, look: Look, log: Log, start: int, names: Sequence[Name]) -> None:
+    def _compare(self, read: Read, log: Log, start: int, names: Sequence[Name]) -> None:
         there = self._final.get(log, ())[start : start + len(names)]
         if list(there) == list(names):
             return
         for offset, name in enumerate(names, start):
             is_there = offset < len(self._final.get(log, ())) and self._final[log][offset] == name
             if not is_there:
-                self.ghosts.setdefault(name, f"{look} at {log} offset {offset}")
+                self.ghosts.setdefault(name, f"{read} at {log} offset {offset}")
 
-    def _follow(self, look: Look, log: Log, start: int, count: int) -> None:
-        key = (look.client, look.reader, log)
+    def _follow(self, read: Read, log: Log, start: int, count: int) -> None:
+        key = (read.client, read.reader, log)
         wanted = self._next.get(key, start)
         if start != wanted:
-            self._verdict.add("wrong", f"{look}: reader {look.reader} of {log} was at {wanted} and got {start}")
+            self._verdict.add("wrong", f"{read}: reader {read.reader} of {log} was at {wanted} and got {start}")
         self._next[key] = start + count
 
 
 def _nothing_else(
-    final: Mapping[Log, Sequence[Name]], writes: Iterable[Write], looks: _Looks, verdict: Verdict
+    final: Mapping[Log, Sequence[Name]], writes: Iterable[Write], reads: _Reads, verdict: Verdict
 ) -> None:
     """Nothing is there, and nothing was seen, that nobody wrote, or that is gone again."""
     written = {name for write in writes for name in write.names()}
     there = {name for names in final.values() for name in names}
     for name in there - written:
         verdict.add("wrong", f"record {name} is there, and nobody wrote it")
-    for name, where in looks.ghosts.items():
+    for name, where in reads.ghosts.items():
         if name not in written:
             verdict.add("wrong", f"record {name} was seen by {where}, and nobody wrote it")
         elif name not in there:
@@ -234,10 +234,10 @@ class _Order:
             for name in names:
                 began[name] = write.began
                 commits[name] = names if write.is_atomic else [name]
-        order._note_begun(final, began)
+        order._record_start_times(final, began)
         return order if order._walk(final, commits, places, verdict) else None
 
-    def _note_begun(self, final: Mapping[Log, Sequence[Name]], began: Mapping[Name, int]) -> None:
+    def _record_start_times(self, final: Mapping[Log, Sequence[Name]], began: Mapping[Name, int]) -> None:
         for log, names in final.items():
             last = 0
             for end, name in enumerate(names, 1):
@@ -308,8 +308,8 @@ class _Sweep:
         self._visible = [0] * len(order.logs)
         self._appended = [0] * len(order.logs)
 
-    def run(self, writes: Sequence[Write], looks: Sequence[Look], places: Mapping[Name, _Place]) -> None:
-        for is_end, operation in _moments([*writes, *looks]):
+    def run(self, writes: Sequence[Write], reads: Sequence[Read], places: Mapping[Name, _Place]) -> None:
+        for is_end, operation in _moments([*writes, *reads]):
             if isinstance(operation, Write):
                 found = [places[name] for name in operation.names() if name in places]
                 if is_end:
@@ -317,9 +317,9 @@ class _Sweep:
                 else:
                     self._write_begins(operation, found)
             elif is_end:
-                self._look_ends(operation)
+                self._read_ends(operation)
             else:
-                self._look_begins(operation)
+                self._read_begins(operation)
 
     def _write_begins(self, write: Write, found: Sequence[_Place]) -> None:
         for log, offset in found:
@@ -344,41 +344,41 @@ class _Sweep:
             reach = self._known({write.expected[0]: write.actual}, write)
             _raise_to(self._appended, reach)
 
-    def _look_begins(self, look: Look) -> None:
-        for log, end in look.ends.items():
+    def _read_begins(self, read: Read) -> None:
+        for log, end in read.ends.items():
             floor = self._visible[self._order.column[log]]
             if end < floor:
-                self._verdict.add("wrong", f"{look}: {log} ends at {end}, after somebody was told of {floor}")
+                self._verdict.add("wrong", f"{read}: {log} ends at {end}, after somebody was told of {floor}")
 
-    def _look_ends(self, look: Look) -> None:
-        runs = {log: end for log, (end, _) in look.seen.items()}
-        reach = self._known({log: max(end, look.ends.get(log, 0)) for log, end in {**look.ends, **runs}.items()}, look)
-        for log, end in look.ends.items():
+    def _read_ends(self, read: Read) -> None:
+        runs = {log: end for log, (end, _) in read.seen.items()}
+        reach = self._known({log: max(end, read.ends.get(log, 0)) for log, end in {**read.ends, **runs}.items()}, read)
+        for log, end in read.ends.items():
             if reach[self._order.column[log]] > end:
                 self._verdict.add(
-                    "torn", f"{look}: {log} ends at {end}, and what else was seen goes with {reach} of its logs"
+                    "torn", f"{read}: {log} ends at {end}, and what else was seen goes with {reach} of its logs"
                 )
         _raise_to(self._visible, reach)
         _raise_to(self._appended, reach)
 
-    def _known(self, ends: Mapping[Log, int], told: Write | Look) -> Reach:
+    def _known(self, ends: Mapping[Log, int], operation: Write | Read) -> Reach:
         """What these ends imply; finds those that could not be known, or are not there."""
         reach = [0] * len(self._order.logs)
         for log, end in ends.items():
             length = len(self._order.reach[log])
             if end > length:
-                self._verdict.add("lost", f"{told} was told that {log} ends at {end}, and it has {length}")
+                self._verdict.add("lost", f"{operation} was told that {log} ends at {end}, and it has {length}")
             there = min(end, length)
-            if self._order.begun[log][there] > told.ended:
-                self._verdict.add("wrong", f"{told} knew of {log} up to {there} before it was begun to be written")
+            if self._order.begun[log][there] > operation.ended:
+                self._verdict.add("wrong", f"{operation} knew of {log} up to {there} before it was begun to be written")
             implied = self._order.up_to(log, there)
-            if end <= length and isinstance(told, Write) and implied[self._order.column[log]] > end:
-                self._verdict.add("torn", f"{told} was told that {log} ends at {end}, in the middle of a commit")
+            if end <= length and isinstance(operation, Write) and implied[self._order.column[log]] > end:
+                self._verdict.add("torn", f"{operation} was told that {log} ends at {end}, in the middle of a commit")
             _raise_to(reach, implied)
         return tuple(reach)
 
 
-def _moments(operations: Sequence[Write | Look]) -> Iterator[tuple[bool, Write | Look]]:
+def _moments(operations: Sequence[Write | Read]) -> Iterator[tuple[bool, Write | Read]]:
     """Beginnings and ends in the order of time; at one moment beginnings first: only what is earlier is known."""
     began = ((one.began, False, one) for one in sorted(operations, key=lambda one: one.began))
     ended = ((one.ended, True, one) for one in sorted(operations, key=lambda one: one.ended) if one.ended != NEVER)

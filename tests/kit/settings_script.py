@@ -55,20 +55,20 @@ def _item_type(kind: Any, name: str, module: Mapping[str, Any]) -> Any:
 
 
 class Script:
-    """The requests. Kafka applies a change shortly after its response, so a read waits `settle_s` first."""
+    """The requests. Kafka applies a change shortly after its response, so a read waits `propagation_s` first."""
 
-    def __init__(self, client: WireClient, settle_s: float = 0) -> None:
+    def __init__(self, client: WireClient, propagation_s: float = 0) -> None:
         self._client = client
-        self._settle_s = settle_s
+        self._propagation_s = propagation_s
         self._node = self.call(60).brokers[0].broker_id
 
     def call(self, key: int, version: int | None = None, /, **fields: Any) -> Any:
         fields = {"include_cluster_authorized_operations": False} if key == 60 else fields
         return self._client.call(APIS[key], built(APIS[key].request, fields), version)
 
-    def settle(self) -> None:
-        if self._settle_s:
-            time.sleep(self._settle_s)
+    def wait_for_propagation(self) -> None:
+        if self._propagation_s:
+            time.sleep(self._propagation_s)
 
     def create(self, name: str, *configs: tuple[str, str | None], is_trial: bool = False) -> Any:
         entries = [{"name": key, "value": value} for key, value in configs]
@@ -78,7 +78,7 @@ class Script:
     def topic(self, *configs: tuple[str, str]) -> str:
         name = uuid.uuid4().hex
         assert self.create(name, *configs).error_code == 0
-        self.settle()
+        self.wait_for_propagation()
         return name
 
     def alter(self, kind: int, name: str, *changes: tuple[str, int, str | None], is_trial: bool = False) -> int:
@@ -93,7 +93,7 @@ class Script:
 
     def describe(self, kind: int, name: str, keys: list[str] | None = None) -> Any:
         """Return an error code, or each setting's value, source, type, flags and synonyms."""
-        self.settle()
+        self.wait_for_propagation()
         resource = {"resource_type": kind, "resource_name": name, "configuration_keys": keys}
         (result,) = self.call(32, resources=[resource], include_synonyms=True).results
         return result.error_code or {
@@ -247,7 +247,7 @@ class Script:
             fields = {"transactional_id": "limit", "transaction_timeout_ms": timeout_ms}
             while (code := self.call(22, 1, **fields).error_code) in (14, 15, 16, 51):
                 self.call(10, 1, key="limit", key_type=1)
-                self.settle()
+                self.wait_for_propagation()
             yield f"transaction of {timeout_ms}", code
 
     def administration(self) -> Outcomes:
@@ -286,7 +286,7 @@ def record(address: str) -> None:
     """Write a broker's outcomes, one per line."""
     host, port = address.split(":")
     with WireClient(host, int(port)) as client:
-        script = Script(client, settle_s=0.3)
+        script = Script(client, propagation_s=0.3)
         lines = [json.dumps([part, *one]) for part in PARTS for one in getattr(script, part)()]
     RECORDED.write_text("[\n" + ",\n".join(lines) + "\n]\n")
 

@@ -66,7 +66,7 @@ def make(path: Path, *, killed: bool = False, segment_size: int = SEGMENT_SIZE) 
         store = kafkalite.connect(path)
         engine_of(store).allocator.is_preparing = True
         truth = Truth(path, [], [])
-        _fill(store, lambda: _note(store, truth), bytes(range(256)) * ((segment_size - 1400) // 256))
+        _fill(store, lambda: _record_state(store, truth), bytes(range(256)) * ((segment_size - 1400) // 256))
         if killed:
             abandon(store)
         else:
@@ -77,29 +77,29 @@ def make(path: Path, *, killed: bool = False, segment_size: int = SEGMENT_SIZE) 
     return truth
 
 
-def _fill(store: kafkalite.Store, note: Callable[[], None], large: bytes) -> None:
+def _fill(store: kafkalite.Store, record_state: Callable[[], None], large: bytes) -> None:
     plain, typed = store.topic("plain", partitions=2), store.topic("typed", value=str)
     for number in range(3):
         plain.append(b"%d" % number, key=b"k", partition=number % 2, timestamp_ms=NOON + number)
-        note()
+        record_state()
     headers: list[Any] = [{"h": b"\x00", "n": None}, (), [("a", b""), ("a", b"2")]]
     plain.append_many(
         [None, b"", b"x" * 30], keys=[None, b"", b"k"], headers=headers, timestamps_ms=[NOON, 0, NOON * 2], partition=0
     )
-    note()
+    record_state()
     with store.producer(compression_type="zstd", linger_ms=60_000) as producer:
         for number in range(6):
             producer.send(plain, b"compressed " * 20, partition=number % 2, timestamp_ms=NOON)
             producer.send(typed, "of one commit", timestamp_ms=NOON)
-    note()
+    record_state()
     plain.append(b"klfr" + large, partition=1, timestamp_ms=NOON)  # does not fit: the segment rolls
-    note()
+    record_state()
     for number in range(3):
         typed.append(f"last {number}", timestamp_ms=NOON + number)
-        note()
+        record_state()
 
 
-def _note(store: kafkalite.Store, truth: Truth) -> None:
+def _record_state(store: kafkalite.Store, truth: Truth) -> None:
     truth.answers.append(contents(store))
     truth.tails.append(engine_of(store).index.positions().tail)
 
@@ -135,7 +135,7 @@ def derive(path: Path, *, sealed: bool | None = None) -> Answer:
     fd = disk.open_file(place.file, write=False)
     try:
         found = superblock.read(fd, str(path))
-        if found is None:  # as a creation that was not finished: begun anew if nothing is in it
+        if found is None:  # as a creation that was not finished: restarted if nothing is in it
             opening._check_is_empty(place, fd)
             return {}
     finally:

@@ -70,7 +70,7 @@ class WireClient:
         is_flexible = version >= api.flexible
         at = 5 if is_flexible and api.key != API_VERSIONS else 4  # the correlation id, and no tagged fields
         response, end = decode(api.response, raw, at, version, is_flexible=is_flexible)
-        assert end == len(raw), f"{len(raw) - end} bytes behind the response"
+        assert end == len(raw), f"{len(raw) - end} bytes after the response"
         return response
 
     def receive_frame(self) -> bytes:

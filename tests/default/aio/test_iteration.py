@@ -24,7 +24,7 @@ from kafkalite.errors import (
 )
 from kafkalite.system import wakeup
 from tests.default.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values
-from tests.default.storage.kit import held_elsewhere
+from tests.default.storage.kit import held_by_thread
 
 pytestmark = pytest.mark.slow(wine=True)
 
@@ -203,7 +203,7 @@ async def test_wakeup_is_not_lost_while_the_index_is_locked(path: Path) -> None:
             follow = asyncio.create_task(anext(topic.read(until=None)))  # type: ignore[arg-type]
             await soon(lambda: sockets(store) != [])
             await topic.append(b"1")
-            with held_elsewhere(engine_of(store._sync).index.reading):  # while the follower wakes
+            with held_by_thread(engine_of(store._sync).index.reading):  # while the follower wakes
                 store._context.watch().wake()
                 await turns(5)
             assert (await follow).value == b"1"  # type: ignore[attr-defined]

@@ -23,7 +23,7 @@ from kafkalite.errors import (
 )
 from kafkalite.system import disk
 from tests.default.aio.kit import held, in_loop, ours, soon, turns, values
-from tests.default.storage.kit import held_elsewhere
+from tests.default.storage.kit import held_by_thread
 
 AN_HOUR = 3_600_000
 
@@ -184,7 +184,7 @@ def test_slow_disk_does_not_block_the_loop(path: Path, step: str) -> None:
 @in_loop
 async def test_held_write_lock_does_not_block_the_loop(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
-        with held_elsewhere(engine_of(store._sync).locks.write):
+        with held_by_thread(engine_of(store._sync).locks.write):
             send = asyncio.create_task(producer.send(topic, b"1"))
             append = asyncio.create_task(topic.append(b"2"))
             make = asyncio.create_task(store.topic("other"))
@@ -204,7 +204,7 @@ def test_nothing_overtakes_a_record_that_waits_for_the_index(path: Path, ending:
     async def run() -> None:
         async with opened(path) as (store, topic):
             producer = store.producer()
-            with held_elsewhere(engine_of(store._sync).index.reading):
+            with held_by_thread(engine_of(store._sync).index.reading):
                 first = asyncio.create_task(producer.send(topic, b"1"))
                 await turns(10)
             second = asyncio.create_task(producer.send(topic, b"2"))

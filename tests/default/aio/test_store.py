@@ -22,7 +22,7 @@ from kafkalite.errors import (
 )
 from kafkalite.system import disk
 from tests.default.aio.kit import held, in_loop, ours, sockets, soon, turns, values
-from tests.default.storage.kit import held_elsewhere
+from tests.default.storage.kit import held_by_thread
 
 
 @in_loop
@@ -176,7 +176,7 @@ async def test_lookup_waits_for_the_index_without_blocking_the_loop(path: Path) 
         topic, producer = await store.topic("t"), store.producer()
         await topic.append(b"1")
         bounded, following = topic.batches(), topic.read(until=None)
-        with held_elsewhere(engine_of(store._sync).index.reading):
+        with held_by_thread(engine_of(store._sync).index.reading):
             waiting = [
                 asyncio.create_task(anext(bounded)),  # type: ignore[arg-type]
                 asyncio.create_task(anext(following)),  # type: ignore[arg-type]

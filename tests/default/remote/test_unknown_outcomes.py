@@ -20,6 +20,7 @@ from kafkalite.remote.kafka.share_consumer import ShareConsumer
 from kafkalite.remote.native.commit import CommitWriter
 from tests.conftest import OpenStore
 from tests.default.remote.test_extensions import TIMEOUT, append, connection, topic, values, writer
+from tests.kit import do_nothing
 from tests.kit.proxy import Cut, Proxy
 from tests.kit.stalls import no_retries, stalled_flushes
 
@@ -71,7 +72,9 @@ def slow_disk() -> Iterator[None]:
         yield
 
 
-def book(store: kafkalite.Store, group: Any, fault: Fault, failing: int, then: Callable[[], object] = bool) -> None:
+def book(
+    store: kafkalite.Store, group: Any, fault: Fault, failing: int, then: Callable[[], object] = do_nothing
+) -> None:
     """Copy the payments. The commit of one times out, and `then` runs when the group has continued."""
     has_failed = False
     for payment in group.records(until="end"):

@@ -5,7 +5,7 @@ reboot       from now on the machine says that it was started anew
 copy         the journal alone to another place: superblock and segments, no index
 flip, where  one bit of a file; where a position of the journal lies
 Fault        an exception at the n-th step that this thread takes on the disk
-held_elsewhere  another thread holds a lock
+held_by_thread  another thread holds a lock
 busy         another process is writing
 """
 
@@ -68,7 +68,7 @@ class Fault:
 
 
 @contextlib.contextmanager
-def held_elsewhere(lock: "ProcessLock | threading.RLock") -> Iterator[None]:
+def held_by_thread(lock: "ProcessLock | threading.RLock") -> Iterator[None]:
     """Another thread of this process holds the lock for the length of the block."""
     entered, leave = threading.Event(), threading.Event()
 

@@ -145,7 +145,7 @@ def test_it_holds_pythons_locks_and_uses_the_current_index(
 
 def test_it_leaves_the_lock_of_another_thread_alone(engine: Engine, topic: Topic) -> None:
     thread = threading.Thread(target=topic.append, args=(b"x",))
-    with accepted(records=0), kit.held_elsewhere(engine.locks.write):
+    with accepted(records=0), kit.held_by_thread(engine.locks.write):
         thread.start()
         while not engine.committer.has_queued and thread.is_alive():
             thread.join(0.001)

@@ -31,7 +31,7 @@ from kafkalite.storage.journal.frame import HEADER_SIZE
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk, locks
 from kafkalite.system.clock import Deadline
-from tests.default.storage.kit import LOG, Fault, append, batch, frames_of, held_elsewhere, sized
+from tests.default.storage.kit import LOG, Fault, append, batch, frames_of, held_by_thread, sized
 
 FORTY = 40.0
 
@@ -82,7 +82,7 @@ def test_other_threads_append_only_queued_operations(engine: Engine) -> None:
     committer = engine.committer
     never_queued, queued = StoreBusyError("busy"), StoreBusyError("busy")
     one = append(b"x")
-    with held_elsewhere(engine.locks.write):
+    with held_by_thread(engine.locks.write):
         committer._withdraw([append(b"y")], never_queued)
         committer._queue.append(one)
         committer._withdraw([one], queued)
@@ -103,7 +103,7 @@ def test_an_operation_that_another_thread_appended_during_the_wait_for_the_lock_
 
 def test_retry_during_another_threads_append_is_written_once(engine: Engine) -> None:
     operation = append(b"x")
-    with held_elsewhere(engine.locks.write):
+    with held_by_thread(engine.locks.write):
         for _ in range(3):
             with pytest.raises(OutcomeUnknownError):
                 engine.commit(operation, 0.01)

@@ -32,7 +32,7 @@ from tests.default.storage.kit import (
     batch,
     copied,
     flip,
-    held_elsewhere,
+    held_by_thread,
     sized,
     state_of,
     values,
@@ -431,7 +431,7 @@ def test_timeout_applies_while_another_thread_flushes(engine: Engine) -> None:
         answered.set()
 
     thread = threading.Thread(target=commit)
-    with held_elsewhere(engine.locks.flush):
+    with held_by_thread(engine.locks.flush):
         thread.start()
         was_in_time = answered.wait(60)
     thread.join(60)

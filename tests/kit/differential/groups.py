@@ -226,7 +226,7 @@ def each_request(
         label, api, version, fields = list(requests(probe, topic, member))[number]
         probe.ask(label, api, version, **fields)
         if (api, describe) == ("JoinGroup", "ConsumerGroupDescribe"):
-            probe.settle()  # Kafka replaces an empty consumer group after it has refused the member
+            probe.wait_for_propagation()  # Kafka replaces an empty consumer group after it has refused the member
         if "Describe" not in api and api != "OffsetFetch":
             after = f"after {api} v{versions(api)[-1] if version is None else version} {label}"
             if api.startswith("Offset"):
@@ -370,7 +370,7 @@ def new_matching_topics(probe: Probe) -> None:
                 revoked, owned[at] = revoked + len(owned[at] - now), now
                 if [len(one) for one in owned] == [2 * number + 2] * 2:
                     break
-                probe.settle()  # Kafka resolves a group's patterns at most every ten seconds
+                probe.wait_for_propagation()  # Kafka resolves a group's patterns at most every ten seconds
             outcome = [*map(len, owned), revoked if number else 0]
             probe.keep(f"{label} patterns, topic {number}: partitions of each, and revoked", api, None, str(outcome))
 

@@ -122,10 +122,10 @@ class Probe:
         for name in PER_CASE:
             self._scalar(name, getattr(response, name, None))
         if api.startswith(PROPAGATED):
-            self.settle()
+            self.wait_for_propagation()
         return response
 
-    def settle(self) -> None:
+    def wait_for_propagation(self) -> None:
         """Give Kafka time for work that it does after a response."""
         time.sleep(self._propagation_s)
 

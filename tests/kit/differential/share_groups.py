@@ -32,7 +32,7 @@ class Session:
         self.probe, self.topic, self.epoch = probe, topic, 0
         self.member = member_in("stable", probe, topic, group_id)
         probe.call("ShareFetch", **self.fetching())
-        probe.settle()
+        probe.wait_for_propagation()
 
     def acknowledging(self, *batches: Acknowledged, partition: int = 0, **fields: Any) -> Fields:
         listed = [
@@ -163,7 +163,7 @@ def record_states(probe: Probe) -> None:
     probe.ask("the response is lost", "ShareFetch", **lost)
     probe.ask("retry", "ShareFetch", **lost)
     probe.ask("close", "ShareAcknowledge", **session.acknowledging((1, 1, [ACCEPT]), share_session_epoch=-1))
-    probe.settle()
+    probe.wait_for_propagation()
     probe.ask("the records of a closed session", "ShareFetch", **other.fetching())
 
 
@@ -193,7 +193,7 @@ def share_progress(probe: Probe) -> None:
     first = session.member
 
     def describe(label: str) -> None:
-        probe.settle()
+        probe.wait_for_propagation()
         probe.ask(label, "DescribeShareGroupOffsets", **offsets_of(first.group_id))
 
     describe("empty fetch")

@@ -57,7 +57,7 @@ def suite(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
 
 def run(suite: pytest.Pytester, *arguments: str) -> pytest.RunResult:
     """Run it without letting its figures into ours, which stand in the same ledger while it runs in this process."""
-    with LEDGER.apart():
+    with LEDGER.isolated():
         return suite.runpytest_inprocess("-p", "no:cacheprovider", *arguments)
 
 
@@ -82,7 +82,7 @@ def test_the_line_names_classes_in_order_and_every_result() -> None:
 
 def test_what_is_counted_apart_stays_apart() -> None:
     ledger = Ledger()
-    with ledger.apart() as mine:
+    with ledger.isolated() as mine:
         ledger.fault("append", 1, "EIO")
         ledger.lost(2)
     assert (len(mine.faults), mine.results["lost"]) == (1, 2)

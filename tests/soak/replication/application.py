@@ -15,7 +15,7 @@ from typing import Any
 
 import kafkalite
 from kafkalite.tasks import TaskContext, Tasks
-from tests.kit.disk_search import remains_in
+from tests.kit.disk_search import search_files
 from tests.soak.replication.history import Event, History, Lookup, check_purges
 from tests.soak.replication.hosts import KAFKALITE, LOGIN, MAX_OUTAGE_S, URL, Hosts
 from tests.soak.replication.network import NAMES
@@ -154,7 +154,7 @@ class Application:
         self.counts["complete purges"] += 1
         self.history.purged |= self._deleted
         for name in NAMES:
-            found = remains_in(self._hosts.store(name).glob("*.segment"), PERSONAL)
+            found = search_files(self._hosts.store(name).glob("*.segment"), PERSONAL)
             self.problems += [f"host {name}, right after a purge: {one}" for one in check_purges(self.history, found)]
 
     def _append_bulk(self, store: kafkalite.Store) -> None:

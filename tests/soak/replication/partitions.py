@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import kafkalite
-from tests.kit.disk_search import remains
+from tests.kit.disk_search import search_store
 from tests.soak.replication import network
 from tests.soak.replication.application import KEPT, PERSONAL, Application, create_topics, event_of, events_of
 from tests.soak.replication.history import check_events, check_purges, check_steps, longest_pause
@@ -236,7 +236,7 @@ class Run:
     def check(self) -> Iterator[str]:
         history, contents = self.application.history, []
         for name in NAMES:
-            found = remains(self.hosts.store(name), PERSONAL)
+            found = search_store(self.hosts.store(name), PERSONAL)
             yield from (f"host {name}: {problem}" for problem in check_purges(history, found))
             if KEPT not in found:
                 yield f"host {name}: the search does not find a value that was not deleted"

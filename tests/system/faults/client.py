@@ -149,7 +149,7 @@ class Client:
 
     def ends(self) -> None:
         """Where a topic's partitions end, at one moment."""
-        topic, number = self._topic(), self._recorder.looks()
+        topic, number = self._topic(), self._recorder.reads()
         found = topic.end_offsets()
         self._recorder.saw(number, {}, ends={log_name(topic.name, partition): end for partition, end in found.items()})
 
@@ -160,7 +160,7 @@ class Client:
             ends = topic.end_offsets()
             self._next[topic.name] = {number: max(0, end - MAX_INLINE_ROWS // 4) for number, end in ends.items()}
         start = self._next[topic.name]
-        number = self._recorder.looks()
+        number = self._recorder.reads()
         found: dict[int, list[Name]] = {partition: [] for partition in start}
         for record in topic.read(start=start):
             assert record.offset == start[record.partition] + len(found[record.partition])
@@ -176,7 +176,7 @@ class Client:
         partition = self._partition(topic)
         end = topic.end_offsets()[partition]
         start = self._random.randint(0, end)
-        number = self._recorder.looks()
+        number = self._recorder.reads()
         until = min(end, start + self._random.randrange(MAX_INLINE_ROWS))
         found = list(topic.read(partition, start=start, until=until))
         assert [record.offset for record in found] == list(range(start, until))
@@ -189,7 +189,7 @@ class Client:
         reader = f"follower {self._random.getrandbits(32)}"
         batches = topic.batches(start="latest", until=None)
         for _ in range(self._random.randint(1, 20)):
-            number = self._recorder.looks()
+            number = self._recorder.reads()
             batch = next(batches)
             run = (batch.offsets[0], [name_of(value) for value in batch.values])
             self._recorder.saw(number, {log_name(topic.name, batch.partition): run}, reader=reader)
@@ -215,7 +215,7 @@ class Client:
     def read_only(self) -> None:
         """With a handle that may not write."""
         with kafkalite.connect(self._path, read_only=True) as store:
-            number = self._recorder.looks()
+            number = self._recorder.reads()
             ends = store.topic("three").end_offsets()
             self._recorder.saw(number, {}, ends={log_name("three", part): end for part, end in ends.items()})
 
@@ -248,7 +248,7 @@ class Forgetful(Client):
     _known: Mapping[int, int] | None = None
 
     def ends(self) -> None:
-        topic, number = self._topics["three"], self._recorder.looks()
+        topic, number = self._topics["three"], self._recorder.reads()
         self._known = self._known or topic.end_offsets()
         self._recorder.saw(
             number, {}, ends={log_name(topic.name, partition): end for partition, end in self._known.items()}
@@ -344,7 +344,7 @@ def _strike_at(most: int, draw: random.Random, number: signal.Signals, recorder:
             left -= 1
             if left == 0:
                 disk.on_step = None
-                recorder.note("fault", doing=doing[0].doing if doing else "open", step=step, kind=number.name)
+                recorder.annotate("fault", doing=doing[0].doing if doing else "open", step=step, kind=number.name)
                 os.kill(os.getpid(), number)
 
     disk.on_step = hook

@@ -333,7 +333,7 @@ def test_canary_without_checksums(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         return found
 
     monkeypatch.setattr(frame, "decode", blind)
-    with LEDGER.apart() as mine, pytest.raises((kafkalite.KafkaliteError, pytest.fail.Exception)):
+    with LEDGER.isolated() as mine, pytest.raises((kafkalite.KafkaliteError, pytest.fail.Exception)):
         judge_flips(truth, covered(tmp_path / "s")[6:7])
     assert mine.results["wrong"] == 1
 
@@ -348,7 +348,7 @@ def test_canary_without_witnesses(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     truth = small_store.make(tmp_path / "s", killed=True)
     monkeypatch.setattr(Journal, "search", lambda *_: iter(()))
     monkeypatch.setattr(Journal, "search_headless", lambda *_: iter(()))
-    with LEDGER.apart() as mine, pytest.raises(pytest.fail.Exception, match="wrong answer"):
+    with LEDGER.isolated() as mine, pytest.raises(pytest.fail.Exception, match="wrong answer"):
         flips_without_index(truth, one_bit, sealed=False)
     assert mine.results["lost"] > 0
 

@@ -102,7 +102,7 @@ def commit_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make a commit of each batch of a commit."""
     sound = LocalWriter.commit_all
 
-    def apart(self: LocalWriter, commits: Sequence[Commit], timeout: float | None) -> None:
+    def isolated(self: LocalWriter, commits: Sequence[Commit], timeout: float | None) -> None:
         for commit in commits:
             parts = [Commit([append]) for append in commit.appends]
             for part in parts:
@@ -189,7 +189,7 @@ def name_of(value: object) -> str | None:
 
 def noticed(sweep: Callable[[], object]) -> str:
     """What a sweep over a broken store says; it must not be silent."""
-    with LEDGER.apart(), pytest.raises((AssertionError, KafkaliteError, OSError)) as found:
+    with LEDGER.isolated(), pytest.raises((AssertionError, KafkaliteError, OSError)) as found:
         sweep()
     return str(found.value)
 

@@ -45,7 +45,7 @@ FOR_A_WHILE = [
     kind(lasting=lasting)
     for lasting in (False, True)
     for kind in (
-        lambda lasting: failing(errno.EIO, lasting=lasting, looks=not lasting),
+        lambda lasting: failing(errno.EIO, lasting=lasting, fails_reads=not lasting),
         lambda lasting: failing(errno.ENOSPC, lasting=lasting),
         lambda lasting: failing(errno.EDQUOT, lasting=lasting),
         lambda lasting: no_descriptor(lasting=lasting),
@@ -149,7 +149,7 @@ def test_an_opening_that_fails_at_its_last_step_leaves_nothing_behind(
     layout: str, code: int, scratch: Path, tasks: Tasks
 ) -> None:
     world = World(scratch, layout, "commit", tasks)
-    kind = Kind("the last step", is_last_of_opening, code, looks=True)
+    kind = Kind("the last step", is_last_of_opening, code, fails_reads=True)
     with Injector(kind, 1) as fault, pytest.raises(KafkaliteError, match=os.strerror(code)):
         world.open()
     assert fault.struck

@@ -25,6 +25,7 @@ from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.system import disk
 from tests.default.local.groups.kit import FIRST, PATIENCE_S, filled, member_files, next_offset, offsets
 from tests.default.storage.kit import Killed, abandon, copied
+from tests.kit import do_nothing
 from tests.kit.ledger import LEDGER
 from tests.kit.manual_clock import until
 
@@ -75,7 +76,7 @@ class Crash:
 class Child:
     """A process with the store open: an idle witness, or a member with records in hand, which waits to be killed."""
 
-    def __init__(self, path: Path, work: Callable[[kafkalite.Store], object] = bool) -> None:
+    def __init__(self, path: Path, work: Callable[[kafkalite.Store], object] = do_nothing) -> None:
         self._end, ready = os.pipe()
         self.pid = os.fork()
         if not self.pid:
@@ -99,7 +100,7 @@ class Child:
 def child() -> Iterator[Callable[..., Child]]:
     children: list[Child] = []
 
-    def start(path: Path, work: Callable[[kafkalite.Store], object] = bool) -> Child:
+    def start(path: Path, work: Callable[[kafkalite.Store], object] = do_nothing) -> Child:
         children.append(Child(path, work))
         return children[-1]
 

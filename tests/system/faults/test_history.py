@@ -12,7 +12,7 @@ from typing import Any, Final
 import pytest
 
 import kafkalite
-from tests.kit.history import NEVER, Look, Name, Recorder, Write, load, log_name, name_of, value_of
+from tests.kit.history import NEVER, Name, Read, Recorder, Write, load, log_name, name_of, value_of
 from tests.kit.ledger import LEDGER
 from tests.kit.serial import MAX_PROBLEMS, Verdict, judge
 
@@ -28,8 +28,8 @@ def write(number: int, began: int, ended: int, *ranges: tuple[str, int, int], **
     return Write(1, number, began=began, ended=ended, **(defaults | named))
 
 
-def look(began: int, ended: int, *, client: int = 2, **named: Any) -> Look:
-    return Look(client, began, began, ended, **named)
+def read(began: int, ended: int, *, client: int = 2, **named: Any) -> Read:
+    return Read(client, began, began, ended, **named)
 
 
 def names(*writes: Write) -> list[Name]:
@@ -44,9 +44,9 @@ SOUND: Logs = {L: [*names(A), *B_L], M: [*B_M, *names(C)]}
 WRITES = [A, B, C]
 
 
-def found(final: Logs, operations: Sequence[Write | Look], kind: str, words: str) -> None:
+def found(final: Logs, operations: Sequence[Write | Read], kind: str, words: str) -> None:
     """The judge finds at least one such thing, and says it in these words."""
-    with LEDGER.apart():
+    with LEDGER.isolated():
         LEDGER.fault("history", words, kind)
         verdict = judge(final, operations)
     assert verdict.counts[kind] >= 1, str(verdict)
@@ -54,7 +54,7 @@ def found(final: Logs, operations: Sequence[Write | Look], kind: str, words: str
     assert not verdict.ok
 
 
-def sound(final: Logs, operations: Sequence[Write | Look]) -> Verdict:
+def sound(final: Logs, operations: Sequence[Write | Read]) -> Verdict:
     verdict = judge(final, operations)
     assert verdict.ok, str(verdict)
     return verdict
@@ -65,12 +65,12 @@ def sound(final: Logs, operations: Sequence[Write | Look]) -> Verdict:
 
 def test_valid_history_is_accepted() -> None:
     reads = [
-        look(41, 45, seen={L: (0, SOUND[L])}, ends={L: 3}),
-        look(61, 65, seen={M: (1, SOUND[M][1:])}, ends={M: 3, L: 3}),
+        read(41, 45, seen={L: (0, SOUND[L])}, ends={L: 3}),
+        read(61, 65, seen={M: (1, SOUND[M][1:])}, ends={M: 3, L: 3}),
     ]
     verdict = sound(SOUND, [*WRITES, *reads])
     assert (verdict.writes, verdict.acknowledged, verdict.records) == (3, 6, 6)
-    assert (verdict.looks, verdict.seen, verdict.unknown, verdict.refused) == (2, 5, 0, 0)
+    assert (verdict.reads, verdict.seen, verdict.unknown, verdict.refused) == (2, 5, 0, 0)
 
 
 def test_empty_history_is_accepted() -> None:
@@ -87,7 +87,7 @@ def test_unacknowledged_write_may_be_present_or_absent(is_there: bool) -> None:
 def test_unacknowledged_write_may_appear_late() -> None:
     """A killed process's commit, not yet flushed, is published by somebody else, long after."""
     cut_short = write(9, 10, NEVER, (L, 1, 2), outcome="unknown")
-    reads = [look(70, 75, ends={L: 1}), look(80, 85, ends={L: 2})]
+    reads = [read(70, 75, ends={L: 1}), read(80, 85, ends={L: 2})]
     sound({L: [*names(A), *names(cut_short)]}, [A, cut_short, *reads])
 
 
@@ -98,7 +98,7 @@ def test_concurrent_writes_may_have_any_order() -> None:
 
 def test_read_during_a_commit_may_see_it_or_not() -> None:
     for ends in ({L: 1, M: 0}, {L: 3, M: 2}):
-        sound(SOUND, [*WRITES, look(32, 38, ends=ends)])
+        sound(SOUND, [*WRITES, read(32, 38, ends=ends)])
 
 
 def test_non_atomic_records_may_be_interleaved() -> None:
@@ -123,12 +123,12 @@ def test_canary_a_lost_write() -> None:
 
 def test_canary_a_record_that_was_read_and_is_gone() -> None:
     cut_short = replace(C, outcome="unknown", ended=NEVER, ranges=())
-    seen = look(61, 65, seen={M: (2, names(C))})
-    found({L: SOUND[L], M: B_M}, [A, B, cut_short, seen], "lost", "record (1, 3, 0) was seen by look 61 of client 2")
+    seen = read(61, 65, seen={M: (2, names(C))})
+    found({L: SOUND[L], M: B_M}, [A, B, cut_short, seen], "lost", "record (1, 3, 0) was seen by read 61 of client 2")
 
 
 def test_canary_a_lost_end_offset() -> None:
-    found(SOUND, [*WRITES, look(61, 65, ends={M: 4})], "lost", "t/1 ends at 4, and it has 3")
+    found(SOUND, [*WRITES, read(61, 65, ends={M: 4})], "lost", "t/1 ends at 4, and it has 3")
 
 
 def test_canary_a_duplicate() -> None:
@@ -163,21 +163,21 @@ def test_canary_two_commits_in_different_orders_in_two_logs() -> None:
 
 
 def test_canary_a_commit_seen_in_one_log_and_not_in_the_other_at_one_moment() -> None:
-    found(SOUND, [*WRITES, look(32, 38, ends={L: 3, M: 0})], "torn", "t/1 ends at 0")
+    found(SOUND, [*WRITES, read(32, 38, ends={L: 3, M: 0})], "torn", "t/1 ends at 0")
 
 
 def test_canary_a_commit_seen_in_one_log_and_later_not_in_the_other() -> None:
-    reads = [look(31, 33, seen={L: (1, B_L)}), look(34, 38, ends={M: 0})]
+    reads = [read(31, 33, seen={L: (1, B_L)}), read(34, 38, ends={M: 0})]
     found(SOUND, [*WRITES, *reads], "wrong", "t/1 ends at 0, after somebody was told of 2")
 
 
 def test_canary_half_of_a_commit_in_one_log() -> None:
-    found(SOUND, [*WRITES, look(32, 38, ends={L: 2})], "torn", "t/0 ends at 2")
+    found(SOUND, [*WRITES, read(32, 38, ends={L: 2})], "torn", "t/0 ends at 2")
 
 
 def test_canary_a_missing_predecessor_of_a_visible_commit() -> None:
-    """Through a log that the two looks do not share: A, then B in two logs, then C in the second."""
-    reads = [look(61, 62, seen={M: (2, names(C))}), look(63, 64, ends={L: 0})]
+    """Through a log that the two reads do not share: A, then B in two logs, then C in the second."""
+    reads = [read(61, 62, seen={M: (2, names(C))}), read(63, 64, ends={L: 0})]
     unacknowledged = [replace(one, outcome="unknown", ended=NEVER) for one in WRITES]
     found(SOUND, [*unacknowledged, *reads], "wrong", "t/0 ends at 0, after somebody was told of 3")
 
@@ -187,38 +187,38 @@ def test_canary_a_write_that_nobody_made() -> None:
 
 
 def test_canary_a_read_of_what_nobody_wrote() -> None:
-    ghost = look(61, 65, seen={L: (0, [(8, 1, 0)])})
-    found(SOUND, [*WRITES, ghost], "wrong", "record (8, 1, 0) was seen by look 61 of client 2 at t/0 offset 0")
+    ghost = read(61, 65, seen={L: (0, [(8, 1, 0)])})
+    found(SOUND, [*WRITES, ghost], "wrong", "record (8, 1, 0) was seen by read 61 of client 2 at t/0 offset 0")
 
 
 def test_canary_a_read_of_a_record_at_another_offset() -> None:
-    found(SOUND, [*WRITES, look(61, 65, seen={L: (1, names(A))})], "wrong", "record (1, 1, 0) was seen by look 61")
+    found(SOUND, [*WRITES, read(61, 65, seen={L: (1, names(A))})], "wrong", "record (1, 1, 0) was seen by read 61")
 
 
 def test_canary_a_read_before_the_write_began() -> None:
-    found(SOUND, [*WRITES, look(21, 25, seen={L: (1, B_L)})], "wrong", "up to 3 before it was begun to be written")
+    found(SOUND, [*WRITES, read(21, 25, seen={L: (1, B_L)})], "wrong", "up to 3 before it was begun to be written")
 
 
 def test_canary_an_acknowledged_record_that_a_later_reader_does_not_see() -> None:
-    found(SOUND, [*WRITES, look(21, 25, ends={L: 0})], "wrong", "t/0 ends at 0, after somebody was told of 1")
+    found(SOUND, [*WRITES, read(21, 25, ends={L: 0})], "wrong", "t/0 ends at 0, after somebody was told of 1")
 
 
 def test_canary_a_decreasing_end_offset() -> None:
-    reads = [look(32, 34, ends={L: 3}), look(35, 36, client=3, ends={L: 1})]
-    found(SOUND, [*WRITES, *reads], "wrong", "look 35 of client 3: t/0 ends at 1, after somebody was told of 3")
+    reads = [read(32, 34, ends={L: 3}), read(35, 36, client=3, ends={L: 1})]
+    found(SOUND, [*WRITES, *reads], "wrong", "read 35 of client 3: t/0 ends at 1, after somebody was told of 3")
 
 
 @pytest.mark.parametrize(("start", "seen"), [(0, SOUND[L]), (2, SOUND[L][2:])])
 def test_canary_a_reader_that_rewinds_or_skips(start: int, seen: Sequence[Name]) -> None:
     reads = [
-        look(61, 62, reader="r", seen={L: (0, names(A))}),
-        look(63, 64, reader="r", seen={L: (start, seen)}),
+        read(61, 62, reader="r", seen={L: (0, names(A))}),
+        read(63, 64, reader="r", seen={L: (start, seen)}),
     ]
     found(SOUND, [*WRITES, *reads], "wrong", f"reader r of t/0 was at 1 and got {start}")
 
 
 def test_readers_have_independent_positions() -> None:
-    reads = [look(61, 62, reader=name, seen={L: (0, names(A))}) for name in ("r", "s")]
+    reads = [read(61, 62, reader=name, seen={L: (0, names(A))}) for name in ("r", "s")]
     sound(SOUND, [*WRITES, *reads])
 
 
@@ -292,19 +292,19 @@ def test_recorded_history_is_loaded(tmp_path: Path) -> None:
     path = tmp_path / "history"
     with Recorder(path, 7) as recorder:
         first = recorder.writes(2, expected=(L, 5))
-        second = recorder.looks()
+        second = recorder.reads()
         recorder.acknowledged(first, [(L, 5, 7)])
         recorder.saw(second, {L: (5, [(7, 1, 0), (7, 1, 1)])}, ends={L: 7}, reader="r")
         recorder.refused(recorder.writes(1, expected=(L, 5)), 7)
         recorder.unknown(recorder.writes(3, is_atomic=False), "timed out")
-        recorder.note("fault", step="write")
+        recorder.annotate("fault", step="write")
         recorder.writes(1)
-        recorder.looks()
+        recorder.reads()
     one, seen, refused, unknown, note, cut_short = load(path)
     assert isinstance(one, Write)
     assert one == Write(7, 1, 2, one.began, one.ended, True, "acknowledged", [(L, 5, 7)], (L, 5))
-    assert isinstance(seen, Look)
-    assert seen == Look(7, 2, seen.began, seen.ended, {L: (5, [(7, 1, 0), (7, 1, 1)])}, {L: 7}, "r")
+    assert isinstance(seen, Read)
+    assert seen == Read(7, 2, seen.began, seen.ended, {L: (5, [(7, 1, 0), (7, 1, 1)])}, {L: 7}, "r")
     assert one.began <= seen.began <= one.ended <= seen.ended
     assert isinstance(refused, Write)
     assert refused == Write(7, 3, 1, refused.began, refused.ended, True, "refused", [], (L, 5), 7)
@@ -338,9 +338,9 @@ def recorded(path: Path, history: Path) -> None:
             values = [value_of(1, number, part, 4, 60) for part in range(4)]
             done = topic.append_many(values, keys=[b"a", b"b", b"c", b"d"])
             recorder.acknowledged(number, [(log_name("t", part), on.start, on.stop) for part, on in done.items()])
-            look_number = recorder.looks()
+            read_number = recorder.reads()
             ends = topic.end_offsets()
-            recorder.saw(look_number, {}, ends={log_name("t", part): end for part, end in ends.items()})
+            recorder.saw(read_number, {}, ends={log_name("t", part): end for part, end in ends.items()})
 
 
 def logs_of(path: Path) -> dict[str, list[Name]]:
@@ -354,7 +354,7 @@ def test_real_history_is_accepted(tmp_path: Path) -> None:
     recorded(tmp_path / "store", tmp_path / "history")
     verdict = judge(logs_of(tmp_path / "store"), load(tmp_path / "history"))
     assert verdict.ok, str(verdict)
-    assert (verdict.acknowledged, verdict.looks) == (80, 20)
+    assert (verdict.acknowledged, verdict.reads) == (80, 20)
     LEDGER.acknowledged(verdict.acknowledged)
 
 

@@ -368,11 +368,11 @@ def test_canary_a_decoder_that_raises_an_undocumented_error(monkeypatch: pytest.
         return msgpack.unpackb(data)
 
     monkeypatch.setitem(DECODERS, "raw", raw)
-    with LEDGER.apart(), pytest.raises((ValueError, msgpack.exceptions.UnpackException)):
+    with LEDGER.isolated(), pytest.raises((ValueError, msgpack.exceptions.UnpackException)):
         bounded("raw", b"\xff\xfe")
 
 
 def test_canary_a_decoder_that_trusts_a_length(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(DECODERS, "credulous", lambda data: bytearray(int.from_bytes(data[:4])))
-    with LEDGER.apart(), pytest.raises(AssertionError, match="bytes for"):
+    with LEDGER.isolated(), pytest.raises(AssertionError, match="bytes for"):
         bounded("credulous", b"\x10\0\0\0")

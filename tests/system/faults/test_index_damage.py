@@ -155,7 +155,7 @@ def test_canary_an_unverified_index(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     """Opened as it is, a damaged index kills, or lies."""
     truth = small_store.make(tmp_path / "s")
     monkeypatch.setattr(opening, "is_trusted", lambda *_: True)
-    with LEDGER.apart() as mine:
+    with LEDGER.isolated() as mine:
         assert harmed(truth, tmp_path / "vault", 1, 40)
     assert mine.results["dead"] + mine.results["wrong"] > 0
     for file in files_of(tmp_path / "s"):

@@ -250,6 +250,6 @@ def test_canary_zeros_taken_for_the_end(tmp_path: Path, monkeypatch: pytest.Monk
     truth = small_store.make(tmp_path / "s", killed=True)
     monkeypatch.setattr("kafkalite.storage.recovery.JournalScan._search", lambda *_: None)
     file = tmp_path / "s" / f"{1:020d}.segment"
-    with LEDGER.apart() as mine, damage.zero_block(file, SECTOR):
+    with LEDGER.isolated() as mine, damage.zero_block(file, SECTOR):
         assert outcome(truth, may_lose_from=len(truth.answers) - 1) == "wrong"
     assert mine.results["lost"] > 0

@@ -185,6 +185,6 @@ def test_canary_a_disk_that_lies_during_the_ingestion(workshop: Path) -> None:
     for change in changes:
         disk.apply(change)
     cut = Cut(len(changes), LOST.name, disk.cut(LOST), None, "absent", None)
-    with LEDGER.apart() as mine, pytest.raises(AssertionError, match="cut before change"):
+    with LEDGER.isolated() as mine, pytest.raises(AssertionError, match="cut before change"):
         verify_store(run, cut, workshop / "place")
     assert mine.results["lost"] >= 6_000 - sum(run.states[1])

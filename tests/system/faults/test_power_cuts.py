@@ -336,7 +336,7 @@ def test_canary_a_flush_assumed_to_cover_concurrent_writes(workshop: Path, monke
         return pause
 
     monkeypatch.setattr(Flusher, "_advance", rash)
-    with LEDGER.apart(), pytest.raises((AssertionError, CorruptRecordError), match=r"assert|witnesses"):
+    with LEDGER.isolated(), pytest.raises((AssertionError, CorruptRecordError), match=r"assert|witnesses"):
         test_commit_that_shared_a_flush_survives(workshop, monkeypatch, "s")
 
 
@@ -491,7 +491,7 @@ def judged(
     recording: Recording, workshop: Path, lies: Callable[[Change], bool] | None = None, torn_fates: int = 1
 ) -> tuple[int, int, int]:
     """Lost, torn and wrong, counted apart from the run's."""
-    with LEDGER.apart() as mine:
+    with LEDGER.isolated() as mine:
         judge = RecoveryChecker("canary", workshop / "place")
         judge.judge_all(recording, cuts(recording, 1, torn_fates, lies))
         results = mine.results
@@ -582,7 +582,7 @@ def test_canary_a_new_era_that_is_not_flushed_before_the_old_is_cut(
             Journal.flush = flush  # type: ignore[method-assign]
 
     monkeypatch.setattr(recovery, "_begin_era", careless)
-    with LEDGER.apart():
+    with LEDGER.isolated():
         judge = RecoveryChecker("canary", workshop / "place")
         first = [cut for cut in cuts(recording, 1) if cut.fate == KEPT.name][-1]
         again = judge.judge(recording, first, keeps_indexes=True)

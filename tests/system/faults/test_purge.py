@@ -18,7 +18,7 @@ from kafkalite.system import disk
 from tests.default.storage.cleaner.test_purge import GONE, expected_of, remove_in_every_way, verify_purged
 from tests.default.storage.kit import abandon, copy
 from tests.kit import faults
-from tests.kit.disk_search import remains
+from tests.kit.disk_search import search_store
 from tests.kit.faults import Crash, Injector, Kind
 from tests.kit.ledger import LEDGER
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
@@ -58,7 +58,7 @@ def test_a_fault_at_every_step(original: tuple[Path, object], tasks: Tasks, name
         store, is_done = kafkalite.connect(path), False
         with WholeLinks(kind, at) as fault, contextlib.suppress(Crash, KafkaliteError):
             is_done = not store.compact(purge=True).problems
-        assert not (is_done and remains(path, GONE)), fault.struck
+        assert not (is_done and search_store(path, GONE)), fault.struck
         tasks.forget()
         if kind.is_crash:
             abandon(store)
@@ -85,7 +85,7 @@ def purge_at_every_level(tmp_path: Path, name: str) -> list[bool]:
             expected = expected_of(store)
             (folder / "ballast").write_bytes(bytes(disk.free_bytes(volume) - left))
             outcomes.append(not store.compact(purge=True).problems)
-            assert remains(path, GONE) == {}
+            assert search_store(path, GONE) == {}
             (folder / "ballast").unlink()
             verify_purged(store, path, expected)
         shutil.rmtree(folder)

@@ -37,7 +37,7 @@ FAULT_CLASS = "recovery faults"
 KINDS = [
     crash(),
     torn(),
-    failing(errno.EIO, lasting=False, looks=True),
+    failing(errno.EIO, lasting=False, fails_reads=True),
     failing(errno.ENOSPC, lasting=False),
     failing(errno.ENOSPC, lasting=True),
     no_descriptor(lasting=False),

@@ -518,7 +518,7 @@ def test_canary_an_api_that_differs_from_the_model(
     """One method of Topic is broken, and the machine finds it; it is not to find the smallest case."""
     monkeypatch.setattr(kafkalite.Topic, name, broken(getattr(kafkalite.Topic, name)))
     given = settings(QUICK, max_examples=500)
-    with LEDGER.apart(), pytest.raises((AssertionError, pytest.fail.Exception)):
+    with LEDGER.isolated(), pytest.raises((AssertionError, pytest.fail.Exception)):
         run_state_machine_as_test(machine_of("memory", "none"), settings=given)
 
 
@@ -538,5 +538,5 @@ class Restored(FaceMachine):
 def test_canary_a_store_that_loses_records_on_reopen() -> None:
     machine = type("Machine", (Restored,), {"layout": "directory", "durability": "none"})
     given = settings(QUICK, max_examples=500)
-    with LEDGER.apart(), pytest.raises(AssertionError):
+    with LEDGER.isolated(), pytest.raises(AssertionError):
         run_state_machine_as_test(machine, settings=given)

@@ -216,7 +216,7 @@ def test_ten_processes_with_crashes_and_stops_are_serializable(
     assert figures.own["SIGKILL"] >= 1
     assert figures.own["SIGSTOP"] >= 1
     assert min(figures.kills, figures.stops) >= 10
-    assert min(verdict.acknowledged, verdict.seen, verdict.looks) >= 200
+    assert min(verdict.acknowledged, verdict.seen, verdict.reads) >= 200
     assert verdict.refused >= 1
 
 
@@ -237,7 +237,7 @@ def test_canary_a_non_serializable_store(scratch: Path, kind: type[Client], what
         directory = scratch / str(attempt)
         directory.mkdir()
         create(directory / "store")
-        with LEDGER.apart():
+        with LEDGER.isolated():
             _, verdict, problems = run(
                 kind, directory / "store", directory, 20260103 + attempt, 1.2 * 1.4**attempt, 0.002
             )

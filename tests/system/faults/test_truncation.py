@@ -276,7 +276,7 @@ def test_canary_a_segment_of_any_length(tmp_path: Path, monkeypatch: pytest.Monk
     """Were a segment's file not compared with its header, a cut one would read as a torn end, or kill the process."""
     truth = small_store.make(tmp_path / "s", killed=True)
     monkeypatch.setattr(disk, "file_size", lambda _: 1 << 20)
-    with LEDGER.apart() as mine, damage.cut(max((tmp_path / "s").glob("*.segment")), 96):
+    with LEDGER.isolated() as mine, damage.cut(max((tmp_path / "s").glob("*.segment")), 96):
         said = forked(lambda: outcome(truth, None))
         assert said in ("wrong", "signal 7") or "mmap" in said
     assert mine.faults == set()

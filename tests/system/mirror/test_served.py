@@ -18,6 +18,7 @@ from kafkalite.mirror import Mirror, Status, mirror
 from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import rows
 from tests.default.mirror.test_mirrored_topic import OpenTransaction, add, add_unusual_records
+from tests.kit import do_nothing
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_port
 
@@ -42,7 +43,7 @@ class Served:
         self.server.close()
         self.store.close()
 
-    def restart(self, meanwhile: Callable[[], object] = bool) -> None:
+    def restart(self, meanwhile: Callable[[], object] = do_nothing) -> None:
         port = self.server.port
         self.close()
         meanwhile()

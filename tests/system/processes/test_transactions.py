@@ -24,6 +24,7 @@ from kafkalite.local.groups import heartbeat
 from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.system import disk
 from tests.default.storage.kit import values
+from tests.kit import do_nothing
 from tests.kit.forks import die_at, until
 from tests.system.processes.conftest import Fork
 from tests.system.processes.test_steps import keep_at_once, last_step, note_beside, remove
@@ -41,7 +42,9 @@ def fill(path: Path, partitions: int, count: int) -> None:
             source.append_many([b"%d" % value for value in range(count)], partition=number)
 
 
-def pipeline(path: Path, *, at_a_time: int = 1, until_end: bool = True, begins: Callable[[], object] = bool) -> None:
+def pipeline(
+    path: Path, *, at_a_time: int = 1, until_end: bool = True, begins: Callable[[], object] = do_nothing
+) -> None:
     """Squares what it reads, in transactions of so many records; `begins()` is called once it is a member."""
     with kafkalite.connect(path) as store, store.producer(transactional_id=f"p{os.getpid()}") as producer:
         with store.consumer_group("g", ["in"], **MANUAL) as group:

@@ -67,7 +67,7 @@ def test_reader_at_the_end_continues_after_an_append(engine: Engine, topic: Topi
 def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic: TopicState) -> None:
     found = LogReader(engine, topic, 0, 0)
     engine.journal._maps.clear()
-    no_map = Kind("no map", ("read" if disk.MAPS_PIN_SPACE else "map").__eq__, errno.EMFILE, looks=True)
+    no_map = Kind("no map", ("read" if disk.MAPS_PIN_SPACE else "map").__eq__, errno.EMFILE, fails_reads=True)
     with Injector(no_map, 1), pytest.raises(StoreFullError, match="ulimit -n"):
         found.next_batch()
     fetched = found.next_batch()

@@ -7,7 +7,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.protocol.apis.produce import PRODUCE
 from tests.conftest import OpenStore
 from tests.default.server.kit import BY_NAME, fetch, produce, produce_request, sent
-from tests.default.storage.kit import held_elsewhere
+from tests.default.storage.kit import held_by_thread
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 
@@ -24,7 +24,7 @@ def test_an_append_that_would_wait_continues_in_the_thread(open_store: OpenStore
         assert produce(client, "t", sent(b"0")).base_offset == 0
         if obstacle == "a change of durability":
             store.alter(durability="commit")
-        with held_elsewhere(locks.write if obstacle == "the write lock" else locks.flush):
+        with held_by_thread(locks.write if obstacle == "the write lock" else locks.flush):
             for value in (b"1", b"2"):
                 count = server.request_count
                 (client if value == b"1" else other).send(PRODUCE, produce_request("t", sent(value)), BY_NAME)

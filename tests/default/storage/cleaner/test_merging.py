@@ -21,7 +21,7 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.default.storage.kit import abandon, reboot
-from tests.kit import independent_reader
+from tests.kit import do_nothing, independent_reader
 from tests.kit.manual_clock import ManualClock
 
 pytestmark = pytest.mark.slow(wine=True)
@@ -177,7 +177,7 @@ def test_closing_does_not_merge(path: Path, manual_clock: ManualClock) -> None:
     manual_clock.advance(INTERVAL)
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"v")
-        cleaner_of(engine_of(store)).start(then=bool)
+        cleaner_of(engine_of(store)).start(then=do_nothing)
         cleaner_of(engine_of(store))._defer(0)
     with kafkalite.connect(path) as store:
         assert len(stored(store)) == 601

@@ -30,7 +30,7 @@ from tests.conftest import OpenStore
 from tests.default.storage.kit import LOG, abandon, copied, flip, frames_of, patch, reboot, values
 from tests.default.storage.replica.test_follower import Leader, copies
 from tests.kit import independent_reader, v2_batches
-from tests.kit.disk_search import remains
+from tests.kit.disk_search import search_store
 from tests.kit.manual_clock import ManualClock, until
 from tests.kit.small_store import journal_files
 
@@ -96,7 +96,7 @@ def expected_of(store: Store) -> dict[tuple[str, int], list[tuple[Any, ...]]]:
 
 
 def verify_purged(store: Store, path: Path, expected: object) -> None:
-    assert remains(path, GONE) == {}
+    assert search_store(path, GONE) == {}
     assert contents(store) == expected == independent_reader.read(path)
     assert [one.value for one in store.topic("kept").scheduled()] == [
         text("pending", size) for size in (30, 200, 3000, 20_000)
@@ -115,12 +115,12 @@ def test_no_removed_value_is_left(
     remove_in_every_way(store, compression_type=codec.replace("none", "uncompressed"))
     expected, calls = expected_of(store), list[tuple[int, int]]()
     store.compact()
-    assert remains(path, GONE).keys() == WAYS
+    assert search_store(path, GONE).keys() == WAYS
     report = store.compact(purge=True, progress=lambda *call: calls.append(call))
     assert report.problems == ()
     assert calls[-1][0] == calls[-1][1] > 0
     verify_purged(store, path, expected)
-    assert remains(store.backup(tmp_path / "backup.klite").path, GONE) == {}
+    assert search_store(store.backup(tmp_path / "backup.klite").path, GONE) == {}
     rebuilt = copied(path, tmp_path, "rebuilt")
     verify_purged(open_store(rebuilt), rebuilt, expected)
 
@@ -133,9 +133,9 @@ def test_a_vacuum_leaves_no_removed_key_either(open_store: OpenStore, path: Path
         indexed.delete_records({0: 600})
         expected = expected_of(store)
     # The index's free space may also have the beginning of a key.
-    assert remains(path, rb"KEY-[a-z]+").keys() >= {b"KEY-topic", b"KEY-trimmed", b"KEY-deleted", b"KEY-indexed"}
+    assert search_store(path, rb"KEY-[a-z]+").keys() >= {b"KEY-topic", b"KEY-trimmed", b"KEY-deleted", b"KEY-indexed"}
     kafkalite.vacuum(path)
-    assert remains(path, rb"KEY-[a-z]+") == {}
+    assert search_store(path, rb"KEY-[a-z]+") == {}
     verify_purged(open_store(path), path, expected)
 
 
@@ -147,9 +147,9 @@ def test_a_trimmed_kafka_batch_keeps_its_producer(open_store: OpenStore, tmp_pat
     sent = seal(compression.compress_at(codec, bytes(plain.payload), 1), 2, 5, 9, codec, None, 7, 0, 0, magic=2)
     engine.append([Append(LOG, sent)])
     topic.delete_records({0: 1})
-    assert remains(tmp_path / "s", GONE)
+    assert search_store(tmp_path / "s", GONE)
     store.compact(purge=True)
-    assert remains(tmp_path / "s", GONE) == {}
+    assert search_store(tmp_path / "s", GONE) == {}
     rebuilt = open_store(copied(tmp_path / "s", tmp_path, "rebuilt"))
     assert contents(rebuilt) == {("t", 0): [(1, 7, None, b"rest", ())]}
     assert engine.append([Append(LOG, sent)]).offsets == [0]
@@ -165,7 +165,7 @@ def test_segments_without_removed_records_stay_where_they_are(open_store: OpenSt
     store.topic("gone").append(text("GONE-topic", 100_000))
     store.delete_topic("gone")
     store.compact(purge=True)
-    assert remains(path, GONE) == {}
+    assert search_store(path, GONE) == {}
     assert [one.position for one in frames_of(path, LOG)] == before
 
 
@@ -179,9 +179,9 @@ def test_what_a_crash_has_left_is_erased(open_store: OpenStore, path: Path, monk
     reboot(monkeypatch)
     store = open_store(path)
     place.replacement.write_bytes(b"GONE-copy")
-    assert len(remains(path, GONE)) == 2
+    assert len(search_store(path, GONE)) == 2
     assert store.compact(purge=True).problems == ()
-    assert remains(path, GONE) == {}
+    assert search_store(path, GONE) == {}
 
 
 def test_a_segment_that_the_index_does_not_know_is_erased(open_store: OpenStore, tmp_path: Path) -> None:
@@ -205,10 +205,10 @@ def test_segments_that_a_continuous_backup_needs_are_reported(open_store: OpenSt
     upload_state.write(file, UploadState(engine.journal.store_id, 1 << 32, 1 << 30, 0, 0), engine.place.access())
     (problem,) = store.compact(purge=True).problems
     assert "a continuous backup still needs segments [1]" in problem
-    assert remains(path, GONE)
+    assert search_store(path, GONE)
     file.unlink()
     assert store.compact(purge=True).problems == ()
-    assert remains(path, GONE) == {}
+    assert search_store(path, GONE) == {}
 
 
 def test_a_segment_with_a_damaged_batch_is_reported(path: Path) -> None:
@@ -269,7 +269,7 @@ def test_no_process_writes_a_delivered_value_again(
         manual_clock.advance(10)
         topic.delete_records(topic.end_offsets())
         assert store.compact(purge=True).problems == ()
-        assert remains(path, GONE) == {}
+        assert search_store(path, GONE) == {}
         assert [one.value for one in topic.scheduled()] == pending
 
 
@@ -284,7 +284,7 @@ def test_a_full_store_is_purged(open_store: OpenStore, path: Path) -> None:
             count += 1
     store.delete_topic("gone")
     assert store.compact(purge=True).problems == ()
-    assert remains(path, GONE) == {}
+    assert search_store(path, GONE) == {}
     assert len(values(store)) == count
 
 
@@ -301,7 +301,7 @@ def test_a_purge_without_room_for_its_copies_is_refused(open_store: OpenStore, p
         with pytest.raises(StoreFullError, match="no room for the copies"):
             store.compact(purge=True)
     assert store.compact(purge=True).problems == ()
-    assert (remains(path, GONE), values(store)) == ({}, [value])
+    assert (search_store(path, GONE), values(store)) == ({}, [value])
 
 
 def test_a_follower_does_its_part_whenever_it_finds_the_purge(copies: list[Store], tmp_path: Path) -> None:
@@ -314,7 +314,7 @@ def test_a_follower_does_its_part_whenever_it_finds_the_purge(copies: list[Store
         second.compact(purge=True)
     assert first.compact(purge=True).problems == ()
     verify_purged(first, tmp_path / "a", expected)
-    assert remains(tmp_path / "b", GONE).keys() == WAYS
+    assert search_store(tmp_path / "b", GONE).keys() == WAYS
     cleaner_of(engine_of(second)).clean()
     verify_purged(second, tmp_path / "b", expected)
 
@@ -327,7 +327,7 @@ def test_a_purge_renews_the_checkpoint(open_store: OpenStore, path: Path, manual
     engine = engine_of(store)
     manual_clock.advance(1)
     until(lambda: checkpoint._last_tail(engine.place) == engine.positions().tail)
-    assert remains(path, GONE) == {}
+    assert search_store(path, GONE) == {}
 
 
 def test_a_replica_is_not_vacuumed(path: Path) -> None:
@@ -390,7 +390,7 @@ def test_only_a_vacuum_cleans_a_closed_store(path: Path, manual_clock: ManualClo
     assert kafkalite.repair(path).outcome == "index"
     assert independent_reader.read(path) == before
     kafkalite.vacuum(path)
-    assert (remains(path, GONE), independent_reader.read(path)["jobs", 0]) == ({}, before["jobs", 0][1:])
+    assert (search_store(path, GONE), independent_reader.read(path)["jobs", 0]) == ({}, before["jobs", 0][1:])
 
 
 @pytest.mark.parametrize("action", ["check", "repair of the index", "repair of the journal", "restore"])

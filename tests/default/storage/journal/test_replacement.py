@@ -16,6 +16,7 @@ from kafkalite.storage.repair import repair
 from kafkalite.system import disk
 from kafkalite.system.locks import ProcessLock
 from tests.default.storage.kit import Killed, values
+from tests.kit import do_nothing
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +35,7 @@ def place(path: Path) -> Place:
     return old
 
 
-def replace(place: Place, at: str = "", action: Callable[[], object] = bool) -> None:
+def replace(place: Place, at: str = "", action: Callable[[], object] = do_nothing) -> None:
     """Replace a store, and call a function before one step."""
 
     def on_step(name: str) -> None:

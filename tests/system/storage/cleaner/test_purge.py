@@ -5,7 +5,7 @@ from pathlib import Path
 import kafkalite
 from tests.conftest import OpenStore
 from tests.default.storage.cleaner.test_purge import GONE
-from tests.kit.disk_search import remains
+from tests.kit.disk_search import search_store
 from tests.kit.procs import python
 
 WORKER = """
@@ -39,10 +39,10 @@ def test_another_process_keeps_writing_and_reading(open_store: OpenStore, path: 
             store.topic("later").append(b"GONE-later", delay=3600)
             store.delete_topic("later")
             assert store.compact(purge=True).problems == ()
-            assert remains(path, GONE) == {}
+            assert search_store(path, GONE) == {}
         worker.say("stop")
         count = int(worker.wait_for("appended").split()[1])
-        assert remains(path, GONE) == {}
+        assert search_store(path, GONE) == {}
         worker.say("close")
         worker.succeed()
     assert [one.value for one in store.topic("t").read()] == [b"%d" % number for number in range(count)]
