@@ -28,6 +28,8 @@ from pathlib import Path
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
+import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.system import disk
 from tests.kit import do_nothing
 
@@ -115,6 +117,23 @@ class Forked:
         self.signal(signal.SIGSTOP)
         self.wait_stopped()
 
+    def stop_outside_locks(self, store: Path) -> None:
+        """Stop it while it holds no lock that other processes need to open, read, write or flush the store.
+
+        SIGSTOP can arrive within a commit, or inside LMDB's lock of the reader table, which has no timeout. So another
+        process checks for that. If it is blocked, this one resumes until it has released the lock.
+        """
+        for timeout_s in (1, 1, 2, 2, 5, 5, PATIENCE_S):
+            self.stop()
+            with contextlib.closing(Forked(_acquire_locks, store)) as probe:
+                is_blocked = not probe._wait(timeout_s)
+                if is_blocked:
+                    self.resume()
+                probe.result()
+            if not is_blocked:
+                return
+        raise ChildFailedError(f"{self._name} held a lock of {store} each time it was stopped{self.where()}")
+
     def wait_stopped(self) -> None:
         """Wait until it stands still, stopped by itself or another; raises `ChildFailedError` if it ends instead."""
         until(lambda: disk.process_state(self.pid) == "stopped" or not self.is_running(), f"{self._name} to stop")
@@ -172,6 +191,13 @@ class Forked:
             )
         with contextlib.suppress(EOFError, pickle.UnpicklingError):  # killed in mid-sentence
             self._answer = pickle.loads(data)
+
+
+def _acquire_locks(path: Path) -> None:
+    with kafkalite.connect(path, create=False) as store:
+        store.topics()
+        for lock in (engine_of(store).locks.write, engine_of(store).locks.flush):
+            lock.holding(2 * PATIENCE_S, do_nothing)
 
 
 def _run(end: int, work: Callable[[], object], unmasked: set[int | signal.Signals]) -> None:

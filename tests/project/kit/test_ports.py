@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from tests.kit import ports
-from tests.kit.forks import Forked
+from tests.kit.forks import ChildFailedError, Forked
 
 
 def reserve_many() -> list[int]:
@@ -24,7 +24,7 @@ def test_no_port_is_returned_twice_although_nothing_listens(monkeypatch: pytest.
 
     own_block = found[0] - found[0] % ports.BLOCKS.step
     monkeypatch.setattr(ports, "BLOCKS", range(own_block, own_block + 1, ports.BLOCKS.step))
-    with closing(Forked(ports.reserve_port)) as child, pytest.raises(AssertionError, match="are in use"):
+    with closing(Forked(ports.reserve_port)) as child, pytest.raises(ChildFailedError, match="are in use"):
         child.result()
 
 

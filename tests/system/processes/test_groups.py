@@ -442,7 +442,7 @@ def test_a_stopped_member_is_fenced_and_comes_back(fork: Fork, board: Board, scr
     settings = {"session_timeout_ms": 1200, "auto_commit_interval_ms": 10}
     stopped = fork(hang_in, path, log, board, 0, settings)
     until(lambda: len(handled(log)) > 5, "the first one works")
-    stopped.stop()
+    stopped.stop_outside_locks(path)
     other = fork(hang_in, path, log, board, 1, settings)
     until(lambda: {line.partition for line in handled(log) if line.member == 1} == set(range(PARTITIONS)), "all move")
     stopped.signal(signal.SIGCONT)

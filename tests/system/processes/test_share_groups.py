@@ -207,7 +207,7 @@ def test_stopped_member_keeps_its_locks_and_a_killed_one_does_not(fork: Fork, sc
     fork(fill_one, path).result()
     holder = fork(take_and_wait, path)
     until(lambda: fork_locked(fork, path), "the record to be taken")
-    holder.stop()
+    holder.stop_outside_locks(path)
     waiting = fork(next_after, path)
     time.sleep(0.2)
     assert waiting.is_running()
@@ -236,7 +236,7 @@ def test_locks_of_a_member_that_was_stopped_too_long_expire(fork: Fork, board: B
     fork(fill_one, path).result()
     holder = fork(take_and_accept_late, path, board)
     until(lambda: board[0], "the record to be taken")
-    holder.stop()
+    holder.stop_outside_locks(path)
     assert fork(next_after, path).result() == (0, 2)
     board[1] = 1
     holder.resume()
