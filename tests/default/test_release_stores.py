@@ -9,6 +9,7 @@ import re
 import struct
 import tarfile
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import lmdb
@@ -21,6 +22,7 @@ from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.formats.codec import internal_records
 from kafkalite.formats.records import compression, control, envelope
+from kafkalite.local.groups.joined_topics import JoinedTopics
 from kafkalite.registry import Registry
 from kafkalite.sql import QueryRunner
 from kafkalite.storage import delayed
@@ -29,7 +31,9 @@ from kafkalite.storage.index import index, ledger, secondary
 from kafkalite.storage.journal import frame
 from kafkalite.system import clock
 from tests.conftest import OpenStore
+from tests.default.tasks.kit import deliver, errors_of
 from tests.kit import independent_reader as reader
+from tests.kit import release_stores
 from tests.kit.manual_clock import until
 from tests.kit.release_stores import LAYOUTS, NOW_MS, RELEASES, SCHEMAS, contents, produce
 from tests.kit.wire_client import WireClient
@@ -38,6 +42,9 @@ CHECKSUMS = {
     "0.1.0-directory.json": "7d16c5ee7657571b63ff7cecd95304a9b415d251a029e3cf19eccecfc6fa1746",
     "0.1.0-file.json": "4d811d0eaa6b279999d69950c89c48faf9fbb50fb907cffb9a554254e49052a8",
     "0.1.0.tar.xz": "1c5b0b964ccba71be3f620ac1f56942f3a93c3ca3c94d15e5b60a18a776d5b15",
+    "0.1.0-2-directory.json": "36f9695ef835bf512455d0c4faf42c1546549e831c23b34b39d2ec7326e183ae",
+    "0.1.0-2-file.json": "74e57b0fd5b8b507f203a3e282fa18556d30623d2201c63261b779602a7177a5",
+    "0.1.0-2.tar.xz": "6b676673568f4ebdbbca165da91bc8506217398a005ce46e1071d956b673cd08",
 }
 """The SHA-256 of each file, oldest release first. Add lines, and never change one."""
 VERSIONS = [name.removesuffix(".tar.xz") for name in CHECKSUMS if name.endswith(".tar.xz")]
@@ -68,9 +75,18 @@ def test_the_files_of_a_release_never_change() -> None:
     assert {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in RELEASES.iterdir()} == CHECKSUMS
 
 
+@pytest.mark.parametrize("name", ["1.tar.xz", "1-file.json", "1-directory.json"])
+def test_the_generator_overwrites_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setattr(release_stores, "RELEASES", tmp_path)
+    (tmp_path / name).write_text("old")
+    with pytest.raises(SystemExit, match=name):
+        release_stores.main("1")
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
+
+
 def test_this_version_has_golden_stores() -> None:
     if re.fullmatch(r"[\d.]+", kafkalite.__version__):  # a development version or a release candidate needs none
-        assert VERSIONS[-1] == kafkalite.__version__, "run `python -m tests.kit.release_stores`"
+        assert VERSIONS[-1].partition("-")[0] == kafkalite.__version__, "run `python -m tests.kit.release_stores`"
 
 
 @every_release
@@ -162,6 +178,38 @@ def test_applications_continue(
     assert values(store, "transactions") == [b"committed"]
 
 
+@pytest.mark.parametrize("version", VERSIONS[1:])  # the first set is older than these features
+@every_layout
+@pytest.mark.parametrize("state", ["closed", "killed"])
+@pytest.mark.real_time
+@pytest.mark.slow
+def test_tasks_and_queues_continue(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, open_store: OpenStore, version: str, layout: str, state: str
+) -> None:
+    set_time(monkeypatch, 3)
+    store = open_store(extract(version, state, layout, tmp_path), create=False)
+    assert [one.offset for one in store.topic("merged.indexed").read(key=b"1")] == list(range(1, 30, 3))
+    assert [one.traceback for one in kafkalite.dead_letters(store, "traced.dead")] == ["Traceback: line 1"]
+    store.compact()
+    assert values(store, "joined") == values(store, "named") == [b"job"]
+    store.admin.delete_group("idle")
+    store.compact()
+    assert (values(store, "joined"), values(store, "named")) == ([], [b"job"])
+
+    app, parse = release_stores.tasks_of(store)
+    with closing(app):
+        results = {one.key: app.get_result(one.value) for one in store.topic("task.ids", key=str, value=str).read()}
+        assert app.counts() == {"READY": 5, "RUNNING": 1, "SUCCESSFUL": 1, "FAILED": 2}
+        assert results.pop("canceled").state.is_canceled
+        assert parse.using(unique="key").enqueue("0").id == results["unique"].id
+        app._schedules[0].advance(app.task_store)
+        deliver(app, results["running"], count=2)
+        app.run_due(skip_delays=True)
+        assert app.counts() == {"READY": 0, "RUNNING": 0, "SUCCESSFUL": 7, "FAILED": 3}  # with one run of cron
+        assert [errors_of(results.pop(name)) for name in ("failed", "retrying")] == [["ValueError"] * 2] * 2
+        assert [one.get(30) for one in results.values()] == [1, 2, 3, 4, 5, 6]
+
+
 def documented(start: str, pattern: str) -> list[str]:
     """Return the matches in the table of docs/format.md that has the row `start`."""
     (table,) = [part for part in FORMAT.read_text("utf-8").split("\n\n") if f"\n| {start}" in part]
@@ -180,6 +228,7 @@ def kinds_in_the_code() -> Iterator[tuple[str, object]]:
     yield from (("fact", name) for name in documented('`["topic"', r'^\| `\["(\w+)"'))
     yield from (("topic field", name) for name in ("unchosen", "grown", "added_start"))
     yield from (("record", kind.__name__) for kind in internal_records.KINDS if kind.__name__ not in NEVER_WRITTEN)
+    yield "record", JoinedTopics.__name__
     yield from (
         ("transaction field", name)
         for name in ("begins", "groups", "offsets", "is_renewed", "ended_start_timestamp_ms")
@@ -219,6 +268,8 @@ def kinds_of_record(log_id: int, key: bytes, value: bytes) -> Iterator[tuple[str
         yield from (("topic field", field) for field in (msgpack.unpackb(value) if name == "topic" else ()))
     elif log_id == 4:
         yield "delayed", key[:1]
+    elif (log_id, int.from_bytes(key[:2])) == (1, JoinedTopics.KIND):
+        yield "record", JoinedTopics.__name__
     else:
         record = internal_records.decode(log_id, key, value)
         yield "record", type(record).__name__
@@ -239,4 +290,4 @@ def kinds_in_the_index(path: Path) -> Iterator[tuple[str, object]]:
 def test_the_newest_golden_store_has_every_kind_of_record(tmp_path: Path, layout: str) -> None:
     path = extract(VERSIONS[-1], "killed", layout, tmp_path)
     missing = set(kinds_in_the_code()) - {*kinds_in_the_journal(path), *kinds_in_the_index(path)}
-    assert not missing, "raise the version, add these to tests/kit/release_stores.py, and run it"
+    assert not missing, "add these to tests/kit/release_stores.py, and write a new set of stores"

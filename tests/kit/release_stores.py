@@ -3,17 +3,20 @@
 The stores have every kind of record. The archive has each layout twice: in `closed/`, and in `killed/`, as a process
 leaves it that dies with group members and in-flight jobs. Next to the archive, a JSON file for each layout has what the
 release itself read from it. These files never change: `test_release_stores.py` has their checksums.
+If the format grows before the tag, add another set, with a name such as `0.1.0-2` as the argument.
 """
 
 import hashlib
 import json
 import shutil
+import sys
 import tarfile
 import tempfile
-from contextlib import ExitStack, chdir
+from contextlib import ExitStack, chdir, closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import confluent_kafka
 from confluent_kafka import schema_registry
@@ -22,7 +25,7 @@ import kafkalite
 from kafkalite import Acl, Store, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
-from kafkalite.formats.records import compression, envelope, kafka_v2
+from kafkalite.formats.records import compression, dead_letter, envelope, kafka_v2
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.mirror import Mirror
 from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
@@ -34,6 +37,7 @@ from kafkalite.storage.access import quotas
 from kafkalite.storage.cleaner import purge
 from kafkalite.storage.index import checkpoint
 from kafkalite.system import clock
+from kafkalite.tasks import Task, Tasks
 from tests.kit import damage
 from tests.kit.golden_stores import ARCHIVES
 from tests.kit.wire_client import WireClient, one_record_batch
@@ -137,6 +141,59 @@ def write_jobs(store: Store, members: ExitStack) -> None:
     assert members.enter_context(member).poll(timeout=30)
 
 
+def write_queues(store: Store) -> None:
+    """Write merged batches, topics that delete finished records, and a dead letter with a traceback."""
+    for topic in (store.topic("merged"), store.topic("merged.indexed", key_index=True)):
+        for number in range(30):
+            topic.append(b"%50d" % number, key=b"%d" % (number % 3))
+    joined, named = store.topic("joined", delete_finished=True), store.topic("named", delete_finished="fast,absent")
+    for topic in (joined, named):
+        topic.append(b"job")
+    with store.consumer_group("idle", joined, enable_auto_commit=False) as group:
+        assert group.poll(timeout=30)
+    store.admin.alter_offsets("fast", {TopicPartition(topic.name, 0): 1 for topic in (joined, named)})
+    error = dead_letter.with_traceback("ValueError: bad", "Traceback: line 1")
+    store.topic("traced.dead").append(b"job", headers=dead_letter.letter_headers(("jobs", 0), 0, "workers", 1, error))
+    assert store.compact().merged >= 60
+
+
+def tasks_of(store: Store) -> tuple[Tasks, Task[[str], int]]:
+    """Return the application that the stored tasks belong to."""
+    app = Tasks(store.location, queues=["mail"])
+    app.task(name="hourly", cron="0 * * * *")(lambda: 0)
+
+    @app.task(name="parse", retries=1, backoff=HOUR.total_seconds())
+    def parse(text: str) -> int:
+        return int(text)
+
+    return app, parse
+
+
+def write_tasks(store: Store) -> None:
+    """Leave a task in each state. The topic `task.ids` has their ids."""
+    app, parse = tasks_of(store)
+    with closing(app), mock.patch("traceback.format_exception", return_value=["a traceback without local paths"]):
+        results = {"successful": parse.enqueue("1"), "failed": parse.enqueue("x")}
+        for _ in range(2):
+            app.run_due(skip_delays=True)
+        results["retrying"] = parse.enqueue("y")
+        app.run_due()
+        results |= {
+            "ready": parse.using(queue_name="mail", priority=1).enqueue("2"),
+            "large": parse.using(priority=-1).enqueue("3".rjust(1000)),
+            "unique": parse.using(unique="key").enqueue("4"),
+            "delayed": parse.using(run_after=HOUR).enqueue("5"),
+            "running": parse.enqueue("6"),
+            "canceled": parse.enqueue("7"),
+        }
+        assert results["canceled"].cancel()
+        running = app.task_store.unfinished(results["running"].id)
+        assert running
+        app._runner()._start(running)
+        app._schedules[0].advance(app.task_store)
+    store.topic("task.ids", key=str, value=str).append_many([one.id for one in results.values()], keys=list(results))
+
+
 def write_applications(store: Store) -> None:
     """Write the topics of streaming SQL, the schema registry and a mirror."""
     sales = store.topic("sales", value=kafkalite.JSON)
@@ -234,7 +291,9 @@ def fill(name: str) -> None:
     write_repaired(f"work/{name}")
     skipped = shutil.ignore_patterns("*run", "*-lock", "*-reserve", "*.damaged-*")
     with kafkalite.connect(f"work/{name}") as store:
+        write_queues(store)
         write_cleaned(store)
+        write_tasks(store)
         write_records(store)
         write_applications(store)
         with ExitStack() as members:
@@ -302,23 +361,26 @@ def contents(store: Store) -> dict[str, Any]:
     return found
 
 
-def main() -> None:
+def main(release: str = kafkalite.__version__) -> None:
+    files = [RELEASES / f"{release}.tar.xz", *(RELEASES / f"{release}-{layout}.json" for layout in LAYOUTS)]
+    if existing := [path.name for path in files if path.exists()]:
+        sys.exit(f"golden stores never change, and these exist: {', '.join(existing)}. Pass a new name to add a set")
     clock.wall_ns = lambda: NOW_MS * 1_000_000
     RELEASES.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as directory, chdir(directory):
         for name in LAYOUTS.values():
             Path("work").mkdir()
             fill(name)
-        with tarfile.open(RELEASES / f"{kafkalite.__version__}.tar.xz", "x:xz") as archive:  # never overwrites
+        with tarfile.open(RELEASES / f"{release}.tar.xz", "x:xz") as archive:  # never overwrites
             archive.add("closed")
             archive.add("killed")
         for layout, name in LAYOUTS.items():
             with kafkalite.connect(f"closed/{name}", create=False) as store:
                 text = json.dumps(contents(store), indent=1)
-            (RELEASES / f"{kafkalite.__version__}-{layout}.json").write_text(text + "\n")
-    for path in sorted(RELEASES.glob(f"{kafkalite.__version__}[-.][!0-9]*")):
+            (RELEASES / f"{release}-{layout}.json").write_text(text + "\n")
+    for path in sorted(files):
         print(f'"{path.name}": "{hashlib.sha256(path.read_bytes()).hexdigest()}",')
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])
