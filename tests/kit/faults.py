@@ -62,7 +62,7 @@ class Kind:
 
 def crash() -> Kind:
     """The process ends before a step."""
-    return Kind("crash", bool, is_crash=True)
+    return Kind("crash", _is_any_step, is_crash=True)
 
 
 def torn() -> Kind:
@@ -99,6 +99,10 @@ def failing_flush(code: int, *, lasting: bool) -> Kind:
 
 def _name(name: str, lasting: bool) -> str:
     return f"{name}, forever" if lasting else f"{name}, once"
+
+
+def _is_any_step(_step: str) -> bool:
+    return True
 
 
 def _is_the_disks(name: str) -> bool:

@@ -102,7 +102,7 @@ def commit_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make a commit of each batch of a commit."""
     sound = LocalWriter.commit_all
 
-    def isolated(self: LocalWriter, commits: Sequence[Commit], timeout: float | None) -> None:
+    def apart(self: LocalWriter, commits: Sequence[Commit], timeout: float | None) -> None:
         for commit in commits:
             parts = [Commit([append]) for append in commit.appends]
             for part in parts:
