@@ -21,6 +21,8 @@ from kafkalite.system import wakeup
 from kafkalite.tasks import Tasks
 from tests.kit.manual_clock import PATIENCE_S, until
 
+pytestmark = pytest.mark.needs("movable")
+
 REPLACED = "replaced by a copy .* open it again"
 
 

@@ -1,7 +1,6 @@
 """What a pool offers to frameworks: names of jobs, time limits, and a function that ends it."""
 
 import asyncio
-import os
 import time
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,7 @@ import kafkalite
 from kafkalite.errors import WorkerError
 from kafkalite.workers import time_limit
 from tests.default.workers.test_pool import fill, store
+from tests.kit.procs import is_running
 from tests.system.workers.test_async_and_lifespan import both_kinds, run
 
 __all__ = ["store"]
@@ -39,7 +39,7 @@ def test_a_time_limit_is_reported_by_name_before_the_kill(
     reported, names = [], set()
 
     def on_timeout(name: str, pid: int) -> None:
-        os.getpgid(pid)  # raises if it is dead
+        assert is_running(pid)
         reported.append(name)
 
     run(
