@@ -4,14 +4,17 @@ import contextlib
 from functools import partial
 from operator import sub
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite import Acl
 from kafkalite.errors import AuthenticationError, ConfigError, UnsupportedError
+from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
 from tests.default.contract.kit import CLUSTERS, LOCAL, SERVERS, only, over
 from tests.kit.manual_clock import until
+from tests.kit.wire_client import WireClient
 
 LOGIN = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "admin", "sasl.password": "secret"}
 
@@ -29,6 +32,17 @@ def log_in(url: str) -> kafkalite.Store:
     return stores[0]
 
 
+def restart_without_users(hosts: Any) -> None:
+    """Leave all hosts open to the next tests. A follower that starts before it sees the deletion would refuse them."""
+    for name in hosts.members():
+        with kafkalite.connect(hosts.directory / name, create=False) as replica:
+            until(lambda: not replica.admin.users(), f"host {name} has no users")
+    hosts.restart()
+    for member in hosts.members().values():
+        with WireClient(member.host, member.port) as client:
+            client.call(METADATA, MetadataRequest(topics=[]))
+
+
 @over(plain="it takes Kafka's two requests for a user, and asks for a login after the first")
 def test_users_are_added_listed_and_deleted(
     store: kafkalite.Store, target: str, request: pytest.FixtureRequest
@@ -43,7 +57,7 @@ def test_users_are_added_listed_and_deleted(
         assert logged_in.admin.users() == ["admin"]
         (owner or logged_in).admin.delete_user("admin")
     if name == "replicated":  # a server that has had users asks for a login until it is restarted
-        request.getfixturevalue("replicated").restart()
+        restart_without_users(request.getfixturevalue("replicated"))
 
 
 def test_acls_are_added_listed_and_deleted(store: kafkalite.Store) -> None:
