@@ -5,6 +5,7 @@ import itertools
 import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final
 
 from kafkalite import config
@@ -41,23 +42,22 @@ MAX_CHECKED_LOGS: Final = 250
 """The event loop searches the journal for changes for about as long as lookups in this many logs would take."""
 
 
+@dataclass(eq=False, repr=False)
 class Broker:
     """A store as Kafka clients see it. It is created and used in one event loop, by the process that holds SERVER."""
 
-    def __init__(
-        self,
-        store: Store,
-        settings: dict[str, Any],
-        api_versions: Sequence[ApiVersion],
-        cluster: Replication | None = None,
-    ) -> None:
+    store: Store
+    settings: dict[str, Any]
+    api_versions: Sequence[ApiVersion]
+    cluster: Replication | None = None
+    """The other brokers, if the store is replicated."""
+
+    def __post_init__(self) -> None:
+        store, settings, cluster = self.store, self.settings, self.cluster
         config.check_server(settings)
-        self.store = store
-        self.settings = settings
         self.group_defaults = config.group_defaults(settings)
         self.config_lock = threading.Lock()
         """Held while a request reads, changes and writes the settings of a topic or a group."""
-        self.api_versions = api_versions
         self.engine = engine_of(store)
         self.threads = Threads(run_limited)
         self._changes = Changes(self.engine, self.engine.positions())
@@ -79,8 +79,6 @@ class Broker:
         self.request_count = 0
         self.counters = Counters()
         self.faults = Faults()
-        self.cluster = cluster
-        """The other brokers, if the store is replicated."""
         self.leader_epoch = self.engine.positions().era if is_leading else NOT_LEADING
         """The leader epoch of all partitions; see `leader_epoch`."""
         self.cluster_id = store.admin.cluster_id

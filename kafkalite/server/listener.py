@@ -112,11 +112,8 @@ class SocketListener:
         stream = RequestStream(max_bytes, idle_seconds, self._buffers, self._logged_in)
         stream.is_trusted = not self._requires_login()
         is_full = len(self._peers) >= self._max_connections + (0 if stream.is_trusted else LOGIN_SLOTS)
-        if (
-            is_full
-            and not self._replace_unverified()
-            and not (stream.is_trusted and self._replace_idlest(None, peer[0]))
-        ):
+        has_room = not is_full or self._replace_unverified()
+        if not has_room and not (stream.is_trusted and self._replace_idlest(None, peer[0])):
             rarely.warning("refused a connection from %s: max_connections=%s", peer, self._max_connections)
             accepted.close()
             return

@@ -28,30 +28,21 @@ FIRST_WITH_PRODUCER_FENCED: Final = 2
 def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> AddPartitionsToTxnResponse:
     """Add the partitions, and return a code for each."""
     codes = _add(request, call)
-    topics = [
-        AddPartitionsToTxnTopicResult(
-            name=topic.name,
-            results_by_partition=[
-                AddPartitionsToTxnPartitionResult(
-                    partition_index=number, partition_error_code=codes[TopicPartition(topic.name, number)]
-                )
-                for number in topic.partitions
-            ],
-        )
-        for topic in request.v3_and_below_topics
-    ]
+    topics = []
+    for topic in request.v3_and_below_topics:
+        found = [(number, codes[TopicPartition(topic.name, number)]) for number in topic.partitions]
+        rows = [AddPartitionsToTxnPartitionResult(partition_index=at, partition_error_code=code) for at, code in found]
+        topics.append(AddPartitionsToTxnTopicResult(name=topic.name, results_by_partition=rows))
     return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=topics)
 
 
 def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition, int]:
-    topic_partitions = [
-        TopicPartition(topic.name, one) for topic in request.v3_and_below_topics for one in topic.partitions
-    ]
+    wanted = [TopicPartition(topic.name, one) for topic in request.v3_and_below_topics for one in topic.partitions]
     try:
         call.check("TRANSACTIONAL_ID", request.v3_and_below_transactional_id)
     except RefusalError as error:
-        return dict.fromkeys(topic_partitions, code_of(error))
-    codes = {one: call.partition_code(*one) for one in dict.fromkeys(topic_partitions)}
+        return dict.fromkeys(wanted, code_of(error))
+    codes = {one: call.partition_code(*one) for one in dict.fromkeys(wanted)}
     if any(codes.values()):
         return {topic_partition: code or ErrorCode.OPERATION_NOT_ATTEMPTED for topic_partition, code in codes.items()}
     producer = TransactionalProducer(
@@ -60,7 +51,6 @@ def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition,
     try:
         call.broker.transactions.add_partitions(producer, codes)
     except KafkaliteError as error:
-        return dict.fromkeys(
-            topic_partitions, fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
-        )
+        refusal = fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
+        return dict.fromkeys(wanted, refusal)
     return codes

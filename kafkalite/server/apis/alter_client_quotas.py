@@ -41,8 +41,6 @@ def _alter(wanted: AlteredEntry, call: Call, *, validate_only: bool) -> EntryDat
             raise ConfigError("a byte rate is a whole number: round it")
         alter_quotas(call.broker.engine, entity, changes, is_trial=validate_only)
     except KafkaliteError as error:
-        code, message = (
-            ErrorCode.INVALID_REQUEST if isinstance(error, ConfigError) else forwarded_code_of(error),
-            str(error),
-        )
+        code = ErrorCode.INVALID_REQUEST if isinstance(error, ConfigError) else forwarded_code_of(error)
+        message = str(error)
     return EntryData(error_code=code, error_message=message, entity=list(parts.values()))

@@ -53,12 +53,10 @@ class Alteration(NamedTuple):
 )
 async def alter_configs(request: AlterConfigsRequest, call: Call) -> AlterConfigsResponse:
     """Replace the settings, with a result for each resource."""
-    wanted = [
-        Alteration(
-            one.resource_type, one.resource_name, [Change(entry.name, SET, entry.value) for entry in one.configs], True
-        )
-        for one in request.resources
-    ]
+    wanted = []
+    for one in request.resources:
+        changes = [Change(entry.name, SET, entry.value) for entry in one.configs]
+        wanted.append(Alteration(one.resource_type, one.resource_name, changes, is_complete=True))
     return AlterConfigsResponse(responses=await call.run(alter_all, wanted, request.validate_only, call))
 
 

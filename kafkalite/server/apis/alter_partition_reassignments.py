@@ -24,12 +24,10 @@ def alter_partition_reassignments(
     """Return a result for each partition."""
     if not call.allows("CLUSTER"):
         return AlterPartitionReassignmentsResponse(error_code=AUTHORIZATION_ERRORS["CLUSTER"], responses=())
-    responses = [
-        ReassignableTopicResponse(
-            name=topic.name, partitions=[_partition(topic.name, one, call) for one in topic.partitions]
-        )
-        for topic in request.topics
-    ]
+    responses = []
+    for topic in request.topics:
+        partitions = [_partition(topic.name, one, call) for one in topic.partitions]
+        responses.append(ReassignableTopicResponse(name=topic.name, partitions=partitions))
     return AlterPartitionReassignmentsResponse(
         error_code=0, allow_replication_factor_change=request.allow_replication_factor_change, responses=responses
     )
@@ -40,9 +38,7 @@ def _partition(name: str, wanted: ReassignablePartition, call: Call) -> Reassign
     if wanted.replicas is None:
         code, message = ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "the partition is not being reassigned"
     elif sorted(wanted.replicas) != brokers:
-        code, message = (
-            ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-            f"every broker has every partition: assign it to {brokers}",
-        )
+        code = ErrorCode.INVALID_REPLICA_ASSIGNMENT
+        message = f"every broker has every partition: assign it to {brokers}"
     code, message = call.broker.topics.partition_error(name, wanted.partition_index) or (code, message)
     return ReassignablePartitionResponse(partition_index=wanted.partition_index, error_code=code, error_message=message)

@@ -26,13 +26,8 @@ def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call) -> A
             for number in topic.partitions:
                 error = None if code else call.broker.topics.partition_error(topic.name, number)
                 codes.setdefault(topic.name, {})[number] = error[0] if error else code
-    results = [
-        AlterReplicaLogDirTopicResult(
-            topic_name=name,
-            partitions=[
-                PartitionErrorCode(partition_index=number, error_code=code) for number, code in partitions.items()
-            ],
-        )
-        for name, partitions in codes.items()
-    ]
+    results = []
+    for name, by_number in codes.items():
+        partitions = [PartitionErrorCode(partition_index=number, error_code=code) for number, code in by_number.items()]
+        results.append(AlterReplicaLogDirTopicResult(topic_name=name, partitions=partitions))
     return AlterReplicaLogDirsResponse(results=results)

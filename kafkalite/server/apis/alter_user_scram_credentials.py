@@ -76,10 +76,8 @@ def _refusal(name: str, changes: Sequence[Change], call: Call) -> tuple[int, str
         return ErrorCode.UNACCEPTABLE_CREDENTIAL, str(error)
     for change in changes:
         if isinstance(change, ScramCredentialUpsertion) and not _is_valid(change):
-            return (
-                ErrorCode.UNACCEPTABLE_CREDENTIAL,
-                f"use {MIN_ITERATIONS} to {ITERATIONS} iterations, and a salted password of the hash's size",
-            )
+            message = f"use {MIN_ITERATIONS} to {ITERATIONS} iterations, and a salted password of the hash's size"
+            return ErrorCode.UNACCEPTABLE_CREDENTIAL, message
     return 0, None
 
 

@@ -34,19 +34,15 @@ FEATURES = {"group.version": 1, "share.version": 1, "transaction.version": 2}
 async def api_versions(request: ApiVersionsRequest, call: Call) -> ApiVersionsResponse:
     """Return the same response to every client, with an error if the request's version is unknown."""
     names = request.client_software_name, request.client_software_version
-    if (
-        call.version >= FIRST_WITH_SOFTWARE
-        and API_VERSIONS.has_version(call.version)
-        and not all(map(SOFTWARE.fullmatch, names))
-    ):
+    is_supported = API_VERSIONS.has_version(call.version)
+    if is_supported and call.version >= FIRST_WITH_SOFTWARE and not all(map(SOFTWARE.fullmatch, names)):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST, api_keys=())
     call.stream.is_worker = request.client_software_name == WORKER_SOFTWARE
+    supported = [SupportedFeatureKey(name=name, min_version=0, max_version=level) for name, level in FEATURES.items()]
     return ApiVersionsResponse(
-        error_code=0 if API_VERSIONS.has_version(call.version) else ErrorCode.UNSUPPORTED_VERSION,
+        error_code=0 if is_supported else ErrorCode.UNSUPPORTED_VERSION,
         api_keys=call.broker.api_versions,
-        supported_features=[
-            SupportedFeatureKey(name=name, min_version=0, max_version=level) for name, level in FEATURES.items()
-        ],
+        supported_features=supported,
         finalized_features_epoch=0,
         finalized_features=[
             FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level)

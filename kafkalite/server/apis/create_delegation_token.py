@@ -15,11 +15,9 @@ from kafkalite.system.loop.threads import READS
 
 def token_refusal(call: Call) -> int:
     """Return the error code for any request about tokens."""
-    return (
-        ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
-        if call.client.principal == f"User:{ANONYMOUS}"
-        else ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED
-    )
+    if call.client.principal == f"User:{ANONYMOUS}":
+        return ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
+    return ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED
 
 
 @Endpoint(CREATE_DELEGATION_TOKEN, {}, READS, max_items=MAX_FILTERS)

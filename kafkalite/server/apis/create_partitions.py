@@ -49,7 +49,6 @@ def _outcome(
         if not validate_only:
             call.broker.store.topic(wanted.name, create=False).alter(partitions=wanted.count)
     except KafkaliteError as error:
-        return CreatePartitionsTopicResult(
-            name=wanted.name, error_code=controller_code_of(error), error_message=str(error)
-        )
+        code = controller_code_of(error)
+        return CreatePartitionsTopicResult(name=wanted.name, error_code=code, error_message=str(error))
     return CreatePartitionsTopicResult(name=wanted.name, error_code=0)

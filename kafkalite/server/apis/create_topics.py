@@ -52,9 +52,8 @@ def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsRespo
             results.append(_create(wanted, call, budget, validate_only=request.validate_only))
             accepted.add(name.replace(".", "_"))
         except KafkaliteError as error:
-            results.append(
-                CreatableTopicResult(name=name, error_code=controller_code_of(error), error_message=str(error))
-            )
+            code = controller_code_of(error)
+            results.append(CreatableTopicResult(name=name, error_code=code, error_message=str(error)))
     return CreateTopicsResponse(topics=results)
 
 
@@ -74,18 +73,12 @@ def _create(
     partitions = _partitions(wanted, call.broker.settings["num_partitions"], brokers)
     settings = _settings(wanted)
     budget.take(partitions)
-    topic_id = NO_UUID
-    if not validate_only:
-        topic_id = call.broker.topics.create(wanted.name, partitions, settings).topic_id
+    topic_id = NO_UUID if validate_only else call.broker.topics.create(wanted.name, partitions, settings).topic_id
+    result = partial(CreatableTopicResult, name=wanted.name, topic_id=topic_id, error_code=0, error_message=None)
     if not call.allows("TOPIC", wanted.name, "DESCRIBE_CONFIGS"):
-        return CreatableTopicResult(
-            name=wanted.name, error_code=0, error_message=None, topic_id=topic_id, configs=None,
-            topic_config_error_code=AUTHORIZATION_ERRORS["TOPIC"],
-        )  # fmt: skip
-    return CreatableTopicResult(
-        name=wanted.name, error_code=0, error_message=None, num_partitions=partitions, replication_factor=len(brokers),
-        configs=_described(settings) if settings else _described_defaults(), topic_id=topic_id,
-    )  # fmt: skip
+        return result(configs=None, topic_config_error_code=AUTHORIZATION_ERRORS["TOPIC"])
+    described = _described(settings) if settings else _described_defaults()
+    return result(configs=described, num_partitions=partitions, replication_factor=len(brokers))
 
 
 def _described(settings: Mapping[str, Any]) -> list[CreatableTopicConfigs]:

@@ -28,11 +28,8 @@ def delete_records(request: DeleteRecordsRequest, call: Call) -> DeleteRecordsRe
     wanted: dict[str, list[DeleteRecordsPartition]] = {}
     for topic in request.topics:
         wanted.setdefault(topic.name, []).extend(topic.partitions)
-    return DeleteRecordsResponse(
-        topics=[
-            DeleteRecordsTopicResult(name=name, partitions=_delete(name, some, call)) for name, some in wanted.items()
-        ]
-    )
+    topics = [DeleteRecordsTopicResult(name=name, partitions=_delete(name, wanted[name], call)) for name in wanted]
+    return DeleteRecordsResponse(topics=topics)
 
 
 def _delete(name: str, wanted: Sequence[DeleteRecordsPartition], call: Call) -> list[DeleteRecordsPartitionResult]:
@@ -45,7 +42,7 @@ def _delete(name: str, wanted: Sequence[DeleteRecordsPartition], call: Call) -> 
         if accepted:
             call.broker.store.topic(name, create=False).delete_records(dict(accepted))
     except KafkaliteError as error:
-        return [_refused(one, error) for one in wanted]
+        return [_refused(one.partition_index, error) for one in wanted]
     return results
 
 
@@ -57,11 +54,9 @@ def _planned(topic: TopicState, wanted: DeleteRecordsPartition, call: Call) -> D
         if not 0 <= offset <= end:
             raise OffsetOutOfRangeError(f"partition {number} ends at {end}, so {offset} cannot be its start")
     except KafkaliteError as error:
-        return _refused(wanted, error)
+        return _refused(number, error)
     return DeleteRecordsPartitionResult(partition_index=number, low_watermark=max(start, offset), error_code=0)
 
 
-def _refused(wanted: DeleteRecordsPartition, error: KafkaliteError) -> DeleteRecordsPartitionResult:
-    return DeleteRecordsPartitionResult(
-        partition_index=wanted.partition_index, low_watermark=-1, error_code=code_of(error)
-    )
+def _refused(number: int, error: KafkaliteError) -> DeleteRecordsPartitionResult:
+    return DeleteRecordsPartitionResult(partition_index=number, low_watermark=-1, error_code=code_of(error))

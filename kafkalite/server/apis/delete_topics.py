@@ -30,9 +30,7 @@ def delete_topics(request: DeleteTopicsRequest, call: Call) -> DeleteTopicsRespo
             name = call.topic(None, one.topic_id).name
             if (by_name := DeleteTopicState(name=name, topic_id=NO_UUID)) in unique:
                 del unique[one], unique[by_name]
-                results.append(
-                    _refused(DeleteTopicState(name=name, topic_id=one.topic_id), duplicate_topic_error(name))
-                )
+                results.append(_refused(name, one.topic_id, duplicate_topic_error(name)))
     results += [_delete(topic, call, is_repeated=topic in twice) for topic in unique]
     return DeleteTopicsResponse(responses=results)
 
@@ -46,11 +44,10 @@ def _delete(wanted: DeleteTopicState, call: Call, *, is_repeated: bool) -> Delet
         topic = call.topic(wanted.name, wanted.topic_id)
         call.broker.store.delete_topic(topic.name)
     except KafkaliteError as error:
-        return _refused(wanted, error)
+        return _refused(wanted.name, wanted.topic_id, error)
     return DeletableTopicResult(name=topic.name, topic_id=topic.topic_id, error_code=0)
 
 
-def _refused(wanted: DeleteTopicState, error: KafkaliteError) -> DeletableTopicResult:
-    return DeletableTopicResult(
-        name=wanted.name, topic_id=wanted.topic_id, error_code=controller_code_of(error), error_message=str(error)
-    )
+def _refused(name: str | None, topic_id: bytes, error: KafkaliteError) -> DeletableTopicResult:
+    code = controller_code_of(error)
+    return DeletableTopicResult(name=name, topic_id=topic_id, error_code=code, error_message=str(error))

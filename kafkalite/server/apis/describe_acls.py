@@ -54,12 +54,8 @@ def describe_acls(request: DescribeAclsRequest, call: Call) -> DescribeAclsRespo
 
 
 def _described(acl: Acl) -> AclDescription:
-    return AclDescription(
-        principal=acl.principal,
-        host=acl.host,
-        operation=OPERATIONS[acl.operation],
-        permission_type=PERMISSIONS[acl.permission],
-    )
+    operation, permission = OPERATIONS[acl.operation], PERMISSIONS[acl.permission]
+    return AclDescription(principal=acl.principal, host=acl.host, operation=operation, permission_type=permission)
 
 
 def _resource(acl: Acl) -> tuple[ResourceType, str, PatternType]:

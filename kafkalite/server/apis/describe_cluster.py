@@ -23,11 +23,8 @@ CONTROLLERS: Final = 2
 async def describe_cluster(request: DescribeClusterRequest, call: Call) -> DescribeClusterResponse:
     """Return the brokers, with their advertised addresses."""
     if request.endpoint_type != BROKERS:
-        code = (
-            ErrorCode.MISMATCHED_ENDPOINT_TYPE
-            if request.endpoint_type == CONTROLLERS
-            else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE
-        )
+        wants_controllers = request.endpoint_type == CONTROLLERS
+        code = ErrorCode.MISMATCHED_ENDPOINT_TYPE if wants_controllers else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE
         return DescribeClusterResponse(
             error_code=code, error_message="this is a broker, not a controller: ask for brokers",
             endpoint_type=BROKERS, cluster_id="", brokers=(),
@@ -35,11 +32,8 @@ async def describe_cluster(request: DescribeClusterRequest, call: Call) -> Descr
     brokers, operations = call.brokers, OPERATIONS_OMITTED
     if request.include_cluster_authorized_operations:
         operations = await call.run(call.authorized_operations, "CLUSTER")
+    nodes = [DescribeClusterBroker(broker_id=one, host=host, port=port) for one, (host, port) in brokers.online.items()]
     return DescribeClusterResponse(
         error_code=0, cluster_id=call.broker.cluster_id, controller_id=brokers.leader,
-        cluster_authorized_operations=operations,
-        brokers=[
-            DescribeClusterBroker(broker_id=node_id, host=host, port=port)
-            for node_id, (host, port) in brokers.online.items()
-        ],
+        cluster_authorized_operations=operations, brokers=nodes,
     )  # fmt: skip

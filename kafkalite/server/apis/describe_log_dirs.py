@@ -1,6 +1,7 @@
 """DescribeLogDirs, versions 1 to 5: the store as the only directory, and the size of each partition in its journal."""
 
 import contextlib
+from functools import partial
 from itertools import groupby
 
 from kafkalite.errors import InvalidTopicError, UnknownTopicError
@@ -30,24 +31,12 @@ def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> DescribeLo
     for name in sorted({name for name, _ in wanted}):
         with contextlib.suppress(UnknownTopicError, InvalidTopicError):
             found += [one for one in admin.partition_stats(name) if (name, one.partition) in wanted]
-    topics = [
-        DescribeLogDirsTopic(
-            name=name,
-            partitions=[
-                DescribeLogDirsPartition(
-                    partition_index=one.partition, partition_size=one.size_bytes or 0, offset_lag=0, is_future_key=False
-                )
-                for one in partitions
-            ],
-        )
-        for name, partitions in groupby(found, lambda one: one.topic)
-    ]
+    topics = []
+    row = partial(DescribeLogDirsPartition, offset_lag=0, is_future_key=False)
+    for name, some in groupby(found, lambda one: one.topic):
+        partitions = [row(partition_index=one.partition, partition_size=one.size_bytes or 0) for one in some]
+        topics.append(DescribeLogDirsTopic(name=name, partitions=partitions))
     path = call.broker.engine.current_location().path
-    result = DescribeLogDirsResult(
-        error_code=0,
-        log_dir=str(path),
-        topics=topics,
-        total_bytes=disk.total_bytes(path.parent),
-        usable_bytes=disk.free_bytes(path.parent),
-    )
+    total, free = disk.total_bytes(path.parent), disk.free_bytes(path.parent)
+    result = DescribeLogDirsResult(error_code=0, log_dir=str(path), topics=topics, total_bytes=total, usable_bytes=free)
     return DescribeLogDirsResponse(results=[result])

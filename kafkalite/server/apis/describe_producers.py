@@ -29,12 +29,10 @@ NO_TRANSACTION: Final = -1
 @Endpoint(DESCRIBE_PRODUCERS, {"TOPIC": "READ"}, SCANS, merges_repeats=True)
 def describe_producers(request: DescribeProducersRequest, call: Call) -> DescribeProducersResponse:
     """Describe the producers, with a result for each partition."""
-    topics = [
-        TopicResponse(
-            name=topic.name, partitions=[_partition(topic.name, one, call) for one in topic.partition_indexes]
-        )
-        for topic in request.topics
-    ]
+    topics = []
+    for topic in request.topics:
+        partitions = [_partition(topic.name, one, call) for one in topic.partition_indexes]
+        topics.append(TopicResponse(name=topic.name, partitions=partitions))
     return DescribeProducersResponse(topics=topics)
 
 
@@ -48,15 +46,10 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
         topic_partition = TopicPartition(name, number)
         begins = {one.producer_id: one.partitions.get(topic_partition, NO_BATCH) for one in ongoing}
     except KafkaliteError as error:
-        return PartitionResponse(
-            partition_index=number,
-            error_code=lookup_code_of(error, name),
-            error_message=str(error),
-            active_producers=(),
-        )
-    return PartitionResponse(
-        partition_index=number, error_code=0, active_producers=[_producer(*row, begins) for row in producers.items()]
-    )
+        code = lookup_code_of(error, name)
+        return PartitionResponse(partition_index=number, error_code=code, error_message=str(error), active_producers=())
+    active = [_producer(*row, begins) for row in producers.items()]
+    return PartitionResponse(partition_index=number, error_code=0, active_producers=active)
 
 
 def _producer(producer_id: int, state: StoredProducerState, begins: Mapping[int, int]) -> ProducerState:

@@ -35,18 +35,10 @@ def describe_quorum(request: DescribeQuorumRequest, call: Call) -> DescribeQuoru
     except RefusalError as error:
         return DescribeQuorumResponse(error_code=code_of(error), error_message=str(error), topics=())
     end = call.broker.engine.read(lambda snapshot: snapshot.high_watermark(CATALOG_LOG))
-    topics = [
-        QuorumTopic(
-            topic_name=topic.topic_name,
-            partitions=[
-                _partition(one.partition_index, end, brokers)
-                if (topic.topic_name, one.partition_index) == (METADATA, 0)
-                else _unknown(one.partition_index)
-                for one in topic.partitions
-            ],
-        )
-        for topic in request.topics
-    ]
+    topics = []
+    for topic in request.topics:
+        partitions = [_partition(topic.topic_name, one.partition_index, end, brokers) for one in topic.partitions]
+        topics.append(QuorumTopic(topic_name=topic.topic_name, partitions=partitions))
     nodes = [
         Node(node_id=node_id, listeners=[Listener(name="CONTROLLER", host=host, port=port)])
         for node_id, (host, port) in brokers.addresses.items()
@@ -55,14 +47,12 @@ def describe_quorum(request: DescribeQuorumRequest, call: Call) -> DescribeQuoru
     return DescribeQuorumResponse(error_code=0, topics=topics, nodes=nodes)
 
 
-def _unknown(number: int) -> QuorumPartition:
-    return QuorumPartition(
-        partition_index=number, error_code=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, leader_id=0, leader_epoch=0,
-        high_watermark=0, error_message=f"only partition 0 of {METADATA} has a quorum",
-    )  # fmt: skip
-
-
-def _partition(number: int, end: int, brokers: Brokers) -> QuorumPartition:
+def _partition(name: str, number: int, end: int, brokers: Brokers) -> QuorumPartition:
+    if (name, number) != (METADATA, 0):
+        return QuorumPartition(
+            partition_index=number, error_code=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, leader_id=0, leader_epoch=0,
+            high_watermark=0, error_message=f"only partition 0 of {METADATA} has a quorum",
+        )  # fmt: skip
     now = clock.now_ms()
     voters = [
         ReplicaState(replica_id=node_id, log_end_offset=end, last_fetch_timestamp=now, last_caught_up_timestamp=now)

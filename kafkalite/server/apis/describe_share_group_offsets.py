@@ -51,15 +51,12 @@ def _described(wanted: RequestGroup, call: Call) -> ResponseGroup:
     by_topic: dict[str, dict[int, GroupPartition]] = {}
     for one in progress:
         by_topic.setdefault(one.topic, {})[one.partition] = one
-    partitions_by_topic: Mapping[str, Sequence[int]]
+    numbers: Mapping[str, Sequence[int]]
     if wanted.topics is None:
-        partitions_by_topic = {name: list(known) for name, known in by_topic.items() if call.allows("TOPIC", name)}
+        numbers = {name: list(known) for name, known in by_topic.items() if call.allows("TOPIC", name)}
     else:
-        partitions_by_topic = {topic.topic_name: topic.partitions for topic in wanted.topics}
-    topics = [
-        _topic(wanted.group_id, by_topic.get(name, {}), name, numbers, call)
-        for name, numbers in partitions_by_topic.items()
-    ]
+        numbers = {topic.topic_name: topic.partitions for topic in wanted.topics}
+    topics = [_topic(wanted.group_id, by_topic.get(name, {}), name, some, call) for name, some in numbers.items()]
     return ResponseGroup(group_id=wanted.group_id, topics=topics)
 
 
@@ -73,14 +70,11 @@ def _topic(
         known = {}
     except KafkaliteError as error:
         code, message = code_of(error), str(error)
-    started = call.broker.engine.read(
-        lambda snapshot: {
-            number: one for number, one in known.items() if has_state(snapshot, group_id, topic_id, number)
-        }
-    )
+    engine = call.broker.engine
+    started = engine.read(lambda snapshot: {one for one in known if has_state(snapshot, group_id, topic_id, one)})
     partitions = []
     for number in numbers:
-        one = None if code else started.get(number)
+        one = known[number] if number in started and not code else None
         start, lag = (None, None) if one is None else (one.committed, one.lag)
         partitions.append(
             ResponsePartition(

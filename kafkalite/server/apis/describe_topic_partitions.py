@@ -31,9 +31,8 @@ def describe_topic_partitions(request: DescribeTopicPartitionsRequest, call: Cal
     names = sorted({topic.name for topic in request.topics})
     cursor = request.cursor
     if cursor is not None and (cursor.partition_index < 0 or (names and cursor.topic_name not in names)):
-        return DescribeTopicPartitionsResponse(
-            topics=[_topic(name, NO_UUID, (), call, ErrorCode.INVALID_REQUEST) for name in names]
-        )
+        refused = [_topic(name, NO_UUID, (), call, ErrorCode.INVALID_REQUEST) for name in names]
+        return DescribeTopicPartitionsResponse(topics=refused)
     first_name, first = ("", 0) if cursor is None else (cursor.topic_name, cursor.partition_index)
     remaining = max(1, min(request.response_partition_limit, MAX_PARTITIONS_PER_REQUEST))
     topics: list[DescribeTopicPartitionsResponseTopic] = []
@@ -42,9 +41,8 @@ def describe_topic_partitions(request: DescribeTopicPartitionsRequest, call: Cal
             continue
         start = first if name == first_name else 0
         if not remaining:
-            return DescribeTopicPartitionsResponse(
-                topics=topics, next_cursor=Cursor(topic_name=name, partition_index=start)
-            )
+            next_cursor = Cursor(topic_name=name, partition_index=start)
+            return DescribeTopicPartitionsResponse(topics=topics, next_cursor=next_cursor)
         try:
             topic = call.topic(name)
         except KafkaliteError as error:
@@ -54,9 +52,8 @@ def describe_topic_partitions(request: DescribeTopicPartitionsRequest, call: Cal
         topics.append(_topic(name, topic.topic_id, numbers, call))
         remaining -= len(numbers)
         if numbers and numbers[-1] + 1 < topic.partition_count:
-            return DescribeTopicPartitionsResponse(
-                topics=topics, next_cursor=Cursor(topic_name=name, partition_index=numbers[-1] + 1)
-            )
+            next_cursor = Cursor(topic_name=name, partition_index=numbers[-1] + 1)
+            return DescribeTopicPartitionsResponse(topics=topics, next_cursor=next_cursor)
     return DescribeTopicPartitionsResponse(topics=topics)
 
 

@@ -21,12 +21,10 @@ def elect_leaders(request: ElectLeadersRequest, call: Call) -> ElectLeadersRespo
         call.check("CLUSTER")
     except RefusalError as error:
         return ElectLeadersResponse(error_code=code_of(error), replica_election_results=())
-    results = [
-        ReplicaElectionResult(
-            topic=topic.topic, partition_result=[_partition(topic.topic, number, call) for number in topic.partitions]
-        )
-        for topic in request.topic_partitions or ()
-    ]
+    results = []
+    for topic in request.topic_partitions or ():
+        partitions = [_partition(topic.topic, number, call) for number in topic.partitions]
+        results.append(ReplicaElectionResult(topic=topic.topic, partition_result=partitions))
     return ElectLeadersResponse(replica_election_results=results)
 
 

@@ -28,7 +28,6 @@ def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
         call.check("TRANSACTIONAL_ID", request.transactional_id)
         found = call.broker.transactions.end(producer, is_commit=request.committed, gets_epoch=gets_epoch)
     except KafkaliteError as error:
-        return EndTxnResponse(
-            error_code=fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
-        )
+        code = fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
+        return EndTxnResponse(error_code=code)
     return EndTxnResponse(error_code=0, producer_id=found.producer_id, producer_epoch=found.epoch)

@@ -82,9 +82,8 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
             break
         with call.stream.cancelable():
             if found.size:
-                await asyncio.sleep(
-                    min(PAUSE_SECONDS + PAUSE_PER_BATCH_SECONDS * (count + len(found.ends)), deadline.left())
-                )
+                pause = PAUSE_SECONDS + PAUSE_PER_BATCH_SECONDS * (count + len(found.ends))
+                await asyncio.sleep(min(pause, deadline.left()))
             await _wait_for_change(call.broker, found, deadline)
         if len(found.ends) <= MAX_LOOP_PARTITIONS and not found.size and call.broker.can_read():
             with suppress(OverBudgetError):
@@ -92,26 +91,18 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
                 continue
         found = await _read_in_thread(request, call)
     outcomes = iter(found.outcomes)
-    responses = [
-        FetchableTopicResponse(
-            topic=topic.topic, topic_id=topic.topic_id,
-            partitions=[_response(one.partition, next(outcomes), request) for one in topic.partitions],
-        )
-        for topic in request.topics
-        if topic.partitions
-    ]  # fmt: skip
+    responses = []
+    for topic in request.topics:
+        if topic.partitions:
+            partitions = [_response(one.partition, next(outcomes), request) for one in topic.partitions]
+            responses.append(FetchableTopicResponse(topic=topic.topic, topic_id=topic.topic_id, partitions=partitions))
     return FetchResponse(responses=responses)
 
 
 async def _read_in_thread(request: FetchRequest, call: Call) -> _ReadResult:
-    with call.stream.response_budget(
-        min(request.max_bytes, MAX_RESPONSE_BYTES, _requested_bytes(request))
-    ) as max_bytes:
+    requested = sum(max(0, one.partition_max_bytes) for topic in request.topics for one in topic.partitions)
+    with call.stream.response_budget(min(request.max_bytes, MAX_RESPONSE_BYTES, requested)) as max_bytes:
         return await call.run(_read, request, call, max_bytes)
-
-
-def _requested_bytes(request: FetchRequest) -> int:
-    return sum(max(0, one.partition_max_bytes) for topic in request.topics for one in topic.partitions)
 
 
 def _read(request: FetchRequest, call: Call, max_bytes: int) -> _ReadResult:
@@ -136,10 +127,8 @@ def _read(request: FetchRequest, call: Call, max_bytes: int) -> _ReadResult:
 
 
 def _fetch_ranges(call: Call, topic: FetchTopic) -> list[FetchRange | int]:
-    codes = [
-        epoch_error_code(max(one.current_leader_epoch, UNSPECIFIED), call.broker.leader_epoch)
-        for one in topic.partitions
-    ]
+    epoch = call.broker.leader_epoch
+    codes = [epoch_error_code(max(one.current_leader_epoch, UNSPECIFIED), epoch) for one in topic.partitions]
     try:
         found = call.topic(topic.topic, topic.topic_id)
     except KafkaliteError as error:

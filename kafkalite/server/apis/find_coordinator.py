@@ -30,12 +30,9 @@ async def find_coordinator(request: FindCoordinatorRequest, call: Call) -> FindC
     if call.version >= 4:
         return FindCoordinatorResponse(coordinators=found)
     only = found[0]
+    message = only.error_message or (None if only.error_code else "NONE")  # as Kafka names no error
     return FindCoordinatorResponse(
-        error_code=only.error_code,
-        error_message=only.error_message or (None if only.error_code else "NONE"),  # as Kafka names no error
-        node_id=only.node_id,
-        host=only.host,
-        port=only.port,
+        error_code=only.error_code, error_message=message, node_id=only.node_id, host=only.host, port=only.port
     )
 
 

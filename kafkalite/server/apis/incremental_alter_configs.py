@@ -23,11 +23,8 @@ async def incremental_alter_configs(
     request: IncrementalAlterConfigsRequest, call: Call
 ) -> IncrementalAlterConfigsResponse:
     """For each resource, make all changes or none."""
-    wanted = [
-        Alteration(
-            one.resource_type, one.resource_name,
-            [Change(entry.name, entry.config_operation, entry.value) for entry in one.configs],
-        )
-        for one in request.resources
-    ]  # fmt: skip
+    wanted = []
+    for one in request.resources:
+        changes = [Change(entry.name, entry.config_operation, entry.value) for entry in one.configs]
+        wanted.append(Alteration(one.resource_type, one.resource_name, changes))
     return IncrementalAlterConfigsResponse(responses=await call.run(alter_all, wanted, request.validate_only, call))

@@ -15,14 +15,11 @@ async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsRespo
     if not call.broker.is_coordinator:  # clients ask every broker
         return ListGroupsResponse(error_code=0, groups=())
     listed = await call.run(lambda: [one for group_id in _allowed(call) if (one := _listed(group_id, call))])
-    states = {state.strip().lower() for state in request.states_filter}
-    types = {kind.lower() for kind in request.types_filter}
-    found = [
-        group
-        for group in listed
-        if (not states or group.group_state.lower() in states) and (not types or group.group_type in types)
-    ]
-    return ListGroupsResponse(error_code=0, groups=found)
+    if states := {state.strip().lower() for state in request.states_filter}:
+        listed = [group for group in listed if group.group_state.lower() in states]
+    if types := {kind.lower() for kind in request.types_filter}:
+        listed = [group for group in listed if group.group_type in types]
+    return ListGroupsResponse(error_code=0, groups=listed)
 
 
 def _allowed(call: Call) -> list[str]:

@@ -60,20 +60,16 @@ def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
         refusal = code_of(error)
     cpu_end = clock.thread_cpu_seconds() + MAX_SEARCH_SECONDS
     counts = Counter((topic.name, one.partition_index) for topic in request.topics for one in topic.partitions)
-    topics = [
-        ListOffsetsTopicResponse(
-            name=topic.name,
-            partitions=[
-                _one(topic.name, one, call, reads_committed, cpu_end)
-                if counts[topic.name, one.partition_index] == 1 and not refusal
-                else ListOffsetsPartitionResponse(
-                    partition_index=one.partition_index, error_code=refusal or ErrorCode.INVALID_REQUEST
-                )
-                for one in {one.partition_index: one for one in topic.partitions}.values()
-            ],
-        )
-        for topic in request.topics
-    ]
+    topics = []
+    for topic in request.topics:
+        partitions = []
+        for number, wanted in {one.partition_index: one for one in topic.partitions}.items():
+            if refusal or counts[topic.name, number] > 1:
+                code = refusal or ErrorCode.INVALID_REQUEST
+                partitions.append(ListOffsetsPartitionResponse(partition_index=number, error_code=code))
+            else:
+                partitions.append(_one(topic.name, wanted, call, reads_committed, cpu_end))
+        topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=partitions))
     return ListOffsetsResponse(topics=topics)
 
 

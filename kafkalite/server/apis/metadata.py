@@ -61,11 +61,9 @@ async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
     if request.include_cluster_authorized_operations:
         operations = await call.run(call.authorized_operations, "CLUSTER")
     brokers = call.brokers_to_announce()
+    nodes = [MetadataResponseBroker(node_id=one, host=host, port=port) for one, (host, port) in brokers.online.items()]
     return MetadataResponse(
-        brokers=[
-            MetadataResponseBroker(node_id=node_id, host=host, port=port)
-            for node_id, (host, port) in brokers.online.items()
-        ],
+        brokers=nodes,
         cluster_id=call.broker.cluster_id,
         controller_id=brokers.leader,
         topics=topics,
@@ -130,11 +128,8 @@ def _topics(
                 room -= topic.partition_count
                 found.append(_described(topic, brokers, operations(topic)))
         except KafkaliteError as error:
-            code = (
-                ErrorCode.LEADER_NOT_AVAILABLE
-                if isinstance(error, NotLeaderError)
-                else lookup_code_of(error, wanted.name)
-            )
+            is_follower = isinstance(error, NotLeaderError)
+            code = ErrorCode.LEADER_NOT_AVAILABLE if is_follower else lookup_code_of(error, wanted.name)
             missing = MetadataResponseTopic(error_code=code, name=wanted.name, topic_id=wanted.topic_id, partitions=())
             if request.include_topic_authorized_operations and wanted.name and isinstance(error, UnknownTopicError):
                 missing.topic_authorized_operations = call.authorized_operations("TOPIC", wanted.name)

@@ -51,9 +51,8 @@ async def offset_commit(request: OffsetCommitRequest, call: Call) -> OffsetCommi
         codes = await call.broker.coordinator.run(commit)
     except KafkaliteError as error:
         codes = dict.fromkeys(offsets, code_of(error))
-    return OffsetCommitResponse(
-        topics=[_response(topic, name, codes) for name, topic in zip(names, request.topics, strict=True)]
-    )
+    topics = [_response(topic, name, codes) for name, topic in zip(names, request.topics, strict=True)]
+    return OffsetCommitResponse(topics=topics)
 
 
 def _names(request: OffsetCommitRequest, call: Call) -> list[str | int]:
@@ -74,11 +73,8 @@ def _name_of(topic: OffsetCommitRequestTopic, call: Call) -> str | int:
 def _response(
     topic: OffsetCommitRequestTopic, name: str | int, codes: Mapping[TopicPartition, int]
 ) -> OffsetCommitResponseTopic:
-    partitions = [
-        PartitionErrorCode(
-            partition_index=one.partition_index,
-            error_code=name if isinstance(name, int) else codes[TopicPartition(name, one.partition_index)],
-        )
-        for one in topic.partitions
-    ]
+    partitions = []
+    for one in topic.partitions:
+        code = name if isinstance(name, int) else codes[TopicPartition(name, one.partition_index)]
+        partitions.append(PartitionErrorCode(partition_index=one.partition_index, error_code=code))
     return OffsetCommitResponseTopic(name=topic.name, topic_id=topic.topic_id, partitions=partitions)

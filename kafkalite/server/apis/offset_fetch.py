@@ -114,9 +114,7 @@ def _all(offsets: Mapping[TopicPartition, Committed], call: Call) -> list[Offset
     for name, topic_partitions in groupby(sorted(offsets), lambda topic_partition: topic_partition.topic):
         with contextlib.suppress(UnknownTopicError, RefusalError):  # just deleted, or forbidden
             topic_id = call.topic(name).topic_id
-            partitions = [
-                _partition(topic_partition.partition, offsets[topic_partition]) for topic_partition in topic_partitions
-            ]
+            partitions = [_partition(one.partition, offsets[one]) for one in topic_partitions]
             topics.append(OffsetFetchResponseTopic(name=name, topic_id=topic_id, partitions=partitions))
     return topics
 

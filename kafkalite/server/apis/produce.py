@@ -88,9 +88,8 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
         reached = list(map(_reached_log, batches, outcomes))
         starts = iter(broker.logs.log_start_offsets(compress(batches, reached)))
         results = ((one, next(starts) if has_start else -1) for one, has_start in zip(outcomes, reached, strict=True))
-        return _response(
-            request, [next(results) if isinstance(one, ProducedBatch) else (one, -1) for one in found], call
-        )
+        merged = [next(results) if isinstance(one, ProducedBatch) else (one, -1) for one in found]
+        return _response(request, merged, call)
 
     return response
 
@@ -143,13 +142,10 @@ def _response(
                 raise InvalidRequestError(f"it appended without acknowledgement, and that failed: {error}") from error
         return None
     each = iter(outcomes)
-    responses = [
-        TopicProduceResponse(
-            name=topic.name, topic_id=topic.topic_id,
-            partition_responses=[_partition(data.index, *next(each), call) for data in topic.partition_data],
-        )
-        for topic in request.topic_data
-    ]  # fmt: skip
+    responses = []
+    for topic in request.topic_data:
+        partitions = [_partition(data.index, *next(each), call) for data in topic.partition_data]
+        responses.append(TopicProduceResponse(name=topic.name, topic_id=topic.topic_id, partition_responses=partitions))
     return ProduceResponse(responses=responses)
 
 

@@ -232,12 +232,8 @@ def _inspect(request: ShareRequest, call: Call) -> ShareResponse:
     if request.action == ShareAction.DESCRIBE:
         return ShareResponse(partitions=[_partition_state(one) for one in member.describe()])
     found = member.lag() if request.action == ShareAction.LAG else member.end_offsets()
-    return ShareResponse(
-        numbers=[
-            PartitionNumber(topic=topic, partition=partition, number=number)
-            for (topic, partition), number in found.items()
-        ]
-    )
+    numbers = [PartitionNumber(topic=topic, partition=index, number=number) for (topic, index), number in found.items()]
+    return ShareResponse(numbers=numbers)
 
 
 def _partition_state(state: Mapping[str, Any]) -> PartitionState:

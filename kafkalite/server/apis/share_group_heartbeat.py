@@ -45,14 +45,11 @@ async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call)
     session.timeout_ms = settings["share_session_timeout_ms"]
     is_needed = topics is not None or request.member_epoch < session.assignment_epoch  # new, or in a lost response
     assignment = session.assignment if is_needed else None
+    assigned = [TopicPartitions(topic_id=one, partitions=range(count)) for one, count in (assignment or {}).items()]
     return ShareGroupHeartbeatResponse(
         error_code=0, member_id=request.member_id, member_epoch=session.member_epoch,
         heartbeat_interval_ms=settings["share_heartbeat_interval_ms"],
-        assignment=None if assignment is None else Assignment(
-            topic_partitions=[
-                TopicPartitions(topic_id=topic_id, partitions=range(count)) for topic_id, count in assignment.items()
-            ]
-        ),
+        assignment=None if assignment is None else Assignment(topic_partitions=assigned),
     )  # fmt: skip
 
 

@@ -28,18 +28,13 @@ def write_txn_markers(request: WriteTxnMarkersRequest, call: Call) -> WriteTxnMa
 
 
 def _result(marker: WritableTxnMarker, call: Call) -> WritableTxnMarkerResult:
-    topics = [
-        TopicErrorCodes(
-            name=topic.name,
-            partitions=[
-                PartitionErrorCode(
-                    partition_index=number, error_code=_abort(marker, TopicPartition(topic.name, number), call)
-                )
-                for number in topic.partition_indexes
-            ],
-        )
-        for topic in marker.topics
-    ]
+    topics = []
+    for topic in marker.topics:
+        partitions = []
+        for number in topic.partition_indexes:
+            code = _abort(marker, TopicPartition(topic.name, number), call)
+            partitions.append(PartitionErrorCode(partition_index=number, error_code=code))
+        topics.append(TopicErrorCodes(name=topic.name, partitions=partitions))
     return WritableTxnMarkerResult(producer_id=marker.producer_id, topics=topics)
 
 

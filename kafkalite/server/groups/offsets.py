@@ -49,9 +49,7 @@ def commit(
 
     `write` records them in a transaction. Its producer errors are raised.
     """
-    codes = {
-        topic_partition: code or _refusal(engine, topic_partition, one) for topic_partition, one in offsets.items()
-    }
+    codes = {key: code or _refusal(engine, key, one) for key, one in offsets.items()}
     accepted = {topic_partition: one for topic_partition, one in offsets.items() if not codes[topic_partition]}
 
     def decide(snapshot: Snapshot) -> list[Append]:

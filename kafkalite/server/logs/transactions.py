@@ -222,9 +222,7 @@ class Transactions:
     def unstable(self, group_id: str) -> set[TopicPartition]:
         """Return the partitions whose offsets an open transaction may change."""
         return self._engine.read(
-            lambda snapshot: {
-                topic_partition for one in self.open(snapshot) for topic_partition in one.offsets.get(group_id, ())
-            }
+            lambda snapshot: {key for one in self.open(snapshot) for key in one.offsets.get(group_id, ())}
         )
 
     def tick(self) -> None:
