@@ -568,9 +568,7 @@ def defaults(scope: Scope) -> dict[str, Any]:
 def given(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | None = None) -> dict[str, Any]:
     """Check a caller's settings. An unknown one raises `ConfigError`, which suggests a similar name."""
     rows = SETTINGS[scope]
-    checked: dict[str, Any] = {}
-    for name, value in settings.items():
-        checked[name] = _keyword_row(rows, name, scope).check(value)
+    checked = {name: _keyword_row(rows, name, scope).check(value) for name, value in settings.items()}
     for dotted, value in _config_items(config):
         name = dotted.replace(".", "_")
         if name in checked:

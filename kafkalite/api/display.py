@@ -74,11 +74,8 @@ class Tail(Iterator[Record[K, V]], Generic[K, V]):
                 self._ahead.extend(islice(self._records, MAX_RECORDS + 1 - len(self._ahead)))
             except KafkaliteError as error:
                 self._ahead.append(error)
-        rows = [
-            (one.partition, one.offset, _time(one), one.key, one.value)
-            for one in self._ahead[:MAX_RECORDS]
-            if not isinstance(one, KafkaliteError)
-        ]
+        records = (one for one in self._ahead[:MAX_RECORDS] if not isinstance(one, KafkaliteError))
+        rows = [(one.partition, one.offset, _time(one), one.key, one.value) for one in records]
         rest = [f"then {one!r}" if isinstance(one, KafkaliteError) else "and more" for one in self._ahead[len(rows) :]]
         note = ", ".join(chain([plural(len(rows), "record")], rest))
         return Preview(("partition", "offset", "timestamp", "key", "value"), rows, f"({note})")

@@ -551,11 +551,8 @@ class Transaction:
             self._check_open()  # the iterable may have ended the transaction
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate(columns.stamps or (), columns.headers or (), is_conditional)
-            size = (
-                columns.size
-                + RECORD_OVERHEAD * len(columns.values)
-                + HEADER_OVERHEAD * header_count(columns.headers or ())
-            )
+            size = columns.size + RECORD_OVERHEAD * len(columns.values)
+            size += HEADER_OVERHEAD * header_count(columns.headers or ())
             log_ids = encoder.state.log_ids
             parts = encoder.by_partition(columns, partition) if columns.values else []
             batches = sum(len(part.split(self._batches._full_at)) for _, part in parts)

@@ -79,12 +79,8 @@ def table_of(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right:
     """Return the table that `print_table` shows on a terminal."""
     table = Table(box=None, pad_edge=False, header_style="bold", padding=(0, 2, 0, 0))
     for column in columns:
-        table.add_column(
-            Text(printable(column)),
-            justify="right" if column in right else "left",
-            overflow="fold",
-            no_wrap=column == "ID",
-        )
+        title = Text(printable(column))
+        table.add_column(title, justify="right" if column in right else "left", overflow="fold", no_wrap=column == "ID")
     for row in rows:
         table.add_row(*(Text(_cell(value)) for value in row))
     return table

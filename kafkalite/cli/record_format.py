@@ -306,12 +306,10 @@ def read_json(line: bytes) -> Line:
     for part in ("key", "value"):
         if f"{part}_decoded" in found and not found.keys() & {part, f"{part}_base64"}:
             raise FormatError(f"it has only {part}_decoded, which cannot be encoded: add {part} or {part}_base64")
-    return Line(
-        _json_bytes(found, "value"),
-        _json_bytes(found, "key"),
-        timestamp_ms=_json_is(found, "timestamp_ms", int),
-        headers=tuple(_json_header(each) for each in _json_is(found, "headers", list) or ()),
-    )
+    value, key = _json_bytes(found, "value"), _json_bytes(found, "key")
+    timestamp_ms = _json_is(found, "timestamp_ms", int)
+    headers = tuple(_json_header(each) for each in _json_is(found, "headers", list) or ())
+    return Line(value, key, timestamp_ms=timestamp_ms, headers=headers)
 
 
 def _json_bytes(members: dict[str, Any], name: str) -> bytes | None:

@@ -25,10 +25,8 @@ def dead_letter(
 
     The letter has the current time, so that the topic's retention starts now.
     """
-    headers = (
-        *columns.headers[number],
-        *letter_headers(source, columns.offsets[number], group_id, delivery_count, message),
-    )
+    added = letter_headers(source, columns.offsets[number], group_id, delivery_count, message)
+    headers = (*columns.headers[number], *added)
     key, value = columns.keys[number], columns.values[number]
     partition = target.next_keyless_partition() if key is None else target.partition_of(key)
     batch = target.seal(RawColumns([value], None if key is None else [key], [headers]))

@@ -364,11 +364,9 @@ class TopicEncoder(Generic[K, V]):
         given = values if isinstance(values, list | tuple) else list(checked_column(values))
         count = len(given)
         raw = serialize_column(self.value_serde, given, "values", first)
-        raw_keys = (
-            None
-            if keys is None
-            else serialize_column(self.key_serde, _column_of_length(keys, count, "keys"), "keys", first)
-        )
+        raw_keys = None
+        if keys is not None:
+            raw_keys = serialize_column(self.key_serde, _column_of_length(keys, count, "keys"), "keys", first)
         if validate and count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
             self.refuse_missing_key(max_block)
         pairs = None if headers is None else [header_tuple(one) for one in _column_of_length(headers, count, "headers")]

@@ -38,11 +38,8 @@ class GroupOffsetSync:
 
     def changed(self, committed: Committed) -> Committed:
         """Return the offsets that need to be translated."""
-        return {
-            group_id: updates
-            for group_id, offsets in committed.items()
-            if (updates := self._changed(group_id, offsets))
-        }
+        changed = {group_id: self._changed(group_id, offsets) for group_id, offsets in committed.items()}
+        return {group_id: updates for group_id, updates in changed.items() if updates}
 
     def sync(self, changed: Committed) -> None:
         """Commit the translated offsets in the target."""

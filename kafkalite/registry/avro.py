@@ -146,11 +146,8 @@ def _check_union(branches: list[Any]) -> None:
 
 def _check_fields(schema: Any) -> None:
     """Reject a record without an array of fields, which fastavro reads as empty."""
-    if (
-        isinstance(schema, dict)
-        and schema.get("type") in ("record", "error")
-        and type(schema.get("fields")) is not list
-    ):
+    is_record = isinstance(schema, dict) and schema.get("type") in ("record", "error")
+    if is_record and type(schema.get("fields")) is not list:
         raise ValueError(f"the record {schema.get('name')} needs an array of fields")
     parts = [schema.get(name) for name in ("type", "fields", "items", "values")] if isinstance(schema, dict) else schema
     for part in parts if isinstance(parts, list) else ():

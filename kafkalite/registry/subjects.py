@@ -172,13 +172,9 @@ class RegistryState:
     def referrers_of(self, version: Version) -> list[int]:
         """Return the ids of the schemas that refer to a version."""
         target = version.subject, version.number
-        return sorted(
-            {
-                referrer.schema_id
-                for referrer in self.all_versions()
-                if not referrer.is_deleted and target in [each[1:] for each in schema.references(referrer.fields)]
-            }
-        )
+        live = (one for one in self.all_versions() if not one.is_deleted)
+        referrers = (one for one in live if target in [each[1:] for each in schema.references(one.fields)])
+        return sorted({one.schema_id for one in referrers})
 
 
 def _version(subject: str, key: bytes, value: Any) -> Version:

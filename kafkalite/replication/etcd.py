@@ -70,14 +70,8 @@ class Etcd:
         compared: list[dict[str, Any]] = [{"key": key, "target": "MOD", "mod_revision": found.revision}]
         if found.revision:
             compared.append({"key": key, "target": "VALUE", "value": _base64(json.dumps(found.value))})
-        answer = self.call(
-            "kv/txn",
-            {
-                "compare": compared,
-                "success": [{"request_put": {"key": key, "value": text}}],
-                "failure": [{"request_range": {"key": key}}],
-            },
-        )
+        put, get = {"request_put": {"key": key, "value": text}}, {"request_range": {"key": key}}
+        answer = self.call("kv/txn", {"compare": compared, "success": [put], "failure": [get]})
         if answer.get("succeeded"):
             return True, VersionedValue(value, int(answer["header"]["revision"]))
         found = _versioned_value(answer["responses"][0]["response_range"])
@@ -172,8 +166,6 @@ def _base64(text: str) -> str:
 
 def _versioned_value(answer: Any) -> VersionedValue:
     rows = answer.get("kvs")
-    return (
-        VersionedValue(json.loads(base64.b64decode(rows[0]["value"])), int(rows[0]["mod_revision"]))
-        if rows
-        else VersionedValue(None, 0)
-    )
+    if not rows:
+        return VersionedValue(None, 0)
+    return VersionedValue(json.loads(base64.b64decode(rows[0]["value"])), int(rows[0]["mod_revision"]))

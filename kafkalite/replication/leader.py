@@ -575,12 +575,8 @@ class _Peer:
             leader.changed.wait_for(
                 lambda: leader.ended or self.acknowledged < rules.end.position or self.round < rules.round, pause
             )
-            end, published, began, room = (
-                rules.end.position,
-                rules.published.position,
-                rules.round,
-                leader.requested_segment_bytes,
-            )
+            end, published = rules.end.position, rules.published.position
+            began, room = rules.round, leader.requested_segment_bytes
         epoch, at = leader.record.epoch, self.acknowledged
         if at < end:
             start, data, at = leader.engine.journal.commits(at, end, PIECE_BYTES)

@@ -88,12 +88,9 @@ class Aggregation:
         select_list = [self._merged(item) | {"alias": item["alias"]} for item in items]
         self.result = groups | {"select_list": select_list, "where_clause": self._merged(having)}
         null = expression(database, "NULL")
-        self.identity = groups | {
-            "select_list": [
-                null if any(map(is_aggregate, walk(item))) else merged
-                for item, merged in zip(items, select_list, strict=True)
-            ]
-        }
+        pairs = zip(items, select_list, strict=True)
+        unaggregated = [null if any(map(is_aggregate, walk(item))) else merged for item, merged in pairs]
+        self.identity = groups | {"select_list": unaggregated}
         self.load({})
 
     # Rewriting the query

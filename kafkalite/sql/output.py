@@ -222,11 +222,9 @@ class RecordOutput:
     def tombstones(self, chunk: Chunk, indexes: Sequence[int]) -> list[tuple[int, Any]]:
         """Return the index and the copy of each of these tombstones. One without a key deletes nothing in a table."""
         _, times_ms, keys, _, headers = chunk.columns
+        copies_headers = "_headers" in self._copied
         return [
-            (
-                at,
-                (None, keys[at], times_ms[at], headers[at] if "_headers" in self._copied else (), chunk.partitions[at]),
-            )
+            (at, (None, keys[at], times_ms[at], headers[at] if copies_headers else (), chunk.partitions[at]))
             for at in indexes
             if keys[at] is not None or not self._needs_key
         ]

@@ -300,10 +300,8 @@ class Run:
             error=None if counts["read"] or not pipeline.lag else self._checkpoint.error,
         )
         if event_time is not None:
-            checkpoint.stream_times_ms, checkpoint.watermark_ms = (
-                dict(event_time.stream_times_ms),
-                event_time.watermark_ms,
-            )
+            checkpoint.stream_times_ms = dict(event_time.stream_times_ms)
+            checkpoint.watermark_ms = event_time.watermark_ms
         if checkpoint == self._checkpoint and not records:
             return False
         changes = pipeline.state.take_changes() | {CHECKPOINT: msgspec.json.encode(checkpoint)}

@@ -244,13 +244,8 @@ class Pipeline:
         plan, source, found = self._plan, self._source, list[Condition | None]()
         words = {word.lower() for word in plan.words}
         is_folded = source.is_provisional or any(name.lower() in words for name in source.layout.unknown)
-        if (
-            is_folded
-            or self._joined
-            or plan.source.is_compacted
-            or plan.window
-            or not words & {"_timestamp", "_offset"}
-        ):
+        mentions_position = bool(words & {"_timestamp", "_offset"})
+        if is_folded or self._joined or plan.source.is_compacted or plan.window or not mentions_position:
             return None
         table = TopicTable(source.layout, lambda condition: found.append(condition) or ())  # type: ignore[func-returns-value]
         self._database.from_arrow(table).create_view(source.relation)

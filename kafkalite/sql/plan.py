@@ -187,16 +187,12 @@ class Plan:
 
     def is_same(self, other: "Plan", *ignored: str) -> bool:
         """Return whether two queries differ at most in spacing, comments, case, and the `ignored` keys of the tree."""
-        first, second = (
-            (
-                normalized(plan.node, *ignored),
-                plan.aliases,
-                [(alias.lower(), topic.name) for alias, topic in plan.topics.items()],
-                plan.select._replace(text=""),
-            )
-            for plan in (self, other)
-        )
-        return first == second
+
+        def identity(plan: Plan) -> object:
+            topics = [(alias.lower(), topic.name) for alias, topic in plan.topics.items()]
+            return normalized(plan.node, *ignored), plan.aliases, topics, plan.select._replace(text="")
+
+        return identity(self) == identity(other)
 
     def _defined(
         self, database: duckdb.DuckDBPyConnection, part: Node, literals: Mapping[str, str], now: str

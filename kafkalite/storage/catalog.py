@@ -99,11 +99,8 @@ def extended(extents: Sequence[Sequence[int]], first: int, count: int) -> list[l
 
 def batch_of(facts: Sequence[Fact]) -> SealedBatch:
     """Return facts as a batch of log 0; a value of None removes the fact."""
-    return native.encode(
-        [None if value is None else msgpack.packb(value) for _, value in facts],
-        keys=[msgpack.packb(key) for key, _ in facts],
-        base_timestamp=clock.now_ms(),
-    )
+    values = [None if value is None else msgpack.packb(value) for _, value in facts]
+    return native.encode(values, keys=[msgpack.packb(key) for key, _ in facts], base_timestamp=clock.now_ms())
 
 
 def appends_of(facts: Sequence[Fact]) -> list[Append]:

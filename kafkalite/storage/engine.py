@@ -528,11 +528,8 @@ class Engine:
         """Raise `StoreGoneError` if the store's path has other contents now, as after a restore."""
         self.check_open()
         with contextlib.suppress(CorruptRecordError, NotAStoreError):  # it is being overwritten
-            now = (
-                superblock.read(self._opened.fd, str(self.place.path))
-                if self.current_location() == self.place
-                else None
-            )
+            is_in_place = self.current_location() == self.place
+            now = superblock.read(self._opened.fd, str(self.place.path)) if is_in_place else None
             if now is not None and now.index_inode == self._opened.superblock.index_inode:
                 return
         raise StoreGoneError(f"the store {self.place.path} was moved or replaced while it was open: open it again")

@@ -630,18 +630,16 @@ def _seal(place: Place, opened: Opened) -> bool:
         return False  # its last flush failed, and was reported; or the index could not be updated
     opened.environment.sync()
     has_index = _inode(place.index) == now.index_inode
-    superblock.write(
-        opened.fd,
-        now._replace(
-            state=SuperblockState.SEALED,
-            generation=now.generation + 1,
-            tail=positions.tail,
-            tail_chain=positions.chain,
-            index_inode=now.index_inode if has_index else 0,
-            index_size=disk.path_size(place.index) if has_index else 0,
-            index_digest=_digest(place.index) if has_index else 0,
-        ),
+    sealed = now._replace(
+        state=SuperblockState.SEALED,
+        generation=now.generation + 1,
+        tail=positions.tail,
+        tail_chain=positions.chain,
+        index_inode=now.index_inode if has_index else 0,
+        index_size=disk.path_size(place.index) if has_index else 0,
+        index_digest=_digest(place.index) if has_index else 0,
     )
+    superblock.write(opened.fd, sealed)
     return has_index
 
 

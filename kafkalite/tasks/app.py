@@ -388,11 +388,8 @@ def _start_worker(module: str, name: str, connection: Connection) -> pool.Handle
 
 def _check_function(function: Any, *, takes_context: bool, is_periodic: bool) -> None:
     name = getattr(function, "__qualname__", None)
-    if (
-        not (callable(function) and name)
-        or inspect.isgeneratorfunction(function)
-        or inspect.isasyncgenfunction(function)
-    ):
+    is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+    if not (callable(function) and name) or is_generator:
         raise ConfigError(f"{function!r} cannot be a task: pass a function without `yield`, and options by name")
     signature = inspect.signature(function)
     try:

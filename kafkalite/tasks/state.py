@@ -136,12 +136,8 @@ def decode(task_id: str, data: bytes, statuses: tuple[Status, ...]) -> TaskState
     try:
         state = _decode(data)
         is_complete = {"RUNNING": state.worker_ids, "FAILED": state.errors}.get(state.status, True)
-        if (
-            state.id == task_id
-            and state.status in statuses
-            and state.is_finished != ("READY" in statuses)
-            and is_complete
-        ):
+        is_expected = state.id == task_id and state.status in statuses
+        if is_expected and state.is_finished != ("READY" in statuses) and is_complete:
             return state
         why = "its fields are inconsistent"
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:

@@ -184,16 +184,11 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
                     {"topic": name, "partition": one.partition} | times | content | {"schedule_id": one.schedule_id}
                 )
         else:
-            rows = [
-                (
-                    one.schedule_id,
-                    output.format_timestamp(one.deliver_at_ms),
-                    str(one.partition),
-                    output.preview(one.key),
-                    output.preview(one.value),
-                )
-                for one in islice(found.scheduled(), limit or SHOWN_SCHEDULED)
-            ]
+            rows = []
+            for one in islice(found.scheduled(), limit or SHOWN_SCHEDULED):
+                due = output.format_timestamp(one.deliver_at_ms)
+                key, value = output.preview(one.key), output.preview(one.value)
+                rows.append((one.schedule_id, due, str(one.partition), key, value))
             output.print_table(["ID", "DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
             if (total := found.scheduled_count()) > len(rows):
                 output.print_message(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")

@@ -87,13 +87,9 @@ def _packed(envelope: Envelope, columns: native.Columns) -> bytes:
     offsets, timestamps, keys, values, headers = columns
     base_offset, base_timestamp = envelope.base_offset, envelope.base_timestamp
     try:
-        payload = kafka_v2.pack(
-            values,
-            keys,
-            [timestamp - base_timestamp for timestamp in timestamps],
-            headers,
-            None if isinstance(offsets, range) else [offset - base_offset for offset in offsets],
-        )
+        timestamp_deltas = [timestamp - base_timestamp for timestamp in timestamps]
+        offset_deltas = None if isinstance(offsets, range) else [offset - base_offset for offset in offsets]
+        payload = kafka_v2.pack(values, keys, timestamp_deltas, headers, offset_deltas)
     except (TypeError, ValueError, AttributeError, LookupError, OverflowError) as error:
         raise CorruptRecordError(f"the native batch at offset {base_offset} has malformed records: {error}") from error
     codec = GZIP if envelope.codec and len(payload) > MAX_UNCOMPRESSED_BYTES else NONE

@@ -124,13 +124,9 @@ class FastDecoder:
         for names, tp in ((others or (), msgspec.Raw), (absent, _Absent)):
             types |= {name: tp for name in names if name not in types}
         types = {name: tp for name, tp in types.items() if not _NEEDS_ESCAPE.search(name)}
-        row = msgspec.defstruct(
-            "Row",
-            [(f"c{number}", tp, None) for number, tp in enumerate(types.values())],
-            rename={f"c{number}": name for number, name in enumerate(types)},
-            forbid_unknown_fields=others is not None,
-            gc=False,
-        )
+        row_fields = [(f"c{number}", tp, None) for number, tp in enumerate(types.values())]
+        rename = {f"c{number}": name for number, name in enumerate(types)}
+        row = msgspec.defstruct("Row", row_fields, rename=rename, forbid_unknown_fields=others is not None, gc=False)
         self._decode: Callable[[Any], Any] = msgspec.json.Decoder(row, float_hook=msgspec.Raw).decode
         self._count = len(wanted)
 

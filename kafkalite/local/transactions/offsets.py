@@ -24,10 +24,7 @@ def sent_offset_records(engine: Engine, snapshot: Snapshot, sent: GroupOffsets) 
     for topic in sent.topics.values():
         snapshot.refresh(topic)
     _refuse_stale(engine, snapshot, sent.group)
-    offsets = {
-        topic_partition: Committed(offset, sent.metadata.get(topic_partition, ""))
-        for topic_partition, offset in sent.offsets.items()
-    }
+    offsets = {key: Committed(offset, sent.metadata.get(key, "")) for key, offset in sent.offsets.items()}
     return offset_records(snapshot, sent.group.group_id, offsets)
 
 

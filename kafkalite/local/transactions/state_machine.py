@@ -271,11 +271,8 @@ def _invalid_transition(before: TransactionalId, event: Event) -> TransactionSta
 
 def _claim(before: TransactionalId, event: Claim) -> TransactionStep:
     claimed = event.claimed if before.producer_id != NO_PRODUCER else None  # a forgotten id is free
-    after = replace(
-        _completed(before, TransactionalIdState.EMPTY, event.now_ms),
-        timeout_ms=event.timeout_ms,
-        started_ms=NO_TIMESTAMP,
-    )
+    emptied = _completed(before, TransactionalIdState.EMPTY, event.now_ms)
+    after = replace(emptied, timeout_ms=event.timeout_ms, started_ms=NO_TIMESTAMP)
     if claimed is not None:
         if before.is_repeated_by(*claimed):
             return TransactionStep(

@@ -70,11 +70,7 @@ def _outcome(engine: Engine, snapshot: Snapshot, ended: EndedTransaction, now_ms
             appends.append(Append(topic.log_id(number), marker, topic))
     records = []
     for group_id, offsets in ended.offsets.items() if ended.is_commit else ():
-        known = {
-            topic_partition: one
-            for topic_partition, one in offsets.items()
-            if topics.named(topic_partition.topic) is not None
-        }
+        known = {key: one for key, one in offsets.items() if topics.named(key.topic) is not None}
         _refuse_embedded(engine, snapshot, topics, group_id, known)
         records += offset_records(snapshot, group_id, known)
     return [*appends, internal_logs.append_of(OFFSETS_LOG, records)] if records else appends

@@ -201,11 +201,8 @@ def _same(topic: TopicState, now: TopicState) -> TopicState:
 
 def _kafka_configs(settings: Mapping[str, Any]) -> dict[str, str]:
     """Convert topic settings to Kafka's names and values."""
-    return {
-        name.replace("_", "."): config.kafka_text(name, value)
-        for name, value in settings.items()
-        if name not in config.TOPIC_EXTENSIONS
-    }
+    names = [name for name in settings if name not in config.TOPIC_EXTENSIONS]
+    return {name.replace("_", "."): config.kafka_text(name, settings[name]) for name in names}
 
 
 def known_settings(scope: config.Scope, entries: Mapping[str, str | None]) -> dict[str, Any]:

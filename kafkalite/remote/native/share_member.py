@@ -50,13 +50,12 @@ class ServerShareMember:
         self._connection = connection
         self._group_id = config.group_id
         self._sources = {source.topic.name: source for source in config.sources}
+        letters = None if config.dead_letter is None else ShareTopic(name=config.dead_letter.name, topic_id=NO_UUID)
         self._settings = ShareSettings(
             topics=[ShareTopic(name=source.topic.name, topic_id=source.topic.topic_id) for source in config.sources],
             max_delivery_count=config.max_delivery_count,
             acquire_timeout_ms=config.acquire_timeout_ms,
-            dead_letter=None
-            if config.dead_letter is None
-            else ShareTopic(name=config.dead_letter.name, topic_id=NO_UUID),
+            dead_letter=letters,
             has_priority=config.has_priority,
         )
         self._link: BrokerLink | None = None

@@ -63,11 +63,8 @@ def add_user(engine: Engine, name: str, password: str) -> None:
     check_user_name(name)
     check_password(name, password)
     raw = password.encode()
-    change_user(
-        engine,
-        name,
-        {mechanism: derive_credential(raw, mechanism, disk.random_bytes(SALT_SIZE)) for mechanism in MECHANISMS},
-    )
+    derived = {mechanism: derive_credential(raw, mechanism, disk.random_bytes(SALT_SIZE)) for mechanism in MECHANISMS}
+    change_user(engine, name, derived)
 
 
 def delete_user(engine: Engine, name: str) -> None:

@@ -83,13 +83,9 @@ class _Environment:
             self._header = self._resources.enter_context(disk.map_shared(fd, HEADER_SIZE))
             self._committed = self._resources.enter_context(memoryview(self._header)[TRANSACTION_FIELD].cast("Q"))
             holder = self._resources.enter_context(memoryview(self._header)[HOLDER_FIELD].cast("I"))
-            self._readers = ProcessLock(
-                "index's reader",
-                disk.lock_call(fd, FIRST_BYTE),
-                disk.unlock_call(fd, FIRST_BYTE),
-                functools.partial(operator.setitem, holder, 0, disk.process_id()),
-                lambda: holder[0],
-            )
+            take, release = disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE)
+            record_holder = functools.partial(operator.setitem, holder, 0, disk.process_id())
+            self._readers = ProcessLock("index's reader", take, release, record_holder, lambda: holder[0])
             self._env = self._locked(self._open, path, hash64(repr(disk.identity(fd)).encode()), options)
             self._resources.callback(self._env.close)
         except BaseException:

@@ -72,11 +72,8 @@ def damaged_slots(place: Place) -> list[int]:
     slots = [data[: superblock.SLOT_SIZE], data[superblock.SLOT_SIZE :]]
     found = [superblock.decode(slot) for slot in slots]
     generation = max((slot.generation for slot in found if slot), default=0)
-    return [
-        number
-        for number, slot in enumerate(slots)
-        if found[number] is None and (slot.strip(b"\0") or generation > FIRST_GENERATION)
-    ]
+    unreadable = (number for number in range(len(slots)) if found[number] is None)
+    return [number for number in unreadable if slots[number].strip(b"\0") or generation > FIRST_GENERATION]
 
 
 def _segment_files(place: Place) -> list[Path]:

@@ -705,15 +705,9 @@ def salvage_whole(place: Place, progress: Progress | None = None) -> Salvage:
 
 def _plain(header: Envelope, view: bytes | memoryview) -> SealedBatch:
     """Return a batch without its producer, and without its transaction."""
-    return seal(
-        bytes(view[BATCH_HEADER_SIZE:]),
-        header.count,
-        header.base_timestamp,
-        header.max_timestamp,
-        header.attributes & ~TRANSACTIONAL,
-        header.last_offset_delta,
-        magic=header.magic,
-    )
+    payload, attributes = bytes(view[BATCH_HEADER_SIZE:]), header.attributes & ~TRANSACTIONAL
+    base_ms, max_ms = header.base_timestamp, header.max_timestamp
+    return seal(payload, header.count, base_ms, max_ms, attributes, header.last_offset_delta, magic=header.magic)
 
 
 def _emptied(header: Envelope) -> SealedBatch:

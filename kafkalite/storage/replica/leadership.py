@@ -52,11 +52,10 @@ class NotLeader:
 
     def check(self) -> None:
         leader = "" if self._run is None else read_leader(self._run)
-        where = (
-            f"append through its leader, as a Kafka client of {leader}"
-            if leader
-            else "start this host with `kafkalite cluster run`, and append through the leader"
-        )
+        if leader:
+            where = f"append through its leader, as a Kafka client of {leader}"
+        else:
+            where = "start this host with `kafkalite cluster run`, and append through the leader"
         raise NotLeaderError(f"{self._place} is a replica, which is read-only for this process: {where}")
 
     def request_segment(self, sizes: Sequence[int]) -> int:
