@@ -23,7 +23,7 @@ class Peer:
     def __init__(self, *, is_trusted: bool = True) -> None:
         self.stream = RequestStream(LARGE, 600, Buffers(LARGE), Mock())
         self.stream.is_trusted = is_trusted
-        self.now, self.unsent = self.stream._connected_at, 0
+        self.now, self.unsent = int(self.stream._connected_at), 0  # a fraction is rounded at each power of two
         self.stream._loop = Mock(time=lambda: self.now, create_future=asyncio.get_running_loop().create_future)
         self.requests: list[int] = []
 
