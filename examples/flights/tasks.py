@@ -18,6 +18,8 @@ def notify(context: TaskContext, flight: int, fault: Literal["kill", "error"] | 
     if len(context.state.worker_ids) > 1:
         return
     if fault == "kill":
-        os.kill(os.getpid(), getattr(signal, "SIGKILL", signal.SIGTERM))  # on Windows, SIGTERM kills
+        if kill := getattr(signal, "SIGKILL", None):
+            signal.raise_signal(kill)
+        os._exit(1)  # Windows has no such signal
     if fault == "error":
         raise ConnectionError("the mail server is busy")
