@@ -191,16 +191,19 @@ def _exclusive(place: Place) -> Iterator[Engine]:
 
 
 def _make_room(engine: Engine, topic: TopicState) -> None:
-    """Clean if the copy would not fit, as an append does. Refuse it if that frees too little."""
+    """Clean if the copy might not fit, as an append does. Refuse it if that frees too little.
 
-    def missing() -> int:
+    Nothing can be cleaned during the copy. It takes whole segments, and large batches leave up to half of each unused.
+    """
+
+    def missing(factor: int = 1) -> int:
         size = sum(row.length for log_id in topic.log_ids for row in published.forward(engine, log_id))
         if topic.settings["key_index"]:  # its rows are copied too, into pages that are half full
             prefixes = (ledger.key_of(table, log_id) for table in key_index.TABLES for log_id in topic.log_ids)
             size += 3 * sum(len(key) + len(value) for one in prefixes for key, value in published.table(engine, one))
-        return size - engine.space.room(Priority.COPYING) - segment_space.unused_bytes(engine)
+        return factor * size - engine.space.room(Priority.COPYING) - segment_space.unused_bytes(engine)
 
-    if (size := missing()) > 0:
+    if (size := missing(2) + 2 * engine.space.segment_limit()) > 0:
         cleaner_of(engine).make_room(Effort.THOROUGH, size, DEFAULT_TIMEOUT)
         if (size := missing()) > 0:
             raise StoreFullError(
