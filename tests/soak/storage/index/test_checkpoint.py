@@ -10,6 +10,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.local.groups import admin
 from kafkalite.storage.cleaner.scheduler import cleaner_of
+from kafkalite.storage.index import index
 from tests.default.storage.index.test_checkpoint import Recoveries, cut, recoveries, rows, take
 from tests.kit import LONG_SECONDS
 
@@ -48,6 +49,14 @@ def random_step(store: kafkalite.Store, draw: random.Random) -> None:
             store.alter(max_commit_bytes=(1 << 20) + draw.randrange(9))
 
 
+def rows_without_timestamps(store: kafkalite.Store) -> dict[bytes, object]:
+    """After a removal, a batch's row has only an upper bound, which a recovery may lower. `check` verifies it."""
+    return {
+        key: index.batch_row(key, value)._replace(max_timestamp=0) if key.startswith(index.BATCHES) else value
+        for key, value in rows(store).items()
+    }
+
+
 def test_recovery_restores_the_store_after_any_history(
     path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries, seed: int
 ) -> None:
@@ -57,10 +66,10 @@ def test_recovery_restores_the_store_after_any_history(
     while time.monotonic() < end:
         for _ in range(draw.randrange(60)):
             random_step(store, draw)
-        expected = rows(store)
+        expected = rows_without_timestamps(store)
         cut(store, monkeypatch)
         store = kafkalite.connect(path)
-        assert rows(store) == expected
+        assert rows_without_timestamps(store) == expected
         assert store.check().ok
     store.close()
     assert recoveries.count(True) > len(recoveries) // 2
