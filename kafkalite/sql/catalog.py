@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Annotated, Any, Final, Literal, NamedTuple, Self
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, finalize
 from zlib import crc32
 
 import msgspec
@@ -30,6 +30,7 @@ from kafkalite.formats.decoded import entry
 from kafkalite.formats.tables.declared import KEY_PREFIX, TOPIC, Declaration
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.log import RepeatedLog
+from kafkalite.noop import do_nothing
 from kafkalite.sql.statement import Select
 from kafkalite.sql.topics import RawTopic
 from kafkalite.sql.window import NO_TIME
@@ -242,6 +243,8 @@ class QueryClaim:
             previous.fence()
         short = name if len(name) <= MAX_NAME_CHARACTERS else f"{name[:MAX_NAME_CHARACTERS]}-{crc32(name.encode()):x}"
         self._producer = store.producer(transactional_id=f"sql-{short}")
+        # An abandoned statement closes its claim when it is collected. The producer must not be collected first.
+        finalize(self, do_nothing, self._producer)
 
     def __enter__(self) -> Self:
         return self

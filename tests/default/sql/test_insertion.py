@@ -1,6 +1,7 @@
 """INSERT INTO … EMIT CHANGES: each result exactly once, whatever ends the statement."""
 
 import datetime as dt
+import gc
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -318,3 +319,27 @@ def test_later_records_do_not_keep_a_statement_from_restarting(
         store.topic("t", value=kafkalite.JSON).append_many(values)
         found = catch_up(store, f"INSERT INTO target SELECT {select} EMIT CHANGES")
     assert found == {"read": len(later), "lag": 0} | progress
+
+
+def test_an_abandoned_statement_in_a_reference_cycle_closes_its_producer(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, recwarn: pytest.WarningsRecorder
+) -> None:
+    create = kafkalite.Store.producer
+
+    def in_a_younger_generation(*arguments: Any, **settings: Any) -> kafkalite.Producer:
+        gc.collect(0)  # so the producer is finalized before the statement
+        return create(*arguments, **settings)
+
+    monkeypatch.setattr(kafkalite.Store, "producer", in_a_younger_generation)
+    store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
+    gc.disable()
+    try:
+        cycle: list[Any] = [store.sql(LARGE)]
+        cycle.append(cycle)
+        next(cycle[0])
+        del cycle
+        gc.collect()
+    finally:
+        gc.enable()
+    assert [str(one.message) for one in recwarn if one.category is ResourceWarning] == []
+    assert all(one._closed for one in store._handle.children if isinstance(one, kafkalite.Producer))
