@@ -91,6 +91,8 @@ def reads(store: Store) -> dict[str, Callable[[], object]]:
 @pytest.mark.parametrize("stage", ["retired", "removed", "released"])
 def test_every_read_raises(store: Store, path: Path, stage: str) -> None:
     calls, outcomes = reads(store), dict[str, object]()
+    if not Path(kafkalite.__file__).with_name("sql").exists():  # these tests also run without the optional packages
+        del calls["sql"]
     for call in calls.values():
         call()
     old = set_aside(path)
