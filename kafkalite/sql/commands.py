@@ -62,10 +62,12 @@ def show_queries(store: Store) -> list[dict[str, Any]]:
 
 def lag_of(store: Store, definition: Definition) -> int | None:
     """Return the number of offsets that a query has yet to read, or None if its source was deleted."""
-    if (source := catalog.existing(store, definition.sources[0])) is None:
+    try:
+        ranges = offset_ranges(store.topic(definition.sources[0], create=False))
+    except UnknownTopicError:
         return None
     lags = {one.partition: one.lag or 0 for one in committed_offsets(store, definition)}
-    return sum(lags.get(partition, len(offsets)) for partition, offsets in offset_ranges(source).items())
+    return sum(lags.get(partition, len(offsets)) for partition, offsets in ranges.items())
 
 
 # CREATE … AS and INSERT INTO

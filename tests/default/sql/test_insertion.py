@@ -18,6 +18,7 @@ pytest.importorskip("duckdb")
 
 from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import control, native
+from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.system import clock
 from tests.kit.manual_clock import until
 
@@ -343,3 +344,17 @@ def test_an_abandoned_statement_in_a_reference_cycle_closes_its_producer(
         gc.enable()
     assert [str(one.message) for one in recwarn if one.category is ResourceWarning] == []
     assert all(one._closed for one in store._handle.children if isinstance(one, kafkalite.Producer))
+
+
+def test_a_source_that_is_deleted_during_show_queries_has_no_lag(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store.topic("orders", value=kafkalite.JSON).append({"amount": 60})
+    catch_up(store, LARGE)
+
+    def after_deletion(topic: kafkalite.Topic[Any, Any]) -> object:
+        store.delete_topic("orders")
+        return offset_ranges(topic)
+
+    monkeypatch.setattr("kafkalite.sql.commands.offset_ranges", after_deletion)
+    assert [row["lag"] for row in store.sql("SHOW QUERIES")] == [None]
