@@ -73,8 +73,8 @@ def main(size: int) -> Iterator[str]:
             store.topic("old").append_many([os.urandom(RECORD_BYTES) for _ in range(MB // RECORD_BYTES)])
         old = checksums(store, "old")
     hosts.start()
-    leader = hosts.leader()
-    follower, epoch = max(set(NAMES) - {leader}), hosts.statuses()[leader]["epoch"]
+    leader, status = hosts.leader_and_status()
+    follower, epoch = max(set(NAMES) - {leader}), status["epoch"]
     with ThreadPoolExecutor() as pool:
         appending = pool.submit(append_until, stopping)
         try:
@@ -89,7 +89,7 @@ def main(size: int) -> Iterator[str]:
             sent, seconds = network.received_bytes(follower) - start, time.monotonic() - began
         finally:
             stopping.set()
-    live, elections = appending.result(), hosts.statuses()[hosts.leader()]["epoch"] - epoch
+    live, elections = appending.result(), hosts.leader_and_status()[1]["epoch"] - epoch
     hosts.stop_in_sync()
     appended = len(live) * APPEND_BYTES
     limit = (size + appended) * OVERHEAD + len(BREAKS) * (segment_bytes + BUFFER_BYTES)

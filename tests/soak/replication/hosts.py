@@ -100,18 +100,22 @@ class Hosts:
 
     def leader(self) -> str:
         """Wait until the cluster is healthy, and return its leader."""
+        return self.leader_and_status()[0]
+
+    def leader_and_status(self) -> tuple[str, dict[str, Any]]:
+        """Also return the leader's status of that moment. On a lossy link, another request could go unanswered."""
         end = time.monotonic() + MAX_OUTAGE_S
         while True:
             self.start(())
-            rows = summarize(self.statuses())
+            rows = summarize(statuses := self.statuses())
             if not any(row.problem for row in rows):
-                return next(row.host for row in rows if row.role == "leader")
+                return next((row.host, statuses[row.host]) for row in rows if row.role == "leader")
             assert time.monotonic() < end, f"the cluster stays degraded: {rows}"
             time.sleep(0.3)
 
     def stop_in_sync(self) -> None:
         """Kill the hosts, once each has published everything that was acknowledged."""
-        published = self.statuses()[self.leader()]["published"]
+        published = self.leader_and_status()[1]["published"]
         wait_until(lambda: all(one.get("published", 0) >= published for one in self.statuses().values()), "publishing")
         self.kill(NAMES)
 

@@ -187,7 +187,7 @@ class Run:
         self.hosts.leader()
         since = time.monotonic()
         wait_until(lambda: self.application.has_appended_since(since), "appends in a healthy cluster")
-        status = self.hosts.statuses()[leader := self.hosts.leader()]
+        leader, status = self.hosts.leader_and_status()
         self.epochs.append(status["epoch"])
         self.replicas.update(status["copies_in_sync"])
         return leader
