@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.kit.forks import until
+from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_port
 from tests.kit.procs import Child, is_running
 
@@ -53,8 +53,8 @@ def running(directory: Path) -> Iterator[Site]:
         Child(tasks_command, cwd=directory) as tasks,
         Child([*web_command, f"--port={port}"], cwd=directory) as web,
     ):
-        until(lambda: sum("startup complete" in line for line in web.complaints) == 2, "two web workers")
-        until(lambda: reachable(port), "the port")
+        until(lambda: sum("startup complete" in line for line in web.complaints) == 2, "two web workers run")
+        until(lambda: reachable(port), "the port is open")
         try:
             yield Site(f"http://127.0.0.1:{port}", web, tasks)
         finally:
