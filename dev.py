@@ -92,6 +92,15 @@ def install(extras: str) -> None:
         )
 
 
+def resolve_paths(arguments: "list[str]") -> "list[str]":
+    """Make the paths among pytest's arguments absolute, because it runs in the checkout's root."""
+    resolved: list[str] = []
+    for argument in arguments:
+        is_path = resolved[-1:] not in (["-k"], ["-m"]) and os.access(argument.partition("::")[0], os.F_OK)
+        resolved.append(f"{Path.cwd()}{os.sep}{argument}" if is_path and not Path(argument).anchor else argument)
+    return resolved
+
+
 def main(arguments: "list[str]") -> int:  # quoted, so that an old Python gets as far as the version check
     """Run a command, and return the exit status."""
     if not arguments or arguments[0] not in COMMANDS:
@@ -107,7 +116,10 @@ def main(arguments: "list[str]") -> int:  # quoted, so that an old Python gets a
     except KeyboardInterrupt:
         return 130
     signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C also reaches the command, which needs time to clean up
-    return run_module(*module, *arguments[1:], cwd=Path.cwd() if arguments[0] == "demo" else ROOT)
+    if arguments[0] == "test":
+        return run_module(*module, *resolve_paths(arguments[1:]))
+    os.environ.update(PYTHONSAFEPATH="1", PYTHONPATH=str(ROOT))  # import nothing from the working directory
+    return run_module(*module, *arguments[1:], cwd=Path.cwd())
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """What `dev.py` says on a machine that lacks something. The gate runs both of its commands."""
 
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -60,11 +61,22 @@ def test_without_a_compiler_it_gives_advice_and_runs_the_demo(checkout: Path) ->
     assert "The optional C module was not built" in done.stdout
     assert "Done in" in done.stdout
 
+    (checkout.parent / "examples.py").touch()  # the user's own module must not hide the demo
     elsewhere = f"import os; os.chdir({str(checkout.parent)!r})"
     again = dev(checkout, "demo", "--limit", "9", "--store", "my.klite", before=elsewhere, UV_OFFLINE="1")
     assert again.returncode == 0, again.stderr
     assert "install" not in again.stdout
     assert (checkout.parent / "my.klite").exists()
+
+
+def test_paths_of_tests_are_relative_to_the_working_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    resolve_paths = runpy.run_path(str(ROOT / "dev.py"))["resolve_paths"]
+    here = ROOT / "tests" / "default"
+    monkeypatch.chdir(here)
+    paths, others = ["storage", "storage/test_commit.py::test_x"], ["-k", "storage", "-m", "", "tests/project"]
+    resolved = resolve_paths([*paths, *others])
+    assert [Path(path) for path in resolved[:2]] == [here / path for path in paths]
+    assert resolved[2:] == others
 
 
 def test_its_tests_include_commit_flush_and_recovery() -> None:
