@@ -131,6 +131,8 @@ def run(
     if greenlets.is_patched() or greenlets.is_patched("socket"):
         raise ConfigError("a pool cannot run after gevent's monkey patching: patch in a module that it does not import")
     check_count("workers", workers, MAX_WORKERS)
+    if type(max_crashes) is not int or max_crashes < 0:
+        raise ConfigError(f"max_crashes={max_crashes!r} is not valid: pass an int, 0 or more")
     kind: Any = PooledShareGroup if isinstance(group, ShareGroup) else PooledConsumerGroup
     pooled = kind(group, checked_handling(handler, **options), retries, on_error, dead_letter)
     check_picklable(pooled.job)
