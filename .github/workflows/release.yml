@@ -42,8 +42,8 @@ jobs:
           repository=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
           sed -E -i -e "s@\]\(([^):]+\.(png|svg))\)@]($repository/raw/$GITHUB_SHA/\1)@g" \
             -e "s@\]\(([^):#][^):]*)\)@]($repository/blob/$GITHUB_SHA/\1)@g" README.md
-      - run: pipx run build --sdist
-      - run: pipx run twine check --strict dist/*
+      - run: pipx run build==1.6.1 --sdist
+      - run: pipx run twine==7.0.0 check --strict dist/*
       - run: python3 .ci/check-dist dist/*.tar.gz
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         id: upload
@@ -74,7 +74,7 @@ jobs:
         with:
           artifact-ids: ${{ needs.sdist.outputs.artifact }}
           path: sdist
-      - run: pipx run cibuildwheel --output-dir dist sdist/*.tar.gz
+      - run: pipx run cibuildwheel==4.4.0 --output-dir dist sdist/*.tar.gz
       - name: Test the wheels
         # This runner cannot install the wheel for musl. cibuildwheel has opened a store with it.
         run: |
