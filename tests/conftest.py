@@ -289,7 +289,7 @@ def require(*needed: str) -> None:
 
 @pytest.fixture
 def seed(request: pytest.FixtureRequest) -> int:
-    """This test's seed, other than its neighbours', the same in every run with the same KAFKALITE_SEED."""
+    """This test's seed, other than its neighbors', the same in every run with the same KAFKALITE_SEED."""
     base = int(os.environ[SEED_VARIABLE])
     full = " --full" if request.config.getoption("full") else ""
     print(f"seed: replay with {SEED_VARIABLE}={base} python -m pytest{full} '{id_of(request.node)}'")

@@ -201,7 +201,7 @@ def _acquire_locks(path: Path) -> None:
 
 
 def _run(end: int, work: Callable[[], object], unmasked: set[int | signal.Signals]) -> None:
-    """Never returns or raises, whatever signal comes when: the child would go on as a second pytest."""
+    """Never returns or raises, whatever signal comes when: the child would continue as a second pytest."""
     answer: tuple[bool, object] = (False, "it was interrupted while it ended")
     try:
         try:

@@ -64,7 +64,7 @@ def holding(store: Store, step: str = "index commit") -> Child:
 def test_stopped_writer_is_named_and_others_continue_when_it_resumes(store: Store) -> None:
     topic = store.topic("t")
     with holding(store) as writer:
-        assert [record.value for record in topic.read()] == [b"before"]  # readers go on
+        assert [record.value for record in topic.read()] == [b"before"]  # readers continue
         with store.producer(max_block_ms=100, delivery_timeout_ms=100) as producer:
             error = producer.send(topic, b"mine").exception(60)
         assert isinstance(error, StoreBusyError)

@@ -89,7 +89,7 @@ class Gate:
 
 @contextmanager
 def held(step: str) -> Iterator[Gate]:
-    """A disk whose step waits until the test lets it go on; from any thread but the loop's."""
+    """A disk whose step waits until the test lets it continue; from any thread but the loop's."""
     gate = Gate(step)
     disk.on_step = gate.on_step
     try:

@@ -133,7 +133,7 @@ def test_read_only_connection(server: kafkalite.Server, cluster: kafkalite.Store
 
 
 def test_recreated_topic_is_a_different_topic(served: kafkalite.Store, cluster: kafkalite.Store) -> None:
-    """A mirror would go on at its offset, and leave out the records before that."""
+    """A mirror would continue at its offset, and leave out the records before that."""
     topic = cluster.topic("t")
     topic.append(b"old")
     served.delete_topic("t")

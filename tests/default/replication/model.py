@@ -1,7 +1,7 @@
 """A model of the replication rules, run in random order and without time.
 
 Requests to etcd arrive late, twice or never, and their answers are lost. Hosts restart, lose their disks or are set
-back to an older copy. etcd loses its data, and `recover` lets the hosts go on. After each step two things must hold:
+back to an older copy. etcd loses its data, and `recover` lets the hosts continue. After each step two things must hold:
 every copy that etcd names as in sync has all that was published, and what was published never changes.
 
 An operator can break both with `recover --force`. Even then, no host loses what it has published (rule 7). And once an
@@ -188,7 +188,7 @@ class World:
             epoch = max(one.epoch for one in self.hosts if one is not missing)
             record, self.tails = Record(max(epoch, self.record.epoch) + 1000, "", 0, frozenset()), {}
         elif host.epoch <= self.record.epoch and host is not missing:
-            if self.broken != "hosts go on with an old leader during a recovery":
+            if self.broken != "hosts continue with an old leader during a recovery":
                 host.restart(self.draw)
                 host.epoch = self.record.epoch
             self.tails[host.number] = host.log[-1][0] if len(host.log) > 1 else 0, len(host.log), host.copy

@@ -62,7 +62,7 @@ def _bytes(path: Path, start: int, end: int) -> bytes:
 
 
 def test_search_finds_frames_after_a_damaged_one(path: Path, tmp_path: Path) -> None:
-    """One bit of a middle frame's header: what follows is found though its neighbour is broken."""
+    """One bit of a middle frame's header: what follows is found though its neighbor is broken."""
     store = kafkalite.connect(path)
     for name in (b"A", b"B", b"C"):
         store.topic("t").append(name)

@@ -46,7 +46,7 @@ def believe_a_failed_flush(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def overhear_a_failed_flush(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Go on as if it had not failed."""
+    """Continue as if it had not failed."""
     sound = Journal.flush
 
     def deaf(self: Journal, start: int, end: int) -> None:

@@ -110,7 +110,7 @@ def cuts(run: Run, seed: int, torn_fates: int) -> Iterator[Cut]:
 
 
 def verify_store(run: Run, cut: Cut, place: Path) -> None:
-    """Bring it back, compare, go on."""
+    """Bring it back, compare, continue."""
     LEDGER.fault(OPERATION, cut.moment, f"{cut.fate}, index {cut.index_kind}")
     promised = run.promised(cut.moment)
     LEDGER.acknowledged(sum(promised))

@@ -55,7 +55,7 @@ class Tasks:
         self._due.append(task)
 
     def run(self) -> None:
-        """Run what is due; what these tasks ask for in turn is kept. As the background thread, go on when one fails."""
+        """Run the due tasks, and keep those that they schedule. Like the background thread, continue if one fails."""
         due, self._due = self._due, []
         for task in due:
             with contextlib.suppress(Exception):

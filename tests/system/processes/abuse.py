@@ -105,7 +105,7 @@ class Worker:
         self._board[self._cell] = time.monotonic_ns()
 
     def steps(self, step: Callable[[], object], *, is_mortal: bool, pause: float = 0.01) -> None:
-        """Take a step again and again; after most errors go on with the same objects."""
+        """Take a step again and again; after most errors continue with the same objects."""
         while not self.is_over():
             self.begin()
             try:

@@ -110,7 +110,7 @@ class _Place(NamedTuple):
 def prove(path: Path | str, acks: Iterable[Path], *, is_quiet: bool = True, **settings: Any) -> Proof:
     """Hold a store to everything that was acknowledged; to be run in a process of its own.
 
-    Unless it `is_quiet`, others go on writing.
+    Unless it `is_quiet`, others continue writing.
     """
     lines = [line for one in acks for line in AckFile(one).read()]  # first: what is noted later may not be read
     with kafkalite.connect(path, create=False, **settings) as store:

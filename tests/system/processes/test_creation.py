@@ -17,7 +17,7 @@ ROUNDS = 20
 
 
 def meet(board: Board, process: int, number: int) -> None:
-    """Go on at the moment when everybody has come so far."""
+    """Continue at the moment when everybody has come so far."""
     board[process] = number
     end = time.monotonic() + PATIENCE_S
     while any(board[other] < number for other in range(PROCESSES)):

@@ -148,7 +148,7 @@ def test_killed_at_every_step_among_others_who_share_the_flush(
         seen = board[1], board[2]
         victim = fork(append_until_dead, store, tmp_path / f"acks-{writer}", writer, step)
         assert victim.wait() == -signal.SIGKILL, victim.result()
-        until(lambda seen=seen: board[1] > seen[0] and board[2] > seen[1], "the others to go on")
+        until(lambda seen=seen: board[1] > seen[0] and board[2] > seen[1], "the others to continue")
     for other in others:
         other.kill()
     proof = prove(fork, store, tmp_path)

@@ -217,7 +217,7 @@ def parent_whose_child_closed(path: Path, acks: Path, board: Board, how: str) ->
 
         in_child(child)
         board[READY] = 1
-        until(lambda: board[GO], "being told to go on")
+        until(lambda: board[GO], "being told to continue")
 
         def hook(step: str) -> None:
             disk.on_step = None

@@ -466,8 +466,8 @@ def test_a_process_that_had_no_members_for_long_is_not_taken_for_a_stopped_one(
     with kafkalite.connect(path) as store:
         for partition in range(PARTITIONS):
             store.topic("t").append(b"x", partition=partition)
-    neighbour = fork(consume, path, log, 0, board, {})
-    until(lambda: board[READY] == 1, "the neighbour watches")
+    neighbor = fork(consume, path, log, 0, board, {})
+    until(lambda: board[READY] == 1, "the neighbor watches")
     lost: list[object] = []
     with kafkalite.connect(path) as store:
         settings: dict[str, Any] = {"session_timeout_ms": 1100, "on_lost": lambda *_: lost.append(1)}
@@ -484,7 +484,7 @@ def test_a_process_that_had_no_members_for_long_is_not_taken_for_a_stopped_one(
             stood_still = bool(lost) and time.monotonic() - began > 1  # then it was stopped, and this proves nothing
         assert not lost
         board[FIRST_MEMBER] = 1
-        neighbour.result()
+        neighbor.result()
         assert store.check().ok
 
 

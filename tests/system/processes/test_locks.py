@@ -45,7 +45,7 @@ def refused_then_served(path: Path, acks: Path, board: Board) -> tuple[BaseExcep
         error = producer.send(history.TOPIC, data, key=b"2.0").exception(60)
         passed = time.monotonic() - started
         board[REFUSED] = 1
-        until(lambda: board[GO], "being told to go on")
+        until(lambda: board[GO], "being told to continue")
         history.Scribe(store, 3, AckFile(acks)).append_many()
         return error, passed
 

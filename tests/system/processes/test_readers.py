@@ -191,7 +191,7 @@ def hold_a_snapshot(path: Path, board: Board) -> None:
         engine = engine_of(store)
         with engine.reading, engine.snapshot():
             board[0] = 1
-            until(lambda: board[1] == 1, "the test to let the reader go on")
+            until(lambda: board[1] == 1, "the test to let the reader continue")
 
 
 def index_growth(store: kafkalite.Store, path: Path, count: int) -> int:

@@ -14,7 +14,7 @@ from tests.default.replication.test_model import harm, stalls
         "adds before it waits",
         "adds without what it found",
         "an older copy keeps its name",
-        pytest.param("hosts go on with an old leader during a recovery", marks=pytest.mark.full),  # rarely does harm
+        pytest.param("hosts continue with an old leader during a recovery", marks=pytest.mark.full),  # rarely does harm
         pytest.param("reads without a proof", marks=pytest.mark.full),  # as rarely
         "recovers without two hosts",
         "recovers the longest journal",

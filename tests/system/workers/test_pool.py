@@ -173,7 +173,7 @@ def test_share_group_redelivers_a_failed_record_and_then_archives_it(store: kafk
     fill(store, [b"a", b"bad", b"c"])
     group = store.share_group("g", "jobs", max_delivery_count=2, dead_letter="dead")
     status = pool.run(group, handlers.fail_at_bad, backoff=0.1, until="end")
-    assert values("began") == ["a", "bad", "c", "bad"]  # the others go on
+    assert values("began") == ["a", "bad", "c", "bad"]  # the others continue
     (letter,) = store.topic("dead").read()
     assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")
     assert headers(letter)["message"] == "failed at delivery 2 of 2 with ValueError: this one is bad"

@@ -101,7 +101,7 @@ def test_a_topic_deleted_under_a_reader(engine: Engine, topic: TopicState) -> No
         found.next_batch()
 
 
-def test_a_damaged_batch_is_an_error_and_its_neighbours_are_read(path: Path) -> None:
+def test_a_damaged_batch_is_an_error_and_its_neighbors_are_read(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
         for name in (b"A", b"B", b"C"):

@@ -278,7 +278,7 @@ def test_a_fetch_respects_max_bytes(store: kafkalite.Store, logs: PartitionLogs)
     size = len(sent(bytes(1000)))
     topic = state(store)
     assert len(fetch(logs, store, 0, 3 * size).batches) == 3
-    assert len(fetch(logs, store, 0, 1).batches) == 1, "a client could not go on"
+    assert len(fetch(logs, store, 0, 1).batches) == 1, "a client could not continue"
 
     def counts(most: int, *wanted: tuple[int, int]) -> list[int]:
         found = logs.fetch([FetchRange(topic, partition, 0, each) for partition, each in wanted], most)

@@ -240,7 +240,7 @@ def refuses_strangers(server: kafkalite.Server) -> None:
 
 
 def test_a_login_can_expire(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients go on by logging in again on the same connection (KIP-368)."""
+    """Clients continue by logging in again on the same connection (KIP-368)."""
     store.admin.add_user("alice", PASSWORD)
     with (
         kafkalite.serve(store, port=0, connections_max_reauth_ms=60_000) as server,

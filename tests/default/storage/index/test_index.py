@@ -18,7 +18,7 @@ from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow, Index, Positions, ProducerState
 from kafkalite.system import disk
 
-NEIGHBOURS = (15, 17)
+NEIGHBORS = (15, 17)
 LOG = 16
 
 
@@ -68,8 +68,8 @@ def test_lookups_match_a_linear_scan(environment: Index, log: Log, offset: int, 
     with environment.begin(write=True) as transaction:
         fill(transaction, LOG, rows)
         if crowded:
-            for neighbour in NEIGHBOURS:
-                fill(transaction, neighbour, [BatchRow(7, 1, 1, 99)])
+            for neighbor in NEIGHBORS:
+                fill(transaction, neighbor, [BatchRow(7, 1, 1, 99)])
         expected = [row for row in rows if row.last_offset >= offset]
         assert list(index.batches(transaction, LOG, offset)) == expected
         assert index.batch_at(transaction, LOG, offset) == (expected[0] if expected else None)
