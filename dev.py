@@ -3,6 +3,7 @@
     python3 dev.py demo [OPTIONS]      the demo; --help lists its options
     python3 dev.py test [ARGUMENTS]    the tests that are not marked `slow`; the arguments are pytest's
 
+pytest runs in the checkout's root, unless an argument is a path in the current directory.
 On Windows, write `py` for `python3`.
 """
 
@@ -92,15 +93,6 @@ def install(extras: str) -> None:
         )
 
 
-def resolve_paths(arguments: "list[str]") -> "list[str]":
-    """Make the paths among pytest's arguments absolute, because it runs in the checkout's root."""
-    resolved: list[str] = []
-    for argument in arguments:
-        is_path = resolved[-1:] not in (["-k"], ["-m"]) and os.access(argument.partition("::")[0], os.F_OK)
-        resolved.append(f"{Path.cwd()}{os.sep}{argument}" if is_path and not Path(argument).anchor else argument)
-    return resolved
-
-
 def main(arguments: "list[str]") -> int:  # quoted, so that an old Python gets as far as the version check
     """Run a command, and return the exit status."""
     if not arguments or arguments[0] not in COMMANDS:
@@ -117,7 +109,9 @@ def main(arguments: "list[str]") -> int:  # quoted, so that an old Python gets a
         return 130
     signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C also reaches the command, which needs time to clean up
     if arguments[0] == "test":
-        return run_module(*module, *resolve_paths(arguments[1:]))
+        paths = (argument.partition("::")[0] for argument in arguments[1:])
+        has_relative_path = any(os.access(path, os.F_OK) and not Path(path).is_absolute() for path in paths)
+        return run_module(*module, *arguments[1:], cwd=Path.cwd() if has_relative_path else ROOT)
     os.environ.update(PYTHONSAFEPATH="1", PYTHONPATH=str(ROOT))  # import nothing from the working directory
     return run_module(*module, *arguments[1:], cwd=Path.cwd())
 

@@ -1,7 +1,6 @@
 """What `dev.py` says on a machine that lacks something. The gate runs both of its commands."""
 
 import os
-import runpy
 import shutil
 import subprocess
 import sys
@@ -69,14 +68,22 @@ def test_without_a_compiler_it_gives_advice_and_runs_the_demo(checkout: Path) ->
     assert (checkout.parent / "my.klite").exists()
 
 
-def test_paths_of_tests_are_relative_to_the_working_directory(monkeypatch: pytest.MonkeyPatch) -> None:
-    resolve_paths = runpy.run_path(str(ROOT / "dev.py"))["resolve_paths"]
-    here = ROOT / "tests" / "default"
-    monkeypatch.chdir(here)
-    paths, others = ["storage", "storage/test_commit.py::test_x"], ["-k", "storage", "-m", "", "tests/project"]
-    resolved = resolve_paths([*paths, *others])
-    assert [Path(path) for path in resolved[:2]] == [here / path for path in paths]
-    assert resolved[2:] == others
+@pytest.mark.parametrize(
+    ("directory", "path"),
+    [(".", "tests/project/test_dev_script.py"), ("tests", "project/test_dev_script.py"), ("docs", __file__)],
+    ids=["root", "relative", "absolute"],
+)
+def test_pytest_gets_its_arguments_from_any_directory(directory: str, path: str) -> None:
+    code = (
+        f"import sys; sys.path.insert(0, {str(ROOT)!r}); import dev; "
+        "dev.create_environment = dev.install = lambda *_: None; call = dev.subprocess.call; "
+        "dev.subprocess.call = lambda command, cwd: call([sys.executable, *command[1:]], cwd=cwd); "
+        "sys.exit(dev.main(sys.argv[1:]))"
+    )
+    arguments = ["test", "--collect-only", path, "--deselect", "tests/project/test_dev_script.py::test_usage"]
+    listed = subprocess.check_output([sys.executable, "-c", code, *arguments], cwd=ROOT / directory, text=True)
+    assert "::test_without_ensurepip" in listed
+    assert "::test_usage_installs_nothing" not in listed
 
 
 def test_its_tests_include_commit_flush_and_recovery() -> None:
