@@ -257,9 +257,9 @@ def alter(store: str, names: Sequence[str], *, partitions: int | None, settings:
 def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: bool) -> None:
     """Change the number of partitions, and keep the order of each key. No process may have the store open.
 
-    Copies the records by key, which needs as much disk space as the topic. Records get new offsets. Groups must have
-    caught up, and continue with the next new record. If the command is interrupted, the store has either the old topic
-    or the new one.
+    Copies the records by key, which needs at least as much disk space as the topic. Records get new offsets. Groups
+    must have caught up, and continue with the next new record. If the command is interrupted, the store has either the
+    old topic or the new one.
 
     Keys are placed by murmur2. Producers on librdkafka need partitioner=murmur2_random to keep their order.
     """

@@ -115,8 +115,8 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
     aborted transactions are not. A record without a key goes to its old partition modulo the new count.
 
     The topic gets a new id, and its offsets start above all the old ones, so an old offset is out of range. Groups must
-    have caught up, and continue with the next new record. The copy needs as much disk space as the topic. If the call
-    is interrupted, the store has either the old topic or the new one.
+    have caught up, and continue with the next new record. The copy needs at least as much disk space as the topic. If
+    the call is interrupted, the store has either the old topic or the new one.
 
     Args:
         path: The store's file or directory.
