@@ -91,6 +91,8 @@ class Child:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.close()
+        if isinstance(error, AssertionError) and not isinstance(error, ChildError):
+            error.add_note(str(self._failed(f"ended with status {self.process.returncode}")))
 
     @property
     def pid(self) -> int:

@@ -20,6 +20,7 @@ from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError
 from tests.conftest import SUPER_USERS
 from tests.default.contract.kit import TARGETS, case
 from tests.kit.awaiting import running_loop
+from tests.kit.manual_clock import until
 
 OpenStore = Callable[..., kafkalite.Store]
 
@@ -51,9 +52,23 @@ def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore
         with kafkalite.connect(url) as store:
             for name in store.topics():
                 store.delete_topic(name)
-            for group in store.admin.groups():
-                with contextlib.suppress(GroupNotEmptyError, GroupNotFoundError):
-                    store.admin.delete_group(group.group_id)
+            if is_kafka:  # a killed member stays for 45 s, so tests that kill one use a group id of their own
+                delete_groups(store)
+            else:
+                until(lambda: delete_groups(store), "the members that the test killed have left their groups")
+
+
+def delete_groups(store: kafkalite.Store) -> bool:
+    """Delete the empty groups. Return whether the others have only static members, which stay for a whole session."""
+    remaining = []
+    for group in store.admin.groups():
+        try:
+            store.admin.delete_group(group.group_id)
+        except GroupNotEmptyError:
+            remaining.append(group)
+        except GroupNotFoundError:
+            pass
+    return all(group.members and all(member.instance_id for member in group.members) for group in remaining)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

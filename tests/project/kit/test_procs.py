@@ -57,6 +57,12 @@ def test_waiting_for_a_silent_child_ends_after_the_timeout() -> None:
             child.wait(timeout=0.1)
 
 
+def test_a_failed_assertion_shows_the_output_of_the_child() -> None:
+    with pytest.raises(AssertionError) as caught, procs.python("import sys; sys.exit('my reason')") as child:
+        assert child.wait() == 0
+    assert "my reason" in caught.value.__notes__[0]
+
+
 def test_a_child_that_fails_does_not_succeed() -> None:
     with (
         procs.python("raise ZeroDivisionError") as child,
