@@ -344,7 +344,20 @@ class OpenFile:
     number cannot be reused for another file, where a write would then land.
     """
 
-    __slots__ = ("__weakref__", "fd")
+    __slots__ = ("__weakref__", "_closer", "fd")
+
+    def __init__(self, fd: int) -> None:
+        self._closer = _Closer(fd)
+        self.fd = fd
+
+
+class _Closer:
+    """Closes the descriptor of an `OpenFile`, after the weak references to that have been cleared.
+
+    They would still work during its own `__del__`, so another thread could get a file whose descriptor is closed.
+    """
+
+    __slots__ = ("fd",)
 
     def __init__(self, fd: int) -> None:
         self.fd = fd

@@ -103,4 +103,4 @@ def test_a_single_file_works_with_larger_pages(tmp_path: Path, monkeypatch: pyte
 
 
 def test_interrupted_open_file_is_finalized_without_error() -> None:
-    object.__new__(disk.OpenFile).__del__()
+    object.__new__(disk._Closer).__del__()

@@ -97,7 +97,8 @@ class Application:
                         call(store)
                     except Exception as error:
                         self.errors[f"{name}: {type(error).__name__}"] += 1
-                        if not isinstance(error, kafkalite.KafkaliteError):
+                        is_damage = isinstance(error, kafkalite.errors.CorruptRecordError)  # no fault here does any
+                        if is_damage or not isinstance(error, kafkalite.KafkaliteError):
                             self.problems.append(f"client {name} failed: {traceback.format_exc()}")
 
         thread = threading.Thread(target=run, name=name, daemon=True)

@@ -253,3 +253,38 @@ def test_a_mapped_segment_takes_one_descriptor(written: Written, monkeypatch: py
     assert len(fresh._maps) == 20
     assert len(list(Path("/proc/self/fd").iterdir())) <= before + 20
     fresh.close()
+
+
+@pytest.mark.parametrize("is_reused", [False, True], ids=["closed", "reused"])
+def test_a_read_does_not_use_a_descriptor_that_is_being_closed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_reused: bool
+) -> None:
+    """Closing a descriptor lets other threads run. They may read, and may open a file that gets its number."""
+    written, close, seen = Written(tmp_path / "store"), disk.close, list[object]()
+    position = written.put(b"a")
+    expected, closing = written.journal.read(position, 64), written.journal._file(1)[0]
+    (other := tmp_path / "other").write_bytes(b"the application's own file")
+
+    def close_and_read(fd: int) -> None:
+        if fd != closing or seen:
+            close(fd)
+            return
+        with other.open("rb", buffering=0) as file:
+            if is_reused:
+                os.dup2(file.fileno(), fd)
+            else:
+                close(fd)
+            try:
+                seen.append(written.journal.read(position, 64))
+            except (OSError, CorruptRecordError) as error:
+                seen.append(repr(error))
+            seen.append(file.tell())
+        if is_reused:
+            close(fd)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(disk, "close", close_and_read)
+        for _ in range(journal.MAX_FILES):
+            written.roll()
+    written.journal.close()
+    assert seen == ([] if disk.MAPS_PIN_SPACE else [expected, 0])  # without a map, the file stays open
