@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from kafkalite.common.operation import Cancellation, Operation
 from kafkalite.common.topic_state import TopicState, matching
+from kafkalite.common.unstored_sends import SendBarrier
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.serde import BatchSerde
@@ -270,6 +271,8 @@ class MemberConfig(NamedTuple):
     subscription: Subscription
     settings: Mapping[str, Any]
     listener: Listener
+    sends: SendBarrier
+    """Holds back the member's automatic commits. Before any other commit, the API flushes it."""
     wait: Wait | None = None
     """Replaces the backend's own way to sleep; asyncio passes one that raises."""
     is_worker: bool = False

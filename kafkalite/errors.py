@@ -398,7 +398,7 @@ class SequenceError(IndeterminateError):
 
 
 class DeliveryError(IndeterminateError):
-    """Records sent by this producer were not acknowledged.
+    """Records sent by a producer were not acknowledged. A group of its process raises this too, and stores no progress.
 
     Attributes:
         failures: One (record, error) pair per failure.

@@ -50,6 +50,10 @@ class ConsumerGroup(Generic[K, V]):
     Delivery is at least once. Requesting more records confirms the previous ones, and confirmed offsets are committed
     automatically (`enable_auto_commit`). After a `break` or an exception, the in-flight record is delivered again.
 
+    No offset is committed before the earlier sends of this process's producers are stored, as in Kafka Streams. If such
+    a send fails, and the program does not take the error from it, reading, committing and closing raise
+    `DeliveryError`. The next member then gets those records again.
+
     Methods that need a membership raise `ClosedError` outside the block, `ConcurrentUseError` on concurrent use, and
     `ForkedError` in a forked child. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
 
@@ -88,6 +92,7 @@ class ConsumerGroup(Generic[K, V]):
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._sync._sends.is_exit_clean = error is None
         with noted_on(error, f"leaving group {self.group_id!r}"):
             await self.close()
 

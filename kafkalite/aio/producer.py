@@ -23,11 +23,12 @@ from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import Delivery, PendingBatch
 from kafkalite.common import calls
+from kafkalite.common.unstored_sends import POLL_SECONDS, unstored_sends
 from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
 from kafkalite.noop import do_nothing
 from kafkalite.scalars import accepts_numpy
-from kafkalite.system import lifecycle
+from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import call_in_loop
 
@@ -45,6 +46,41 @@ _Waiter = tuple[object, "asyncio.Future[RecordMetadata]"]
 
 class _BufferFull(Exception):  # noqa: N818  (a signal, not an error)
     """`buffer_memory` is full."""
+
+
+class _WaitingSend:
+    """A `Send` for a call whose records are not all in batches yet. It holds back groups until the call has ended."""
+
+    def __init__(self, producer: sync.Producer, topic: object) -> None:
+        self._producer = producer
+        self._topic = topic
+        self._loop = asyncio.get_running_loop()
+        self._loop_thread = threading.get_ident()
+
+    def __enter__(self) -> None:
+        if self._producer._waits_for_acks:
+            unstored_sends.add(self)
+
+    def __exit__(self, *_: object) -> None:
+        unstored_sends.remove([self])
+
+    @property
+    def destination(self) -> str:
+        return f"topic {getattr(self._topic, 'name', self._topic)!r} of {self._producer._backend.location}"
+
+    def is_abandoned(self) -> bool:
+        return not self._loop.is_running()
+
+    def stop_lingering(self) -> None:
+        """Do nothing: there is no batch yet."""
+
+    def wait(self, deadline: Deadline) -> None:
+        if self.is_abandoned() or threading.get_ident() == self._loop_thread:  # the task cannot continue meanwhile
+            unstored_sends.remove([self])
+            return
+        self._producer._seal_all()
+        self._producer._commit(deadline)
+        clock.sleep(POLL_SECONDS)
 
 
 class _CommitScheduler:
@@ -143,6 +179,9 @@ class Producer:
     """Sends records to a store's topics in batches. Created by `Store.producer`.
 
     The tasks of one event loop at a time may share it.
+
+    No group of this process stores its progress before the earlier sends are stored, unless `acks` is 0. Await the send
+    before you request the group's next record: one in a task that has not started is not known yet.
 
     Methods raise `ClosedError` once the producer is closed.
 
@@ -249,22 +288,43 @@ class Producer:
         """
         loop = self._checked_loop()
         handle = handle_of(topic)
-        delivery: Delivery[RecordMetadata] = await self._add(
-            lambda: self._sync.send(
-                handle, value, key=key, partition=partition, timestamp_ms=timestamp_ms, headers=headers,
-                delay=delay, deliver_at=deliver_at,
+
+        def add() -> Delivery[RecordMetadata]:
+            return self._sync.send(
+                handle,
+                value,
+                key=key,
+                partition=partition,
+                timestamp_ms=timestamp_ms,
+                headers=headers,
+                delay=delay,
+                deliver_at=deliver_at,
             )
-        )  # fmt: skip
+
+        try:
+            if self._can_add_now():
+                return await self._outcome(add(), loop)
+        except _BufferFull:
+            pass
+        with _WaitingSend(self._sync, handle):
+            return await self._outcome(await self._add(add), loop)
+
+    def _outcome(
+        self, delivery: Delivery[RecordMetadata], loop: asyncio.AbstractEventLoop
+    ) -> "asyncio.Future[RecordMetadata]":
+        """Return a future of this loop for the outcome of one record."""
+        known: asyncio.Future[RecordMetadata] = loop.create_future()
         batch = delivery._pending
         if not isinstance(batch, PendingBatch) or batch.is_done:  # acks=0: there is no outcome to wait for
-            return delivery.result()
-        known: asyncio.Future[RecordMetadata] = loop.create_future()
+            known.set_result(delivery.result())
+            return known
+
         waiters = self._waiters.get(batch)
         if waiters is None:
             waiters = self._waiters[batch] = []
             batch.when_done(lambda: call_in_loop(loop, self._notify, batch, None))
         waiters.append((delivery._token, known))
-        return await known
+        return known
 
     async def _add(self, add: Callable[[], Delivery[T]]) -> Delivery[T]:
         """Call `add` as soon as there is memory for the record, and return its delivery."""
@@ -382,27 +442,35 @@ class Producer:
         handle = handle_of(topic)
         streams = [None if column is None else iter(column) for column in (values, keys, timestamps_ms, headers)]
         deliveries: list[Delivery[OffsetRanges]] = []
-        while True:
-            if not self._sync._has_memory():
-                await self._wait_for_memory(Deadline(self.settings["max_block_ms"] / 1000))
-                self._checked_loop()
-            taken, some_keys, stamps, pairs = [
-                None if one is None else list(islice(one, STREAM_RECORDS)) for one in streams
-            ]
-            add = partial(
-                self._sync.send_many, handle, taken or [], keys=some_keys, partition=partition, timestamps_ms=stamps,
-                headers=pairs, delay=delay, deliver_at=deliver_at,
-            )  # fmt: skip
-            try:
-                deliveries.append(await self._add(add))
-            except SerializationError:  # raise it again, with the record's index in the whole iterable
-                encoder = self._sync._target(handle).encoder
-                encoder.columns(taken or [], some_keys, first=len(deliveries) * STREAM_RECORDS)
-                raise
-            if not taken:
-                break
-            await asyncio.sleep(0)
-        return await self._ranges(deliveries)
+        with _WaitingSend(self._sync, handle):
+            while True:
+                if not self._sync._has_memory():
+                    await self._wait_for_memory(Deadline(self.settings["max_block_ms"] / 1000))
+                    self._checked_loop()
+                taken, some_keys, stamps, pairs = [
+                    None if one is None else list(islice(one, STREAM_RECORDS)) for one in streams
+                ]
+                add = partial(
+                    self._sync.send_many,
+                    handle,
+                    taken or [],
+                    keys=some_keys,
+                    partition=partition,
+                    timestamps_ms=stamps,
+                    headers=pairs,
+                    delay=delay,
+                    deliver_at=deliver_at,
+                )
+                try:
+                    deliveries.append(await self._add(add))
+                except SerializationError:  # raise it again, with the record's index in the whole iterable
+                    encoder = self._sync._target(handle).encoder
+                    encoder.columns(taken or [], some_keys, first=len(deliveries) * STREAM_RECORDS)
+                    raise
+                if not taken:
+                    break
+                await asyncio.sleep(0)
+            return await self._ranges(deliveries)
 
     async def _ranges(self, deliveries: list[Delivery[OffsetRanges]]) -> OffsetRanges:
         """Wait for all deliveries, and return their offsets by partition."""

@@ -37,6 +37,10 @@ class ShareGroup(Generic[K, V]):
     One task at a time may request records. A canceled request takes no record. `accept`, `release` and `reject` only
     queue an acknowledgement, so they are not awaited. Any task or thread may call them, and `stop`.
 
+    No record is acknowledged before the earlier sends of this process's producers are stored. If such a send fails, and
+    no task receives its error, reading, committing and closing raise `DeliveryError`. Those records are then delivered
+    again.
+
     Canceling a task does not stop a call that it has started, unless the method says otherwise.
 
     Attributes:
@@ -86,6 +90,8 @@ class ShareGroup(Generic[K, V]):
         self._checked_sync()._acquisitions.withdraw()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if self._sync is not None:
+            self._sync._acquisitions.sends.is_exit_clean = error is None
         with noted_on(error, "leaving the share group"):
             await self.close()
 

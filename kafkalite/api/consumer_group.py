@@ -39,6 +39,7 @@ from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.offsets import check_offsets, check_partition
 from kafkalite.common.operation import Priority
 from kafkalite.common.topic_state import TopicState
+from kafkalite.common.unstored_sends import SendBarrier
 from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
@@ -95,6 +96,10 @@ class ConsumerGroup(Generic[K, V]):
     Delivery is at least once. Requesting more records confirms the previous ones, and confirmed offsets are committed
     automatically (`enable_auto_commit`). After a `break` or an exception, the in-flight record is delivered again.
 
+    No offset is committed before the earlier sends of this process's producers are stored, as in Kafka Streams. If such
+    a send fails, and the program does not take the error from it, reading, committing and closing raise
+    `DeliveryError`. The next member then gets those records again.
+
     Methods that need a membership raise `ClosedError` outside the block, `ConcurrentUseError` on concurrent use, and
     `ForkedError` in a forked child. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
 
@@ -130,6 +135,7 @@ class ConsumerGroup(Generic[K, V]):
         self._is_worker = is_worker
         self._forks = lifecycle.forks
         self._member: Member[Any] | None = None
+        self._sends = SendBarrier(f"group {group_id!r}")
         self._in_flight: InFlight | InFlightBatch | None = None
         self._taking: Hashable = None
         """The partition whose records are being taken. If that is interrupted, its reader is ahead of its position."""
@@ -159,6 +165,7 @@ class ConsumerGroup(Generic[K, V]):
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
+        self._sends.is_exit_clean = error is None
         with noted_on(error, f"leaving group {self.group_id!r}"):
             self.close()
 
@@ -178,9 +185,18 @@ class ConsumerGroup(Generic[K, V]):
                 return
             self._stop_requested, self._in_doubt = False, None
             check_topics(self._backend, self._subscription, self.settings["dead_letter"], is_worker=self._is_worker)
-            wanted = self.group_id, self._subscription, self.settings, _Listener(self), self._wait, self._is_worker
-            self._member = member = self._backend.member(MemberConfig(*wanted))
+            config = MemberConfig(
+                self.group_id,
+                self._subscription,
+                self.settings,
+                _Listener(self),
+                self._sends,
+                self._wait,
+                self._is_worker,
+            )
+            self._member = member = self._backend.member(config)
             try:
+                self._sends.open(self._wake)
                 member.sync()
             except BaseException:
                 self._leave(member, is_final=True)
@@ -194,6 +210,7 @@ class ConsumerGroup(Generic[K, V]):
         """
         if self._forks != lifecycle.forks or not self._backend.is_open:
             self._member = None
+            self._sends.close()
             return
         with _Call(self, needs_member=False, timeout=CLOSE_TIMEOUT):
             if not self.member_id:  # checked under the lock, because another thread may be joining or leaving
@@ -204,6 +221,8 @@ class ConsumerGroup(Generic[K, V]):
             on_revoked, self._on_revoked = self._on_revoked, None  # it may call `close` too
             try:
                 if self._in_doubt is None:
+                    if self.settings["enable_auto_commit"] and member.uncommitted(member.positions):
+                        self._sends.flush_before_leaving()
                     member.commit_confirmed()
                 if on_revoked is not None and member.positions:
                     on_revoked(self, self.assignment)
@@ -215,11 +234,16 @@ class ConsumerGroup(Generic[K, V]):
         if self._member is member:  # unless a callback has closed the group
             # An async iterator refers to this group, and that cycle would keep the member's file mapped.
             self._member = self._in_flight = self._requester = None
+            self._sends.close()
             member.leave(is_final=is_final)
 
     def stop(self) -> None:
         """Stop the iteration as if there were no more records. Safe to call from any thread or signal handler."""
         self._stop_requested = True
+        self._wake()
+
+    def _wake(self) -> None:
+        """End the current run of records, or the wait for one. Any thread or signal handler may call this."""
         member = self._member
         self._interrupt()
         if member is not None and self._backend.is_open:
@@ -270,6 +294,7 @@ class ConsumerGroup(Generic[K, V]):
         with _Call(self):
             if self._requester in (requester, ANY_REQUESTER):
                 self._store_position(confirms=True)
+                self._sends.check()
 
     def batches(
         self, *, until: Literal["end"] | None = None, timeout: float | None = None
@@ -339,7 +364,7 @@ class ConsumerGroup(Generic[K, V]):
             if (taken := self._take_next(ends, limit, Deadline(timeout))) is None:
                 return None
             self._in_flight = run = InFlight(self._taking, *taken, self._checked_member().tracker(self._taking))
-            if self._stop_requested:
+            if self._stop_requested or self._sends.needs_check:
                 run.interrupt()
             return run.records
 
@@ -373,6 +398,7 @@ class ConsumerGroup(Generic[K, V]):
             member = self._checked_member()
             if self._in_doubt is not None and not self._wait_for_rewind(deadline):
                 return None
+            self._sends.check()
             member.sync()
             if self._in_flight is not None:  # a callback asked for records, and now the loop asks for more
                 self._store_position(confirms=self._requester in (POLL, ANY_REQUESTER))
@@ -382,8 +408,11 @@ class ConsumerGroup(Generic[K, V]):
                 return None
             lifecycle.before_waiting()
             partition: Hashable = member.ready(ends)
-            if partition is not None or not member.wait(ends, deadline):
+            if partition is not None:
                 return partition
+            if not member.wait(ends, deadline):
+                self._sends.check()  # at the end, the member has flushed the last sends
+                return None
 
     def _take(
         self, partition: Hashable, limit: int | None, ends: Ends, deadline: Deadline
@@ -442,6 +471,7 @@ class ConsumerGroup(Generic[K, V]):
             topics.get(self.settings["dead_letter"]), resolve_key(None), resolve(None), topics.current
         )
         letter = dead_letter_append(target, (source.topic.name, number), columns, 0, self.group_id, tries, why)
+        self._sends.flush()
         commit = LetterCommit([letter], priority=Priority.COPYING)
         commit.member_offsets = MemberOffsets(member, {partition: columns.offsets[0] + 1})
         try:
@@ -479,7 +509,7 @@ class ConsumerGroup(Generic[K, V]):
         *,
         metadata: Mapping[TopicPartition, str] | None = None,
     ) -> None:
-        """Commit offsets and wait for the result (Kafka's `commitSync`).
+        """Store this process's earlier sends, then commit offsets and wait for the result (Kafka's `commitSync`).
 
         Args:
             offsets: The next offset to read, by partition. `None` commits all delivered records, including the
@@ -490,12 +520,14 @@ class ConsumerGroup(Generic[K, V]):
             FencedMemberError: This member does not own all the partitions, or lost one after its records were
                 delivered. Nothing was committed.
             TransactionStateError: An open transaction controls this member's offsets.
-            KafkaTimeoutError: Over `kafka://`, the broker did not respond in time.
+            DeliveryError: An earlier send of this process has failed, and its error was not taken.
+            KafkaTimeoutError: Earlier sends were not stored within 30 s, or the broker did not respond in time.
         """
         with _Call(self):
             member = self._checked_member()
             self._refuse_transaction("commit()")
             self._rewind(DEFAULT_TIMEOUT)
+            self._sends.flush()
             if offsets is not None:
                 wanted, texts = check_offsets(offsets, metadata)
                 by_key = {self._key_of(one): offset for one, offset in wanted.items()}
@@ -578,6 +610,8 @@ class ConsumerGroup(Generic[K, V]):
                     f"offset {offset!r} is outside of {partition[0]!r}, partition {partition[1]}, which has offsets "
                     f"{first} to {end}"
                 )
+            if self.settings["enable_auto_commit"]:
+                self._sends.flush()
             if self._in_flight is not None and self._in_flight.partition == key:
                 self._in_flight.interrupt()
                 self._store_position(confirms=False)
@@ -677,6 +711,8 @@ class ConsumerGroup(Generic[K, V]):
                     "before you take records"
                 )
             offsets = member.uncommitted(self._delivered(member)) if self._in_doubt is None else {}
+            if offsets:
+                self._sends.flush()
             # A replay that ends at the committed offset would leave no trace from which `_rewind` learns its outcome.
             replays = {key: at for key, at in member.seek_offsets.items() if key in offsets and at != offsets[key]}
             if replays := {key: at for key, at in replays.items() if member.committed(key) == offsets[key]}:

@@ -8,9 +8,12 @@ takes all batches that are there. One thread commits at a time, which keeps the 
 
 The sender itself commits a full batch, which slows down a sender that is too fast. The background thread commits
 lingering batches.
+
+Until a batch is stored, it holds back the progress of this process's groups (`common.unstored_sends`).
 """
 
 import sys
+import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -25,6 +28,7 @@ from kafkalite.api.writing.commit_queue import RETRY_SECONDS, CommitQueue
 from kafkalite.api.writing.delays import due_time
 from kafkalite.api.writing.delivery import (
     NOT_QUEUED,
+    BatchSend,
     Delivery,
     PendingBatch,
     PendingGroup,
@@ -36,6 +40,7 @@ from kafkalite.common.encoder import TopicEncoder, check_timestamp, checked_colu
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState
+from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.errors import (
     ClosedError,
     ConfigError,
@@ -138,6 +143,9 @@ class _SendTarget:
 class Producer:
     """Sends records to a store's topics in batches. Created by `Store.producer`; thread-safe.
 
+    No group of this process stores its progress before the earlier sends are stored, unless `acks` is 0. So a loop that
+    reads from a group and sends needs no `flush`.
+
     Methods raise `ClosedError` once the producer is closed.
 
     Attributes:
@@ -152,6 +160,7 @@ class Producer:
         hooks: CommitHooks | None = None,
     ) -> None:
         self._hooks = hooks or CommitHooks(self._linger_from_now, self._commit_sealed, self._wait_for_memory)
+        self._is_async = hooks is not None
         self._handle = handle
         self._backend = handle.backend
         self._writer = handle.backend.writer(settings)
@@ -376,9 +385,17 @@ class Producer:
                 batch = PendingBatch(self._queue, partial(self._deliver, buffer), buffer.topic, partition, expires)
                 batch.is_done = not self._waits_for_acks
                 batch.is_scheduled = batches is buffer.scheduled
-                batches[partition] = batch
                 self._open_batches[batch] = buffer
+                self._hold_back_groups(buffer, batch)
+                batches[partition] = batch  # last: from now on, threads add records without the lock
         return batch
+
+    def _hold_back_groups(self, buffer: _Buffer, batch: PendingBatch) -> None:
+        """Keep the groups of this process from storing any later progress until a new batch is stored."""
+        if self._waits_for_acks:
+            sender = None if self._is_async else threading.get_ident()
+            batch.send = BatchSend(batch, self._backend, partial(self._seal, buffer, batch), sender)
+            unstored_sends.add(batch.send)
 
     @lifecycle.call
     def _was_counted(self, batch: PendingBatch, token: object) -> bool:
@@ -412,6 +429,8 @@ class Producer:
             buffer.sticky = buffer.encoder.next_keyless_partition()
         if batch.count:
             self._queue.add([batch])
+        else:
+            batch.set_outcome()
 
     def _seal_all(self) -> None:
         with self._queue.lock:
@@ -532,7 +551,15 @@ class Producer:
                     batch.size = run.size
                     batch.is_done = not self._waits_for_acks
                     batches.append(batch)
-            self._queue.add(batches)
+            try:
+                for batch in batches:
+                    self._hold_back_groups(buffer, batch)
+                self._queue.add(batches)
+            except BaseException:  # Ctrl-C: a batch that was not queued would never have an outcome
+                unstored_sends.remove(
+                    [batch.send for batch in batches if batch.send and batch.queued_size == NOT_QUEUED]
+                )
+                raise
         return batches
 
     # Transactions
@@ -715,6 +742,10 @@ class Producer:
         self._writer.close()
         failures = tuple(failure for batch in self._queue.failed for failure in batch.failures())
         if failures:
+            for batch in self._queue.failed:
+                if batch.send is not None:
+                    batch.send.mark_raised_by_close()
+
             shown = "; ".join(dict.fromkeys(str(error) for _, error in failures[:SHOWN_FAILURES]))
             # After a failed flush, the records are in the journal, and a later flush publishes them.
             unknown = sum(isinstance(error, OutcomeUnknownError | StoreFailedError) for _, error in failures)

@@ -50,6 +50,10 @@ class ShareGroup(Generic[K, V]):
     accepts the previous one. Exiting the block, with or without an exception, releases the in-flight records. Each
     record is delivered at least once, in no particular order.
 
+    No record is acknowledged before the earlier sends of this process's producers are stored. If such a send fails, and
+    the program does not take the error from it, reading, committing and closing raise `DeliveryError`. Those records
+    are then delivered again.
+
     One thread at a time may request records. Any thread may acknowledge them, or call `commit` and `stop`.
 
     Attributes:
@@ -81,11 +85,12 @@ class ShareGroup(Generic[K, V]):
     def __enter__(self) -> Self:
         self._check_open()
         if not self._is_entered:
-            self._acquisitions.member.join()
+            self._acquisitions.join()
             self._is_entered = True
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._acquisitions.sends.is_exit_clean = error is None
         with noted_on(error, "leaving the share group"):
             self.close()
 
@@ -233,6 +238,7 @@ class ShareGroup(Generic[K, V]):
                     reading.is_over = True
                     self._acquisitions.is_stopped = False
                     self._acquisitions.in_time(self._acquisitions.return_ready, deadline)
+                    self._acquisitions.sends.check()
                     return None
                 self._checked_acquisitions()
             return record

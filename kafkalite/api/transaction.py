@@ -35,6 +35,7 @@ from kafkalite.common.offsets import check_offsets
 from kafkalite.common.operation import Append, Cancellation, Expectation, Priority
 from kafkalite.common.scheduled import SUFFIX, new_id
 from kafkalite.common.topic_state import TopicState
+from kafkalite.common.unstored_sends import temporary_barrier
 from kafkalite.config import MIB
 from kafkalite.errors import (
     ConfigError,
@@ -769,6 +770,9 @@ class Transaction:
         try:
             if self._group is not None:
                 commit.member_offsets = calls.within(deadline, self._group._transaction_offsets)
+            if self._group_offsets:
+                with temporary_barrier("the transaction") as sends:
+                    calls.within(deadline, sends.flush)
             commit.appends = self._batches.appends(self._writer.codec)
             commit.expectations, commit.group_offsets = self._expectations, self._group_offsets
             for view in self._views.values():

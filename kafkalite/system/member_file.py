@@ -11,7 +11,11 @@ learns whether the member is alive. A pid is never trusted. The file, in words o
     3  is passive       1: partitions can be taken from this member without calling it first
     4  in flight        log id of the partition whose records are being delivered; 0: none
     5  scratch          written for a partition that has no cell
-    6  cells            log id, and confirmed position: the member has processed all records before that offset
+    6  is limited       1: the member's process has sends that are not stored, so the limits in the cells apply
+    7  cells            three words for each partition:
+                        its log id
+                        the confirmed position: the member has processed all records before that offset
+                        the limit: the sends for all records before that offset are stored (`common.unstored_sends`)
 
 Each word is written by one store, so SIGKILL leaves it old or new. The member keeps a cell for each partition that it
 has ever owned. A reader of a cell checks in the group which member owns the partition now. The file grows and never
@@ -30,7 +34,11 @@ from kafkalite.system import clock, disk
 from kafkalite.system.locks import FIRST_BYTE, FIRST_MEMBER, ProcessLock
 
 DIRECTORY: Final = "members"
-HEARTBEAT, TIMEOUT, DEADLINE, PASSIVE, IN_FLIGHT, SCRATCH, CELLS = range(7)
+HEARTBEAT, TIMEOUT, DEADLINE, PASSIVE, IN_FLIGHT, SCRATCH, LIMITED, CELLS = range(8)
+CELL_WORDS: Final = 3
+LOG_ID, POSITION, LIMIT = range(CELL_WORDS)
+NO_POSITIONS: Final = b""
+"""A limit that lets nothing be committed."""
 PAGE: Final = 4096
 MAX_TIMEOUT_MS: Final = 2**40
 LOCK_TIMEOUT: Final = 10.0
@@ -56,12 +64,12 @@ class MemberFile:
     def keep(self, positions: Mapping[int, int]) -> None:
         """Write the confirmed positions of these partitions, by log id."""
         for log_id in positions.keys() - self._cell_indexes.keys():
-            index = CELLS + 2 * len(self._cell_indexes) + 1
-            if index >= len(self.words):
-                self.words = self._files.map(self.name, 8 * (index + 2 * len(positions)))
-            self.words[index] = positions[log_id]
-            self.words[index - 1] = log_id
-            self._cell_indexes[log_id] = index
+            cell = CELLS + CELL_WORDS * len(self._cell_indexes)
+            if cell + CELL_WORDS > len(self.words):
+                self.words = self._files.map(self.name, 8 * (cell + CELL_WORDS * len(positions)))
+            self.words[cell + POSITION] = positions[log_id]
+            self.words[cell + LOG_ID] = log_id
+            self._cell_indexes[log_id] = cell + POSITION
         for log_id, position in positions.items():
             self.words[self._cell_indexes[log_id]] = position
 
@@ -77,9 +85,9 @@ class MemberFile:
 
     def clear(self, logs: Container[int]) -> None:
         """Reset the positions of these partitions to 0, which confirms nothing. Any process may, under WRITE."""
-        for index in range(CELLS, len(self.words) - 1, 2):
-            if self.words[index] in logs:
-                self.words[index + 1] = 0
+        for cell in range(CELLS, len(self.words) - POSITION, CELL_WORDS):
+            if self.words[cell + LOG_ID] in logs:
+                self.words[cell + POSITION] = 0
 
     def begin(self, log_id: int, offset: int) -> None:
         """Record that this partition's records are being delivered, starting at this offset."""
@@ -97,10 +105,45 @@ class MemberFile:
 
     def confirmed(self) -> dict[int, int]:
         """Return the confirmed positions by log id, including partitions that other members now own."""
+        return self._by_log_id(POSITION)
+
+    def committable(self) -> dict[int, int]:
+        """Return the confirmed positions as far as their sends are stored."""
+        # A limit is set before the positions pass it, so the positions must be read first.
+        positions = self.confirmed()
+        if not self.is_limited():
+            return positions
+        limits = self._by_log_id(LIMIT)
+        return {log_id: min(position, limits[log_id]) for log_id, position in positions.items() if limits.get(log_id)}
+
+    def _by_log_id(self, field: int) -> dict[int, int]:
         words = self.words.tolist()  # atomic with respect to this process's other threads
-        found = dict(zip(words[CELLS::2], words[CELLS + 1 :: 2], strict=False))
-        found.pop(0, None)
-        return found
+        log_ids = words[CELLS + LOG_ID :: CELL_WORDS]
+        values = dict(zip(log_ids, words[CELLS + field :: CELL_WORDS], strict=False))
+        values.pop(0, None)  # the unused cells
+        return values
+
+    def copy_positions(self) -> bytes:
+        """Return the confirmed positions in the form that `set_limit` takes. This runs for each batch of a producer."""
+        return self._column(POSITION).tobytes()
+
+    def set_limit(self, positions: bytes) -> None:
+        """Let no commit from this file pass these positions. Cells that were added since then commit nothing."""
+        limits = self._column(LIMIT)
+        if limits:
+            limits[:] = memoryview(positions.ljust(limits.nbytes, b"\0")).cast("Q")
+        self.words[LIMITED] = 1
+
+    def remove_limit(self) -> None:
+        self.words[LIMITED] = 0
+
+    def is_limited(self) -> bool:
+        return bool(self.words[LIMITED])
+
+    def _column(self, field: int) -> memoryview:
+        """Return a view of one word of each cell. Only the owner knows how many cells there are."""
+        end = CELLS + CELL_WORDS * len(self._cell_indexes)
+        return self.words[CELLS + field : end : CELL_WORDS]
 
 
 class MemberFiles:

@@ -54,7 +54,7 @@ def run(
         workers.run(
             group, _handle if concurrency == 1 else _handle_in_thread, concurrency=concurrency,
             lifespan=partial(_lifespan, start_worker, concurrency), until=end.is_reached if burst else None,
-            name_of=_name_of, on_timeout=partial(_mark_timed_out, tasks), **options,
+            name_of=_name_of, on_timeout=partial(_mark_timed_out, tasks), stores_own_sends=True, **options,
         )  # fmt: skip
     finally:
         stopped.set()

@@ -28,6 +28,7 @@ from weakref import WeakSet
 from msgspec.structs import replace
 
 from kafkalite import Backoff, Defer, KafkaliteError, OffsetConflictError, ShareRecord, Transaction, errors
+from kafkalite.common.unstored_sends import temporary_barrier
 from kafkalite.log import RepeatedLog, log
 from kafkalite.system import clock, descriptors
 from kafkalite.tasks.state import TaskState, error_of, failed, limited, now, seconds_until_due, unblocked, with_error
@@ -261,7 +262,10 @@ class Runner:
         """Call a task, and store its outcome. If its step could not commit, return the reason."""
         context = TaskContext(self.tasks, started.state)
         try:
-            value = _called(call, context)
+            # A finished task never runs again, so what it has sent with a producer must be stored before its result.
+            with temporary_barrier(f"task {context.id}") as sends:
+                value = _called(call, context)
+                sends.flush()
         except BaseException as error:  # noqa: BLE001  (as in Django, `sys.exit()` fails only the task)
             self._check_caught(error)
             is_late = isinstance(error, errors.TaskTimeoutError)

@@ -32,6 +32,7 @@ def checked_handling(
     until: object = None,
     name_of: Callable[[Any], str] | None = None,
     begin: Callable[[], object] | None = None,
+    stores_own_sends: bool = False,
 ) -> Handling:
     """Return how the workers call the handler. Each calls `begin` first. Raises `ConfigError`, `UnsupportedError`."""
     if multiprocessing.current_process().name.startswith(WORKER_NAME):
@@ -61,7 +62,19 @@ def checked_handling(
             "workers instead"
         )
     delays, is_finite = backoff_of(backoff), until is not None
-    return Handling(handler, is_async, concurrency, lifespan, delays, job_timeout, max_jobs, is_finite, name_of, begin)
+    return Handling(
+        handler,
+        is_async,
+        concurrency,
+        lifespan,
+        delays,
+        job_timeout,
+        max_jobs,
+        is_finite,
+        name_of,
+        begin,
+        stores_own_sends,
+    )
 
 
 def check_count(name: str, value: object, maximum: int) -> None:

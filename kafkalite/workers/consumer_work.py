@@ -82,6 +82,7 @@ class ConsumerWork:
         self.group: ConsumerGroup[Any, Any] = ConsumerGroup(
             store, job.group_id, job.subscription, settings, (assigned, revoked, lost), is_worker=True
         )
+        self.sends = self.group._sends
         self.has_dead_letter = settings["dead_letter"] is not None
         self._ends: Ends = None
         """The member's own, which may be later than the pool's."""
@@ -104,6 +105,7 @@ class ConsumerWork:
     def maintain(self) -> None:
         """Apply changes of the group, and resume the partitions whose retries are due."""
         member = self.group._checked_member()
+        self.sends.check()
         member.sync()
         epoch = member.member_id, member.epoch
         is_new = epoch != self._epoch
@@ -255,6 +257,8 @@ class ConsumerWork:
             self._commit(taken, taken.offset + is_finished, "")
 
     def _commit(self, taken: _Taken, offset: int, metadata: str) -> None:
+        if not self.sends.try_flush():
+            return
         with suppress(KafkaliteError):  # a full disk or a rebalance must not stop the work
             member = self.group._checked_member()
             member.commit({taken.partition: offset}, {taken.partition: metadata}, is_explicit=True)

@@ -64,6 +64,8 @@ class Handling(NamedTuple):
     """Whether the pool has an `until`."""
     name_of: Callable[[Any], str] | None
     begin: Callable[[], object] | None
+    stores_own_sends: bool = False
+    """Whether the handler waits for its sends and deals with their failures, as the runner of tasks does."""
 
     def name(self, record: Record[Any, Any]) -> str:
         """Return what the log calls a record's job."""

@@ -124,6 +124,7 @@ def run(
             the pool is idle, and otherwise every 2 s. Each worker calls `begin()` before it imports the handler, and
             `name_of(record)` for the job's name in the log and the status, of which 250 bytes are kept.
             If `begin` returns a function, that gets the rest of the worker's life as a function to call.
+            `stores_own_sends=True` says that the handler waits for its producers itself, so the group does not.
 
     Returns:
         The final status.

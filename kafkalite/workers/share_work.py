@@ -69,6 +69,7 @@ class ShareWork:
         config = _wait_for_topics(config, store._handle.backend, link, may_wait=not job.handling.is_finite)
         self.group: ShareGroup[Any, Any] = ShareGroup(store, config, is_worker=True)
         self._acquisitions = self.group._acquisitions
+        self.sends = self._acquisitions.sends
         self.has_dead_letter = config.dead_letter is not None
         self._letters_before: int = link.words[LETTERS]
 

@@ -44,7 +44,8 @@ from typing import Any, Final
 
 from kafkalite.api.handle import Handle
 from kafkalite.api.retries import EXPIRES, expires_within
-from kafkalite.errors import ConfigError
+from kafkalite.common.unstored_sends import unstored_sends
+from kafkalite.errors import ConfigError, DeliveryError
 from kafkalite.log import traceback_text
 from kafkalite.noop import always
 from kafkalite.system import background, clock, signals
@@ -278,11 +279,14 @@ class WorkerProcess:
 
     def _call(self, attempt: Attempt) -> None:
         if self._begin(attempt):
+            last_send = unstored_sends.last_number
             try:
                 attempt.outcome = call(self._handling.handler, attempt.record, *self._state)
             except BaseException as error:
                 self._work.abandon(attempt, failure_of(error))
                 raise
+            if attempt.outcome is not Outcome.HANDLED:  # retries and dead letters cover its own sends
+                self._work.sends.forget_failures_after(last_send)
         self._end(attempt)
 
     def _create_task(self, attempt: Attempt) -> None:
@@ -318,12 +322,18 @@ class WorkerProcess:
         link, work = self._link, self._work
         if link.is_stopping:
             return
-        with work.group as group:
-            link.stop_group = group.stop
-            link.send(Ready())
-            while not link.is_stopping and self._calls != self._handling.max_jobs and self._step(start):
-                pass
-            self.finish()
+        try:
+            with work.group as group:
+                if self._handling.stores_own_sends:
+                    work.sends.disable()
+                link.stop_group = group.stop
+                link.send(Ready())
+                while not link.is_stopping and self._calls != self._handling.max_jobs and self._step(start):
+                    pass
+                self.finish()
+        except DeliveryError as error:  # a new worker would fail in the same way, and use up its records' attempts
+            link.fail(str(error))
+            raise
         work.close()
         if not link.is_stopping:
             link.send(Retired() if self._calls == self._handling.max_jobs else Ended())

@@ -269,6 +269,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("tasks.app", "api.store"): "a test must not write to the real store",
     ("console.tasks", "tasks.task_store"): "shows tasks without their application",
     ("contrib.django", "tasks"): "takes the place of `tasks.app`, on the same runner and pool",
+    ("tasks.runner", "common.unstored_sends"): "a result is stored after the sends of its task",
     ("tasks.runner", "system.descriptors"): "its event loop has descriptors",
     ("tasks", "system.loop.threads"): "a wait that can be abandoned, and the threads of `astore`",
     ("backup", "storage"): "ships the journal's bytes, and builds a store from them",

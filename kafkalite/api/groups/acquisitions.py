@@ -6,6 +6,9 @@ The next acquisition writes the pending acknowledgements; without one, the backg
 member acquires as many records as it processes in about `BATCH_SECONDS`, so slow work is shared evenly and fast work
 needs few commits. Ready records that were never delivered return to the group, and that delivery does not count.
 
+An acknowledgement that finishes a record waits for the earlier sends of this process (`common.unstored_sends`). The
+member acquires no records meanwhile.
+
 `_exchanging` lets one thread at a time exchange with the backend: an application thread or the background thread.
 `_lock` briefly guards the collections above, and is acquired second.
 """
@@ -31,6 +34,7 @@ from kafkalite.backend import (
     Source,
 )
 from kafkalite.common import calls
+from kafkalite.common.unstored_sends import POLL_SECONDS, SendBarrier, unstored_sends
 from kafkalite.errors import (
     ClosedError,
     DeserializationError,
@@ -42,9 +46,10 @@ from kafkalite.errors import (
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.log import Outage, rarely
 from kafkalite.model import Record, ShareRecord, TopicPartition
+from kafkalite.noop import never
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.wakeup import Wait
+from kafkalite.system.wakeup import NO_LOGS, Wait
 
 MAX_ACQUIRED: Final = 4096
 MAX_ACQUIRED_BYTES: Final = 4 << 20
@@ -55,6 +60,9 @@ PRIORITY_PREFETCH_SECONDS: Final = 0.08
 """The same for any member with priorities. With the next exchange, an urgent record then waits at most 100 ms."""
 WRITE_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 1.0
+SEND_WAIT_SECONDS: Final = 1.0
+"""The longest single wait for earlier sends. After it, `stop` and a canceled task are noticed."""
+_FINISHING: Final = AcknowledgeType.ACCEPT, AcknowledgeType.REJECT
 
 _new = tuple.__new__
 
@@ -85,6 +93,9 @@ class Acquisitions:
     def __init__(self, backend: Backend, config: ShareConfig, *, is_worker: bool) -> None:
         """`is_worker` means that a pool's supervisor renews the locks."""
         self.member = backend.share_member(config)
+        self.sends = SendBarrier(f"share group {config.group_id!r}")
+        self._last_send = 0
+        """The number of the last send that the pending acknowledgements wait for."""
         self.forks = lifecycle.forks
         self.archived_count = 0
         self.is_stopped = False
@@ -122,6 +133,11 @@ class Acquisitions:
         """Read the clock of the locks. A server keeps running while this machine is suspended."""
         return clock.boot_ms() if self._backend.is_remote else clock.awake_ms()
 
+    def join(self) -> None:
+        """Join the group."""
+        self.member.join()
+        self.sends.open()
+
     def leave(self) -> None:
         """Write the acknowledgements, release the in-flight records, return the ready ones, and leave the group."""
         self._is_closed = True
@@ -131,7 +147,24 @@ class Acquisitions:
                 self._add_pending(item, AcknowledgeType.RELEASE)
             self.in_flight.items.clear()
             self._return_ready()
-        self._exchange(is_last=True)
+
+        try:
+            if self.sends.holds_back(self._last_send):
+                self.sends.flush_before_leaving()
+        finally:
+            self.sends.close()
+            if self.sends.holds_back(self._last_send):
+                self._return_finished()
+            self._exchange(is_last=True)
+
+    def _return_finished(self) -> None:
+        """Have the finished records delivered again, because their sends were not stored. That counts no delivery."""
+        with self._lock:
+            for acknowledgements in self._pending.values():
+                for index, acknowledgement in enumerate(acknowledgements):
+                    if acknowledgement.type in _FINISHING:
+                        acknowledgements[index] = acknowledgement._replace(type=AcknowledgeType.RETURN, message=None)
+            self._last_send = 0
 
     def stop(self) -> None:
         """Stop the running loop. This takes no lock, so a signal handler may call it."""
@@ -168,6 +201,8 @@ class Acquisitions:
 
     def take(self) -> AcquiredRecord | None:
         """Put the next ready record in flight. Skips records whose locks have expired."""
+        if self.sends.failed:
+            self.sends.check()
         now_ms = self._now_ms()
         with self._lock:
             if now_ms >= self._prefetch_end_ms:
@@ -204,7 +239,8 @@ class Acquisitions:
         """Return the ready records to the group, and write the acknowledgements."""
         with self._lock:
             self._return_ready()
-        self._exchange()
+        if self._exchange() is None:
+            self._schedule_write()
 
     def _return_ready(self) -> None:
         """The caller holds `_lock`."""
@@ -233,7 +269,9 @@ class Acquisitions:
 
     def commit(self) -> None:
         """Write the acknowledgements now. Raises `InvalidRecordStateError` for those refused since the last call."""
-        self._exchange()
+        self.sends.check()
+        while self._exchange() is None:
+            self.sends.flush()
         with self._lock:
             refused, self._refused = self._refused, []
         if refused:
@@ -248,6 +286,8 @@ class Acquisitions:
         """Queue an acknowledgement, merged with the previous one if possible. The caller holds `_lock`."""
         if item.error is not None and kind is AcknowledgeType.REJECT:
             message = undecodable(item.error)
+        if kind in _FINISHING:
+            self._last_send = unstored_sends.last_number
         offset, pending = item.record.offset, self._pending.setdefault(item.partition, [])
         if pending and message is None and pending[-1][1:] == (offset - 1, kind, delay_ms, None):
             pending[-1] = _new(Acknowledgement, (pending[-1].first, offset, kind, delay_ms, None))
@@ -266,7 +306,8 @@ class Acquisitions:
         if self._is_closed or not self.is_usable or not self._pending:
             return
         try:
-            self._exchange()
+            if self._exchange(send_timeout=0) is None:  # the background thread has other tasks, and must not wait
+                self._schedule_write()
         except ClosedError:
             return
         except Exception as error:  # noqa: BLE001  (they stay pending; `commit` and `close` raise the error)
@@ -283,10 +324,27 @@ class Acquisitions:
 
     def fetch(self, max_records: int, ends: ShareEnds, deadline: Deadline) -> bool:
         """Acquire records, or wait until there may be some. Return False if there is nothing more to wait for."""
+        if not self._flush_sends(deadline):
+            return not deadline.passed()
+
         found = self.in_time(partial(self._acquire, max_records, ends), deadline)
         if found is None:
             return False
         return found or self.member.wait(ends, deadline, lambda: self.is_stopped or self._is_closed, self.sleep)
+
+    def _flush_sends(self, deadline: Deadline) -> bool:
+        """Wait briefly for the sends that hold back the acknowledgements. Return whether they are stored."""
+        if not self.sends.holds_back(self._last_send):
+            return True
+        if self.sends.try_flush(min(SEND_WAIT_SECONDS, deadline.left()), self._last_send):
+            return True
+
+        self.sends.check()
+        lifecycle.before_waiting()
+        clock.sleep(POLL_SECONDS)  # another thread may be about to take the error of its send
+        if self.sleep is not None and not deadline.passed():
+            self.sleep(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
+        return False
 
     def in_time(self, exchange: Callable[[], bool | None], deadline: Deadline) -> bool | None:
         """Return an exchange's result, or None if a server is late. Abandoning the request would lose all locks."""
@@ -297,17 +355,31 @@ class Acquisitions:
         return None if deadline.passed() else False
 
     def _acquire(self, max_records: int, ends: ShareEnds) -> bool:
-        acquired = self._exchange(max_records, ends).acquired
+        exchange = self._exchange(max_records, ends)
+        if exchange is None:  # another thread has just acknowledged a record, so the caller must try again
+            return True
+        acquired = exchange.acquired
         for topic in {one.fetched.source.topic for one in acquired} if self._backend.is_remote else ():
             with suppress(KafkaliteError):  # a release needs the current retention, and must not block
                 self._backend.topics.recent(topic)
         return bool(acquired)
 
-    def _exchange(self, max_records: int = 0, ends: ShareEnds = None, *, is_last: bool = False) -> Exchange:
+    def _exchange(
+        self,
+        max_records: int = 0,
+        ends: ShareEnds = None,
+        *,
+        is_last: bool = False,
+        send_timeout: float = SEND_WAIT_SECONDS,
+    ) -> Exchange | None:
+        """Write the acknowledgements, and acquire records. Returns None if earlier sends still prevent that."""
+        self.sends.try_flush(send_timeout, self._last_send)
         with self._exchanging:
             if self._is_closed and not is_last:
                 raise ClosedError(f"the share group {self._group_id!r} was closed during this call")
             with self._lock:
+                if self.sends.holds_back(self._last_send):
+                    return None
                 exchange, self._pending = Exchange(self._pending, max_records, ends, is_last), {}
             try:
                 self.member.exchange(exchange)

@@ -20,6 +20,7 @@ from typing import Any, Final
 from kafkalite.api.writing.callbacks import Callbacks
 from kafkalite.api.writing.delivery import PendingBatch
 from kafkalite.backend import Commit, Writer
+from kafkalite.common import calls
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
@@ -168,7 +169,7 @@ class CommitQueue:
         operations = [operation for operation in operations if operation.error is None]
         try:
             if operations:
-                self._writer.commit_all(operations, self._max_block)
+                self._writer.commit_all(operations, min(self._max_block, calls.allowance()))
         except InterruptedCallError:
             raise
         except KafkaliteError as error:

@@ -6,14 +6,16 @@ batch share its outcome: they are committed together, or fail together.
 
 import itertools
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextvars import ContextVar
 from functools import cached_property, partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast, final
 
-from kafkalite.backend import Commit
+from kafkalite.backend import Backend, Commit
 from kafkalite.common.encoder import RawColumns, TopicEncoder
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
+from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records.native import NO_HEADERS
 from kafkalite.log import rarely
@@ -25,6 +27,9 @@ from kafkalite.system.clock import Deadline, check_timeout
 T = TypeVar("T")
 NO_OFFSET: Final = -1
 NOT_QUEUED: Final = -1
+
+is_in_callback: Final = ContextVar("kafkalite.is_in_callback", default=False)
+"""Whether a delivery's callback is running."""
 
 
 class Pending(Protocol):
@@ -137,10 +142,13 @@ class Delivery(Generic[T]):
         """
 
         def call() -> None:
+            outer = is_in_callback.set(True)
             try:
                 fn(self)
             except Exception:  # noqa: BLE001  (a user's callback may raise anything; the others still run)
                 rarely.exception("a delivery's callback failed")
+            finally:
+                is_in_callback.reset(outer)
 
         self._pending.call_back(call)
 
@@ -195,7 +203,7 @@ class PendingBatch:
     __slots__ = (
         "_calls", "_deliver", "_indexes", "_reported", "append", "columns", "count", "error", "expires",
         "has_callbacks", "has_headers", "has_outcome", "is_done", "is_scheduled", "is_sealed", "log_id", "offsets",
-        "operation", "partition", "queue", "queued_size", "rows", "size", "topic",
+        "operation", "partition", "queue", "queued_size", "rows", "send", "size", "topic",
     )  # fmt: skip
 
     def __init__(
@@ -224,6 +232,8 @@ class PendingBatch:
         self.offsets: Sequence[int] = ()
         """The offset of each record, once they are committed and their offsets are known."""
         self.error: BaseException | None = None
+        self.send: BatchSend | None = None
+        """What holds back the groups of this process. None once the batch is stored, and if it holds back none."""
         self._reported: set[int] = set()
         self._indexes: dict[int, int] | None = None
         self._calls: list[Callable[[], None]] | None = None
@@ -270,7 +280,7 @@ class PendingBatch:
 
     def error_of(self, token: object) -> BaseException | None:
         if self.error is not None:
-            self._reported.add(self.index_of(token))
+            self._report([self.index_of(token)])
         return self.error
 
     def outcome_of(self, token: object) -> RecordMetadata:
@@ -288,6 +298,14 @@ class PendingBatch:
         """Set the outcome, and run the functions that wait for it."""
         self.offsets = () if self.is_scheduled else offsets
         self.error = error
+
+        # Groups learn the outcome first: a sender who sees it may ask its group for the next record at once.
+        if self.send is not None and error is not None:
+            unstored_sends.fail(self.send)
+        elif self.send is not None:
+            unstored_sends.remove([self.send])
+            self.send = None
+
         with _outcome_lock:
             self.has_outcome = self.is_done = True
             calls, self._calls = self._calls, None
@@ -308,7 +326,12 @@ class PendingBatch:
 
     def mark_reported(self) -> None:
         """Record that the user has seen the failure of all records."""
-        self._reported.update(range(self.count))
+        self._report(range(self.count))
+
+    def _report(self, indexes: Sequence[int]) -> None:
+        self._reported.update(indexes)
+        if self.send is not None and not is_in_callback.get():  # a callback usually just logs the error
+            self.send.take_errors(indexes)
 
     def is_reported(self) -> bool:
         """Whether the user has seen the failure of every record."""
@@ -316,6 +339,10 @@ class PendingBatch:
 
     def failures(self) -> list[tuple[Record[Any, Any], BaseException]]:
         """Return the failed records that have not been reported to the user, with offset -1."""
+        return self.failures_except(self._reported)
+
+    def failures_except(self, indexes: Container[int]) -> list[tuple[Record[Any, Any], BaseException]]:
+        """Return the failed records, without those at these indexes."""
         if self.error is None:
             return []
         columns = self.sealed_columns()
@@ -323,8 +350,60 @@ class PendingBatch:
         return [
             (Record(name, partition, NO_OFFSET, stamp, key, value, headers), error)
             for index, (stamp, key, value, headers) in enumerate(columns.rows())
-            if index not in self._reported
+            if index not in indexes
         ]
+
+
+class BatchSend:
+    """A producer's batch, as the groups of this process see it: a `Send` of `common.unstored_sends`."""
+
+    __slots__ = ("_backend", "_batch", "_is_raised_by_close", "_sender", "_taken", "stop_lingering")
+
+    def __init__(self, batch: PendingBatch, backend: Backend, seal: Callable[[], None], sender: int | None) -> None:
+        """`sender` is the thread that has opened the batch, or None for an event loop, whose tasks share a thread."""
+        self.stop_lingering = seal
+        self._batch = batch
+        self._backend = backend
+        self._sender = sender
+        self._taken: set[int] = set()
+        """The indexes of the records whose errors the program has taken."""
+        self._is_raised_by_close = False
+
+    @property
+    def destination(self) -> str:
+        return f"topic {self._batch.topic.name!r} of {self._backend.location}"
+
+    def is_abandoned(self) -> bool:
+        return not self._backend.is_open
+
+    def wait(self, deadline: Deadline) -> None:
+        self._batch.wait(deadline)
+
+    def take_errors(self, indexes: Sequence[int]) -> None:
+        """Record that deliveries have given these records' errors to the program."""
+        self._taken.update(indexes)
+        if len(self._taken) == self._batch.count:
+            unstored_sends.alert_members()
+
+    def mark_raised_by_close(self) -> None:
+        """Record that `Producer.close` raises the error. If that tells the sender, other threads' groups continue."""
+        self._is_raised_by_close = self._is_sender()
+        unstored_sends.alert_members()
+
+    def is_error_taken(self) -> bool:
+        if len(self._taken) == self._batch.count:
+            return True
+        return self._is_raised_by_close and not self._is_sender()
+
+    def is_error_ignored(self) -> bool:
+        # Threads may share a batch. Only its first record is known to be the sender's.
+        return self._is_sender() and 0 not in self._taken
+
+    def _is_sender(self) -> bool:
+        return self._sender == threading.get_ident()
+
+    def untaken_failures(self) -> list[tuple[Record[Any, Any], BaseException]]:
+        return self._batch.failures_except(self._taken)
 
 
 _outcome_lock = threading.RLock()

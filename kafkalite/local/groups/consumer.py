@@ -10,6 +10,8 @@ delivered, that is the offset of the in-flight record. These positions are commi
 - by the member, at the end of a loop and when it leaves,
 - by the process that takes a partition from the member, or removes the member after it was killed, in the same step.
 
+None of these commits passes a send of this process that is not stored yet (`common.unstored_sends`).
+
 When the group changes, the heartbeat thread interrupts the delivery. The member applies the change in the next `sync`.
 
 A member writes these positions without a lock, and its partitions may move away and back while it processes one record.
@@ -54,6 +56,7 @@ class LocalMember:
         self._engine = engine
         self._config = config
         self._listener = config.listener
+        self._sends = config.sends
         self._auto_commits: bool = config.settings["enable_auto_commit"]
         self._reset_assignment()
         self._join()
@@ -75,8 +78,19 @@ class LocalMember:
         membership.set_interrupt(self._listener.interrupt)
         heartbeat_service(self._engine).add(membership)
         self.membership = membership
+        self._reset_limit()
         self.member_id, self.owned, self.seek_offsets = membership.member_id, membership.owned, membership.seek_offsets
         self._is_synced = False
+
+    def _reset_limit(self) -> None:
+        """Limit the commits from the member's file, which is new or has positions that may have moved back."""
+        if self._auto_commits:  # otherwise the file has no positions
+            self._sends.limit_file(self.membership.file)
+
+    def _flush_sends(self) -> None:
+        """Lift that limit if possible, so that the next owner of a partition repeats no records."""
+        if self._auto_commits and self.membership.file.is_limited() and self.uncommitted(self.positions):
+            self._sends.try_flush()
 
     def leave(self, *, is_final: bool) -> None:
         heartbeat_service(self._engine).remove(self.membership)
@@ -99,6 +113,7 @@ class LocalMember:
             raise
 
     def _apply(self, membership: Membership) -> None:
+        self._flush_sends()
         epochs = dict.fromkeys(membership.owned, membership.applied_epoch)  # at which each position was current
         while True:
             try:
@@ -122,13 +137,14 @@ class LocalMember:
             if kept := [log_id for log_id, epoch in epochs.items() if epoch != membership.epoch]:
                 self._assignment.catch_up(membership, kept)
             membership.file.keep(self._assignment.positions)
+            self._reset_limit()
         membership.mark_applied()
         self._is_synced = True
 
     def _release(self, membership: Membership, revoked: frozenset[int]) -> None:
         names = self._names(revoked)
         if self._listener.has_on_revoked and names:
-            if self._auto_commits:
+            if self._auto_commits and self._sends.try_flush():
                 offsets = self.uncommitted(self.positions)
                 with contextlib.suppress(FencedMemberError):
                     membership.commit({log_id: offset for log_id, offset in offsets.items() if log_id in revoked})
@@ -184,13 +200,18 @@ class LocalMember:
     def wait(self, ends: Mapping[int, int] | None, deadline: Deadline) -> bool:
         membership = self.membership
         has_partitions = bool(membership.owned) or membership.is_reconciled
-        if (ends is not None and has_partitions and self._assignment.is_at(ends)) or deadline.passed():
+        is_at_end = ends is not None and has_partitions and self._assignment.is_at(ends)
+        if is_at_end:
+            self._flush_sends()
+        if is_at_end or deadline.passed():
             return not self.commit_confirmed() and membership.has_changed()  # no change: a callback is polling
         interest = self._assignment.interest(ends, membership.slot)
 
         def is_ready() -> bool:
             try:
-                if self._listener.is_stopping() or membership.has_changed() or self._assignment.ready(ends) is not None:
+                if self._listener.is_stopping() or self._sends.needs_check:
+                    return True
+                if membership.has_changed() or self._assignment.ready(ends) is not None:
                     return True
                 membership.announced_catalog = max(membership.announced_catalog, self._assignment.catalog)
                 return membership.has_changed()
@@ -242,6 +263,7 @@ class LocalMember:
     def seek(self, partition: int, offset: int) -> None:
         self._assignment.go_to(partition, offset)
         self.membership.record_seek(partition, offset)
+        self._reset_limit()
         if self._auto_commits:  # immediately: `catch_up` would take the group's offset if that is ahead
             with contextlib.suppress(FencedMemberError):  # it was reassigned: the next `sync` notices
                 self.membership.commit({partition: offset})

@@ -39,7 +39,7 @@ from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
-from kafkalite.system.member_file import HEARTBEAT, TIMEOUT, file_name
+from kafkalite.system.member_file import HEARTBEAT, TIMEOUT, MemberFile, file_name
 from kafkalite.system.shared_page import epoch_slot
 
 PROBE_SECONDS: Final = 0.05
@@ -172,7 +172,10 @@ class HeartbeatService:
             member.tick(is_late=is_late)
         if now >= member.commits_at_ms:
             member.commits_at_ms = now + member.settings["auto_commit_interval_ms"]
-            if not member.commit_confirmed():
+            # A member that waits for records has its last positions committed as soon as their sends are stored.
+            file = member.file
+            awaits_sends = member.is_waiting and file.is_limited() and _is_held_back(file)
+            if not member.commit_confirmed() or awaits_sends:
                 member.commits_at_ms = 0
 
     def _refresh(self, member: Membership) -> None:
@@ -284,6 +287,12 @@ class HeartbeatService:
 
 def _peers_at(snapshot: Snapshot, group_id: str, epoch: int) -> tuple[int, set[str]]:
     return epoch if snapshot.version() >= epoch else -1, member_names(snapshot, group_id)
+
+
+def _is_held_back(file: MemberFile) -> bool:
+    """Return whether unstored sends keep any confirmed position from being committed."""
+    committable = file.committable()
+    return any(position > committable.get(log_id, 0) for log_id, position in file.confirmed().items())
 
 
 def _is_idle(member: Membership) -> bool:

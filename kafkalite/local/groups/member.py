@@ -524,7 +524,7 @@ class Membership:
         def select(logs: Container[int]) -> Offsets:
             nonlocal is_current
             is_current = bool(self._applied_page_epoch == self.page.epochs[self.slot])
-            positions = self.file.confirmed() if is_current else {}  # in this order: their update comes first
+            positions = self.file.committable() if is_current else {}  # in this order: their update comes first
             return {log_id: position for log_id, position in self.uncommitted(positions).items() if log_id in logs}
 
         if select(self.owned):  # not those that were deleted

@@ -9,7 +9,8 @@ safe. The step raises the epoch, then reads the member's file. The member marks 
 epoch. Each calls `memory_barrier` in between.
 
 A step that takes a partition from a member also commits the member's confirmed position there, from its file. So no
-confirmed record is repeated, whether the member releases the partition, leaves, or was killed.
+confirmed record is repeated, whether the member releases the partition, leaves, or was killed, unless the sends that
+followed its delivery are not stored yet.
 
 The epoch is raised only under WRITE. An increment in shared memory is a read and a write, so without the lock a
 concurrent step's increment could be lost.
@@ -129,7 +130,7 @@ def confirmed_offset_records(
     """Return the records that commit a member's confirmed positions in these partitions. Requires WRITE."""
     file, encoder = files.find(member_id), OffsetCommits(loaded.group.group_id)
     records: list[KeyedRecord] = []
-    for log_id, offset in file.confirmed().items() if file is not None else ():
+    for log_id, offset in file.committable().items() if file is not None else ():
         owner = loaded.topics.owner(log_id) if log_id in logs else None
         if owner is None:
             continue

@@ -214,7 +214,8 @@ class KafkaMember:
         keys = [(one.topic, one.partition) for one in partitions]
         if not self._is_leaving:
             with suppress(KafkaliteError):  # already reassigned
-                offsets = {key: at for key, at in self._confirmed().items() if key in keys}
+                confirmed = calls.patiently(calls.allowance(), self._confirmed)
+                offsets = {key: at for key, at in confirmed.items() if key in keys}
                 calls.patiently(calls.allowance(), self._commit_existing, offsets)
         self._release(self._config.listener.on_revoked, keys)
 
@@ -559,8 +560,11 @@ class KafkaMember:
         self._commit(offsets, metadata)
 
     def _confirmed(self) -> dict[PartitionKey, int]:
-        """Return the offsets that the member commits without being asked."""
-        return self._pending_starts | (self.uncommitted(self.positions) if self._commits else {})
+        """Return the offsets that the member commits without being asked, after storing the sends before them."""
+        positions = self.uncommitted(self.positions) if self._commits else {}
+        if positions and self._config.sends.try_flush():
+            return self._pending_starts | positions
+        return dict(self._pending_starts)
 
     def _auto_commit(self) -> None:
         """Commit the confirmed positions, if the cluster can do that now."""

@@ -1,0 +1,352 @@
+"""The sends of this process that are not stored yet. A group's progress never passes one of them.
+
+    for record in group:
+        producer.send(enriched, enrich(record.value))
+
+If the group stored its position while the output was still in the producer's buffer, a crash would lose that output. So
+a position or an acknowledgement is stored only after every earlier send of its process, to any store. Kafka Streams has
+the same rule. Producers report their batches here, and each member of a group has a `SendBarrier` that tracks them.
+
+- A local member's positions are in its file, from which other threads and processes commit them. The positions that it
+  had when the oldest unstored batch was opened are a limit in that file. Nothing is flushed for this.
+- Every other commit first calls `flush`, or `try_flush` if it is automatic and can be left to a later one.
+
+A failed send holds the member back until the program has taken the error and then continues (`check`). If the program
+does not take it, the member raises `DeliveryError` from then on, and its successor gets the input again.
+"""
+
+import math
+import threading
+import weakref
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final, Protocol
+
+from kafkalite.common import calls
+from kafkalite.errors import DeliveryError, KafkaliteError, KafkaTimeoutError
+from kafkalite.log import rarely
+from kafkalite.model import Record
+from kafkalite.system import background, clock, lifecycle
+from kafkalite.system.clock import Deadline
+from kafkalite.system.member_file import NO_POSITIONS, MemberFile
+
+FLUSH_SECONDS: Final = 30.0
+"""How long a commit without a timeout of its own waits for earlier sends."""
+AUTOMATIC_FLUSH_SECONDS: Final = 5.0
+"""The same for an automatic commit or a rebalance, which continues without committing after that."""
+ERROR_GRACE_SECONDS: Final = 10.0
+"""How long another thread or task has to take the error of its failed send, before a group raises it."""
+POLL_SECONDS: Final = 0.005
+
+
+class Send(Protocol):
+    """Records on their way to a store: usually a producer's batch."""
+
+    @property
+    def destination(self) -> str:
+        """The topic and the store, for messages."""
+
+    def is_abandoned(self) -> bool:
+        """Return whether nothing works on these records anymore, because their store or event loop has stopped."""
+
+    def stop_lingering(self) -> None:
+        """Make the records ready for a commit, without waiting for it."""
+
+    def wait(self, deadline: Deadline) -> None:
+        """Work on the commit, or wait for it. This may return before the records have an outcome."""
+
+
+class FailedSend(Send, Protocol):
+    """A batch whose commit has failed."""
+
+    def is_error_taken(self) -> bool:
+        """Return whether the program has received the error of every record."""
+
+    def is_error_ignored(self) -> bool:
+        """Return whether the calling thread is known to have sent a record whose error it has not taken."""
+
+    def untaken_failures(self) -> list[tuple[Record[Any, Any], BaseException]]:
+        """Return the records whose errors the program has not taken."""
+
+
+class UnstoredSends:
+    """The process's sends that have no outcome yet, and the barriers to tell about them."""
+
+    def __init__(self) -> None:
+        self.last_number = 0
+        """The number of the newest send. Sends are numbered in the order in which they were opened."""
+        self._reset()
+        lifecycle.reset_in_child(self._reset)
+
+    def _reset(self) -> None:
+        self.lock = threading.RLock()
+        """Guards this object and all barriers. Its holder takes no other lock, and never waits."""
+        self.numbers: dict[Send, int] = {}
+        self.barriers: list[weakref.ref[SendBarrier]] = []
+        """Replaced, and never changed in place, so that a finalizer may close a barrier during a loop over them."""
+
+    def add(self, send: Send) -> None:
+        """Register a send. A batch must be registered before any thread can add a record to it."""
+        with self.lock:
+            self.last_number += 1
+            self.numbers[send] = self.last_number
+            for reference in self.barriers:
+                if (barrier := reference()) is not None:
+                    barrier.add(send, self.last_number)
+
+    def remove(self, sends: Sequence[Send]) -> None:
+        """Forget sends that are stored or empty. Repeating this is harmless."""
+        with self.lock:
+            for reference in self.barriers:
+                if (barrier := reference()) is not None:
+                    barrier.remove(sends)
+            for send in sends:
+                self.numbers.pop(send, None)
+
+    def fail(self, send: FailedSend) -> None:
+        """Leave a failed send to the barriers that exist now. It does not concern members that join later."""
+        with self.lock:
+            for reference in self.barriers:
+                if (barrier := reference()) is not None:
+                    barrier.mark_failed(send)
+            self.numbers.pop(send, None)
+
+        if self.barriers:
+            self.alert_members()
+            background.after(ERROR_GRACE_SECONDS, self.alert_members)
+
+    def alert_members(self) -> None:
+        """Have the members with failed sends call `check` before their next record, even if they are waiting."""
+        for reference in self.barriers:
+            if (barrier := reference()) is not None and barrier.failed:
+                barrier.alert()
+
+
+unstored_sends: Final = UnstoredSends()
+
+
+class SendBarrier:
+    """Keeps the progress of one member behind the sends of its process, from `open` to `close`.
+
+    Never flush under WRITE, in the heartbeat thread or in an event loop. `check` does not wait.
+    """
+
+    def __init__(self, owner: str) -> None:
+        """Messages call the member `owner`, as in "group 'billing'"."""
+        self.failed: dict[FailedSend, Deadline] = {}
+        """The failed sends that hold the member back, each with the end of its grace period."""
+        self.needs_check = False
+        """Whether a failed send has appeared or changed since the last `check`."""
+        self.is_exit_clean = False
+        """Whether the member's block has ended without an exception. A plain `close()` cannot tell."""
+        self._owner = owner
+        self._sends: OrderedDict[Send, tuple[int, bytes]] = OrderedDict()
+        """The unstored and failed sends, oldest first: each one's number, and the positions when it was opened."""
+        self._file: MemberFile | None = None
+        self._wake: weakref.WeakMethod[Callable[[], None]] | None = None
+        self._error: DeliveryError | None = None
+
+    def open(self, wake: Callable[[], None] | None = None) -> None:
+        """Start tracking sends. Any thread may call the bound method `wake`, to make the member call `check`."""
+        if wake is not None:
+            self._wake = weakref.WeakMethod(wake)
+        self.is_exit_clean = False
+        self._error = None
+        self._forget(list(self._sends))  # those of an earlier membership
+
+        with unstored_sends.lock:
+            unstored_sends.barriers = [*unstored_sends.barriers, weakref.ref(self)]
+            for send, number in list(unstored_sends.numbers.items()):
+                if not send.is_abandoned():
+                    self.add(send, number)
+
+    def close(self) -> None:
+        """Stop tracking sends. A limit stays in the member's file."""
+        with unstored_sends.lock:
+            unstored_sends.barriers = [other for other in unstored_sends.barriers if other() not in (self, None)]
+            self._file = None
+
+    def disable(self) -> None:
+        """Hold back nothing from now on, because the application waits for its sends itself."""
+        with unstored_sends.lock:
+            self._forget(list(self._sends))
+            self.close()
+
+    # Called by `UnstoredSends`. All but `alert` require its lock.
+
+    def add(self, send: Send, number: int) -> None:
+        positions = NO_POSITIONS if self._file is None else self._file.copy_positions()
+        self._sends[send] = number, positions
+        # The file's flag decides, rather than the number of sends, because Ctrl-C may have interrupted an earlier call.
+        if self._file is not None and not self._file.is_limited():
+            self._write_limit()
+
+    def remove(self, sends: Iterable[Send]) -> None:
+        for send in sends:
+            self._sends.pop(send, None)
+        self._write_limit()
+
+    def mark_failed(self, send: FailedSend) -> None:
+        if send in self._sends:
+            self.failed.setdefault(send, Deadline(ERROR_GRACE_SECONDS))
+
+    def alert(self) -> None:
+        self.needs_check = True
+        if self._wake is not None and (wake := self._wake()) is not None:
+            with suppress(KafkaliteError, ValueError):  # another thread is closing the member's store and its maps
+                wake()
+
+    # The limit in a local member's file
+
+    def limit_file(self, file: MemberFile) -> None:
+        """Keep the limit in this file. Call this again whenever the member's positions may have moved back.
+
+        A batch that is open now can receive the output of the earlier positions, which its limit would not cover. So
+        nothing more is committed from the file until the current sends are stored.
+        """
+        with unstored_sends.lock:
+            self._file = file
+            for send, (number, _) in list(self._sends.items()):
+                self._sends[send] = number, NO_POSITIONS
+            self._write_limit()
+
+    def _write_limit(self) -> None:
+        if self._file is None:
+            return
+        if self._sends:
+            _, positions = next(iter(self._sends.values()))
+            self._file.set_limit(positions)
+        else:
+            self._file.remove_limit()
+
+    # Failed sends
+
+    def check(self) -> None:
+        """Forget the failures that the program has taken, now that it continues. Raises `DeliveryError` for others.
+
+        A failure that another thread may still take raises nothing yet, and continues to hold the member back.
+        """
+        self.needs_check = False
+        if not self.failed:
+            return
+        if self._error is None:
+            self._forget([send for send in list(self.failed) if send.is_error_taken()])
+        self._raise_ignored_failures()
+
+    def forget_failures_after(self, number: int) -> None:
+        """Forget the failures of the sends after this one, because the work that made them has failed as a whole."""
+        if self._error is None and unstored_sends.last_number > number:
+            self.try_flush()
+            self._forget([send for send in list(self.failed) if self._sends[send][0] > number])
+
+    def _forget(self, sends: Sequence[Send]) -> None:
+        with unstored_sends.lock:
+            self.remove(sends)
+            self.failed = {send: grace_period for send, grace_period in self.failed.items() if send in self._sends}
+
+    def _raise_ignored_failures(self) -> None:
+        self._error = self._error or self._error_for_ignored_failures()
+        if self._error is not None:
+            raise DeliveryError(str(self._error), self._error.failures)
+
+    def _error_for_ignored_failures(self) -> DeliveryError | None:
+        ignored = [
+            send
+            for send, grace_period in self.failed.copy().items()
+            if not send.is_error_taken() and (send.is_error_ignored() or grace_period.passed())
+        ]
+        failures = tuple(failure for send in ignored for failure in send.untaken_failures())
+        if not failures:
+            return None
+
+        _, cause = failures[0]
+        return DeliveryError(
+            f"{self._owner} cannot continue, because a send to {ignored[0].destination} has failed ({cause}). No "
+            "progress was stored after that send: fix the cause and restart the consumer, which then gets those "
+            "records again. To continue despite a failed send, first take its error with result() or exception() of "
+            "its delivery, outside a callback",
+            failures,
+        )
+
+    # Flushing
+
+    def flush(self) -> None:
+        """Store the sends so far, for a commit that the program has asked for. The current call's timeout applies.
+
+        Raises `DeliveryError` or `KafkaTimeoutError` if the commit must not be made.
+        """
+        if not self._sends:
+            return
+        sends = self._sends_up_to(math.inf)
+        allowance = calls.allowance()
+        deadline = Deadline(FLUSH_SECONDS if allowance == math.inf else allowance)
+        self.check()
+        self._wait_for_outcomes(sends, deadline)
+
+        self.check()
+        while untaken := [send for send in sends if send in self.failed]:
+            if deadline.passed():
+                raise self._timeout_error(untaken[0])
+            clock.sleep(POLL_SECONDS)
+            self.check()
+
+    def try_flush(self, timeout: float = AUTOMATIC_FLUSH_SECONDS, last_number: float = math.inf) -> bool:
+        """Store the sends so far, or those up to a number, for an automatic commit. Return whether it may be made."""
+        if not self._sends:
+            return True
+        sends = self._sends_up_to(last_number)
+        try:
+            self._wait_for_outcomes(sends, Deadline(min(timeout, calls.allowance())))
+        except KafkaTimeoutError as error:
+            if timeout >= calls.GRACE_SECONDS:  # a shorter wait is no sign of trouble
+                rarely.warning("an automatic commit is postponed: %s", error)
+            return False
+        return not any(send in self.failed for send in sends)
+
+    def flush_before_leaving(self) -> None:
+        """Like `flush`. Unless the exit is known to be clean, the error that the program took may be what ends it."""
+        if self._error is not None:  # the program has been told
+            return
+        if self.is_exit_clean:
+            self.flush()
+        else:
+            self._wait_for_outcomes(self._sends_up_to(math.inf), Deadline(FLUSH_SECONDS))
+            self._raise_ignored_failures()
+
+    def holds_back(self, last_number: int) -> bool:
+        """Return whether any send up to this number is unstored or has failed."""
+        if not self._sends:
+            return False
+        return bool(self._sends_up_to(last_number))
+
+    def _sends_up_to(self, last_number: float) -> list[Send]:
+        with unstored_sends.lock:
+            return [send for send, (number, _) in self._sends.items() if number <= last_number]
+
+    def _wait_for_outcomes(self, sends: Sequence[Send], deadline: Deadline) -> None:
+        for send in sends:  # all of them first, so that they share a commit
+            send.stop_lingering()
+
+        for send in sends:
+            while send in unstored_sends.numbers:
+                calls.within(deadline, send.wait, deadline)
+                if deadline.passed() and send in unstored_sends.numbers:
+                    raise self._timeout_error(send)
+
+    def _timeout_error(self, send: Send) -> KafkaTimeoutError:
+        return KafkaTimeoutError(
+            f"the progress of {self._owner} was not stored, because an earlier send to {send.destination} is not "
+            "stored yet: check that store, and try again"
+        )
+
+
+@contextmanager
+def temporary_barrier(owner: str) -> Iterator[SendBarrier]:
+    """Track sends during a block, for progress that belongs to no member."""
+    barrier = SendBarrier(owner)
+    try:
+        barrier.open()
+        yield barrier
+    finally:
+        barrier.close()
