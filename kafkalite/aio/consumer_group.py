@@ -133,10 +133,10 @@ class ConsumerGroup(Generic[K, V]):
 
     def __aiter__(self) -> AsyncIterator[Record[K, V]]:
         """Records without end; waits for new ones. `stop()` ends the iteration."""
-        return self.records(until=None)
+        return self.records()
 
     def records(
-        self, *, until: Literal["end"] | None = "end", max_records: int | None = None, timeout: float | None = None
+        self, *, until: Literal["end"] | None = None, max_records: int | None = None, timeout: float | None = None
     ) -> AsyncIterator[Record[K, V]]:
         """Read records from this member's partitions. Requesting the next record confirms the previous one.
 
@@ -192,14 +192,14 @@ class ConsumerGroup(Generic[K, V]):
         ends = self._sync._ends(until)
         return lambda: ends
 
-    async def poll(self, max_records: int | None = None, timeout: float | None = 1.0) -> list[Record[K, V]]:
+    async def poll(self, timeout: float | None = 1.0, *, max_records: int | None = None) -> list[Record[K, V]]:
         """Fetch the next records, and confirm those returned by the previous call.
 
         If the task is canceled, no record is skipped: the next call returns any that were fetched.
 
         Args:
-            max_records: The maximum number of records to return. `None` uses `max_poll_records`.
             timeout: Seconds to wait for the first record. `None` waits forever.
+            max_records: The maximum number of records to return. `None` uses `max_poll_records`.
 
         Returns:
             Records from a single partition, in order. The list is empty after a timeout or `stop()`.
@@ -211,7 +211,7 @@ class ConsumerGroup(Generic[K, V]):
             ConfigError: An argument is invalid.
         """
         check_timeout(timeout)
-        return await self._take(lambda left: self._sync.poll(max_records, left), timeout)
+        return await self._take(lambda left: self._sync.poll(left, max_records=max_records), timeout)
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T:
         return await self._steps.take(take, timeout, self._put_back)

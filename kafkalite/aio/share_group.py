@@ -126,11 +126,11 @@ class ShareGroup(Generic[K, V]):
     # Requesting records
 
     def __aiter__(self) -> AsyncIterator[ShareRecord[K, V]]:
-        """Iterate over the records, waiting for new ones until `stop` is called. Same as `records(until=None)`."""
-        return self.records(until=None)
+        """Iterate over the records, waiting for new ones until `stop` is called. Same as `records()`."""
+        return self.records()
 
     def records(
-        self, until: Literal["end"] | None = "end", *, max_records: int | None = None, timeout: float | None = None
+        self, until: Literal["end"] | None = None, *, max_records: int | None = None, timeout: float | None = None
     ) -> AsyncIterator[ShareRecord[K, V]]:
         """Iterate over the records as they become available. Requesting the next one accepts the previous one.
 
@@ -155,15 +155,15 @@ class ShareGroup(Generic[K, V]):
         sync.check_reading(until, max_records, timeout)
         return _Records(self, lambda: calls.patiently(timeout, group._reading, until, max_records), timeout)
 
-    async def poll(self, max_records: int = 500, timeout: float | None = 1.0) -> list[ShareRecord[K, V]]:
+    async def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
         """Accept the records of the previous `poll`, and return more.
 
         All returned records are locked from now on, so process them within `acquire_timeout_ms`. A record that was
         delivered before is returned alone.
 
         Args:
-            max_records: The maximum number of records to return (`max.poll.records`).
             timeout: Seconds to wait for the first record. `None` waits forever.
+            max_records: The maximum number of records to return (`max.poll.records`).
 
         Returns:
             The records. The list is empty after the timeout, or after `stop`.
@@ -179,7 +179,7 @@ class ShareGroup(Generic[K, V]):
         """
         group = self._checked_sync()
         check_timeout(timeout)
-        return await self._take(lambda left: group.poll(max_records, left), timeout)
+        return await self._take(lambda left: group.poll(left, max_records=max_records), timeout)
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T:
         return await self._steps.take(take, timeout, self._withdraw)

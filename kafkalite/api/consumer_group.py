@@ -258,10 +258,10 @@ class ConsumerGroup(Generic[K, V]):
 
     def __iter__(self) -> Iterator[Record[K, V]]:
         """All records, without an end; waits while there are none. `stop()` ends it."""
-        return self.records(until=None)
+        return self.records()
 
     def records(
-        self, *, until: Literal["end"] | None = "end", max_records: int | None = None, timeout: float | None = None
+        self, *, until: Literal["end"] | None = None, max_records: int | None = None, timeout: float | None = None
     ) -> Iterator[Record[K, V]]:
         """Read records from this member's partitions. Requesting the next record confirms the previous one.
 
@@ -320,12 +320,12 @@ class ConsumerGroup(Generic[K, V]):
         return iter(lambda: self._next_batch(requester, ends, None, Deadline(timeout)), None)  # survives an error
 
     @lifecycle.resumable
-    def poll(self, max_records: int | None = None, timeout: float | None = 1.0) -> list[Record[K, V]]:
+    def poll(self, timeout: float | None = 1.0, *, max_records: int | None = None) -> list[Record[K, V]]:
         """Fetch the next records, and confirm those returned by the previous call.
 
         Args:
-            max_records: The maximum number of records to return. `None` uses `max_poll_records`.
             timeout: Seconds to wait for the first record. `None` waits forever.
+            max_records: The maximum number of records to return. `None` uses `max_poll_records`.
 
         Returns:
             Records from a single partition, in order. The list is empty after a timeout or `stop()`.

@@ -144,11 +144,11 @@ class ShareGroup(Generic[K, V]):
     # Requesting records
 
     def __iter__(self) -> Iterator[ShareRecord[K, V]]:
-        """Iterate over the records, waiting for new ones until `stop` is called. Same as `records(until=None)`."""
-        return self.records(until=None)
+        """Iterate over the records, waiting for new ones until `stop` is called. Same as `records()`."""
+        return self.records()
 
     def records(
-        self, until: Literal["end"] | None = "end", *, max_records: int | None = None, timeout: float | None = None
+        self, until: Literal["end"] | None = None, *, max_records: int | None = None, timeout: float | None = None
     ) -> Iterator[ShareRecord[K, V]]:
         """Iterate over the records as they become available. Requesting the next one accepts the previous one.
 
@@ -178,15 +178,15 @@ class ShareGroup(Generic[K, V]):
         return IterationState(ends, max_records)
 
     @lifecycle.resumable
-    def poll(self, max_records: int = 500, timeout: float | None = 1.0) -> list[ShareRecord[K, V]]:
+    def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
         """Accept the records of the previous `poll`, and return more.
 
         All returned records are locked from now on, so process them within `acquire_timeout_ms`. A record that was
         delivered before is returned alone.
 
         Args:
-            max_records: The maximum number of records to return (`max.poll.records`).
             timeout: Seconds to wait for the first record. `None` waits forever.
+            max_records: The maximum number of records to return (`max.poll.records`).
 
         Returns:
             The records. The list is empty after the timeout, or after `stop`.

@@ -97,7 +97,7 @@ class Kafkalite(Peer):
 
     def each_job(self) -> Iterator[object]:
         with self.store.share_group("workers", self.topic) as group:
-            while jobs := group.poll(1, timeout=0):
+            while jobs := group.poll(timeout=0, max_records=1):
                 group.accept(jobs[0])
                 group.commit()
                 yield None

@@ -120,7 +120,7 @@ def test_every_reader_uses_it(store: Store, topic: Any) -> None:
     assert in_c(lambda: store.topic("t", key=str, value=str).get("k"))[4:] == ("k", "c", (("h", b"1"),))
     assert len(in_c(lambda: list(topic.tail(2, key=b"k")))) == 2
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
-        for read in (lambda: list(topic.tail()), partial(group.poll, 3), partial(jobs.poll, 3)):
+        for read in (lambda: list(topic.tail()), partial(group.poll, max_records=3), partial(jobs.poll, max_records=3)):
             assert len(in_c(read, "runs")) == 3
 
 

@@ -121,7 +121,7 @@ def test_rejected_share_records(open_store: OpenStore, caplog: pytest.LogCapture
     store = open_store(":memory:")
     store.topic("jobs").append_many([b"job"] * 100)
     with store.share_group("q", "jobs") as queue:
-        for record in queue.records(max_records=100):
+        for record in queue.records(until="end", max_records=100):
             queue.reject(record)
             queue.commit()
     log.end_repeated()

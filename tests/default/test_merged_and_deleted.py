@@ -135,7 +135,7 @@ def test_readers_continue_across_a_merge(store: Store, monkeypatch: pytest.Monke
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as queue:
         readers = [
             (one.offset for one in records)
-            for records in (topic.read(), topic.read(key=b"a"), group.records(), queue.records())
+            for records in (topic.read(), topic.read(key=b"a"), group.records(until="end"), queue.records(until="end"))
         ]
         readers.append(offset for (offset,) in store.sql("SELECT _offset FROM t EMIT CHANGES LIMIT 1200"))
         heads = [list(islice(one, 7)) for one in readers]
@@ -201,7 +201,7 @@ def test_a_share_group_decompresses_a_merged_batch_once(store: Store, monkeypatc
     def work(name: str) -> None:
         with store.share_group(name, name) as queue:
             for _ in range(30):
-                (job,) = queue.poll(1)
+                (job,) = queue.poll(max_records=1)
                 queue.accept(job)
 
     for name in ("merged", "small"):
@@ -220,7 +220,7 @@ def test_a_share_group_acquires_no_more_bytes_after_a_merge(store: Store, monkey
         topic.append(bytes(2000))
     store.compact()
     with store.share_group("g", topic) as queue:
-        for _ in queue.records():
+        for _ in queue.records(until="end"):
             assert queue._acquisitions.next_count() <= 5
 
 

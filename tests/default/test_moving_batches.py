@@ -76,7 +76,7 @@ def consume(store: Store) -> list[bytes | None]:
 
 def share(store: Store) -> list[bytes | None]:
     with store.share_group(next(GROUPS), "t") as group:
-        return values(group.records(timeout=0))
+        return values(group.records(until="end", timeout=0))
 
 
 def fetch(store: Store) -> list[tuple[int, bool] | None]:

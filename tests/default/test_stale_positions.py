@@ -110,7 +110,7 @@ def test_an_overtaken_group_continues_in_asyncio(long: Any) -> None:
     async def consume() -> list[int]:
         seen = []
         async with kafkalite.aio.connect(store.path) as opened, opened.consumer_group("g", "t") as group:
-            async for record in group.records():
+            async for record in group.records(until="end"):
                 seen.append(record.offset)
                 if not record.offset:
                     overtake()
@@ -122,6 +122,6 @@ def test_an_overtaken_group_continues_in_asyncio(long: Any) -> None:
 def test_an_overtaken_share_group_continues(long: Any) -> None:
     store, overtake = long
     with store.share_group("q", ["t"]) as queue:
-        queue.poll(1)
+        queue.poll(max_records=1)
         overtake()
         assert [one.offset for one in queue.records(until="end")][-5:] == [95, 96, 97, 98, 99]

@@ -31,13 +31,13 @@ async def test_group_delivers_each_record_and_commits_confirmed_offsets(path: Pa
         for number in range(30):
             await topic.append(number, partition=number % 3)
         async with store.consumer_group("g", topic) as group:
-            seen = [record.value async for record in group.records()]
+            seen = [record.value async for record in group.records(until="end")]
             assert sorted(group.assignment) == [TopicPartition("t", number) for number in range(3)]
             assert set((await group.lag()).values()) == {0}
             assert list((await group.members()).values()) == [group.assignment]
         assert sorted(seen) == list(range(30))
         async with store.consumer_group("g", [topic]) as group:
-            assert [record async for record in group.records()] == []
+            assert [record async for record in group.records(until="end")] == []
             assert await group.committed() == {TopicPartition("t", number): 10 for number in range(3)}
         assert repr(group) == "<aio.ConsumerGroup 'g', not entered>"
 
@@ -51,7 +51,7 @@ async def test_closing_unmaps_the_members_file_without_a_garbage_collection(path
         async with aio.connect(path) as store:
             await (await store.topic("t")).append_many([b"1", b"2"])
             async with store.consumer_group("g", "t") as group:
-                async for _ in group.records():
+                async for _ in group.records(until="end"):
                     if breaks:
                         break
                 mapped = weakref.ref(membership(group._sync).file.words.obj)
@@ -74,7 +74,7 @@ async def test_break_confirms_nothing_and_commit_includes_the_in_flight_record(p
             assert (await anext(aiter(group))).value == 3  # it was in hand
             await group.commit()
         async with store.consumer_group("g", [topic]) as group:
-            assert [record.value async for record in group.records(max_records=2)] == [4, 5]
+            assert [record.value async for record in group.records(until="end", max_records=2)] == [4, 5]
             assert await group.position() == {ZERO: 6}  # the loop asked for more than `max_records`
             await group.commit({ZERO: 8})
             await group.seek(ZERO, 7)
@@ -95,7 +95,7 @@ async def test_callbacks_of_many_groups_may_all_wait_for_a_commit_at_once(path: 
 
         async def read(group_id: str) -> list[int]:
             async with store.consumer_group(group_id, topic, on_assigned=on_assigned) as group:
-                return [record.value async for record in group.records()]
+                return [record.value async for record in group.records(until="end")]
 
         names = [f"g{number}" for number in range(9)]
         assert await asyncio.gather(*map(read, names)) == [[1]] * 9
@@ -108,8 +108,8 @@ async def test_poll_and_batches_confirm_the_previous_records(path: Path) -> None
         topic = await store.topic("t", value=int)
         await topic.append_many(range(6))
         async with store.consumer_group("g", [topic]) as group:
-            assert [record.value for record in await group.poll(2, timeout=60)] == [0, 1]
-            assert [record.value for record in await group.poll(2, timeout=60)] == [2, 3]
+            assert [record.value for record in await group.poll(timeout=60, max_records=2)] == [0, 1]
+            assert [record.value for record in await group.poll(timeout=60, max_records=2)] == [2, 3]
         async with store.consumer_group("g", [topic]) as group:
             batches = [list(batch.values) async for batch in group.batches(until="end")]
             assert batches == [[2, 3, 4, 5]]
@@ -248,7 +248,7 @@ async def test_leaving_by_an_exception_or_by_cancelling_confirms_nothing(path: P
             await task
         assert seen == [0, 1, 1, 2, 3, 4]
         async with store.consumer_group("g", [topic]) as group:
-            assert [record.value async for record in group.records()] == []  # it had asked for more
+            assert [record.value async for record in group.records(until="end")] == []  # it had asked for more
 
 
 @in_loop
@@ -352,6 +352,6 @@ async def test_patterns_and_unknown_topics(path: Path) -> None:
     async with aio.connect(path) as store:
         await (await store.topic("order-1", value=int)).append(1)
         async with store.consumer_group("g", re.compile("order-.*"), key=str, value=int) as group:
-            assert [record.value async for record in group.records()] == [1]
+            assert [record.value async for record in group.records(until="end")] == [1]
         with pytest.raises(UnknownTopicError):
             await store.consumer_group("g", ["nowhere"]).join()

@@ -76,7 +76,13 @@ async def test_positions_are_those_of_the_call_although_the_index_is_busy(path: 
         async with store.consumer_group("c", topic) as consumer, store.share_group("s", topic) as worker:
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(Context, "can_read_now", lambda _: False)
-                bounded = [topic.read(), topic.read(key=b"k"), store.read(["t"]), consumer.records(), worker.records()]
+                bounded = [
+                    topic.read(),
+                    topic.read(key=b"k"),
+                    store.read(["t"]),
+                    consumer.records(until="end"),
+                    worker.records(until="end"),
+                ]
                 following = [topic.read(key=key, start="latest", until=None) for key in (None, b"k")]
                 following.append(store.read(["t"], start="latest", until=None))
                 batches = topic.batches(start="latest", until=None)

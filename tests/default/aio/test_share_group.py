@@ -37,7 +37,7 @@ async def test_each_record_goes_to_one_member_and_asking_for_more_accepts(path: 
 
         async def work() -> None:
             async with store.share_group("g", [jobs]) as group:
-                async for record in group.records():
+                async for record in group.records(until="end"):
                     assert record.delivery_count == 1
                     seen.append(record.value)
                     await turns(1)
@@ -45,7 +45,7 @@ async def test_each_record_goes_to_one_member_and_asking_for_more_accepts(path: 
         await asyncio.gather(*(work() for _ in range(4)))
         assert sorted(seen) == list(range(200))
         async with store.share_group("g", "jobs") as group:
-            assert [record async for record in group.records()] == []
+            assert [record async for record in group.records(until="end")] == []
             assert await group.lag() == {ZERO: 0, TopicPartition("jobs", 1): 0}
             assert [one["partition"] for one in await group.describe()] == [0, 1]
 
@@ -81,7 +81,7 @@ async def test_in_flight_records_are_released_on_exit(path: Path) -> None:
                     if record.value == 2:
                         raise ZeroDivisionError
         async with store.share_group("g", jobs) as group:
-            found = [(record.value, record.delivery_count) async for record in group.records()]
+            found = [(record.value, record.delivery_count) async for record in group.records(until="end")]
         assert sorted(found) == [(2, 2), (3, 1), (4, 1)]
 
 
@@ -133,7 +133,7 @@ async def test_until_end_waits_for_in_flight_records_of_other_members(path: Path
         await jobs.append_many([1, 2])
         async with store.share_group("g", [jobs]) as first, store.share_group("g", [jobs]) as second:
             taken = [await anext(aiter(first)) for _ in range(1)]
-            rest = asyncio.create_task(_all(second.records()))
+            rest = asyncio.create_task(_all(second.records(until="end")))
             await soon(lambda: sockets(store) != [])
             assert not rest.done()
             first.release(taken[0])
@@ -151,7 +151,7 @@ async def test_limits_of_an_iterator_hold(path: Path) -> None:
         jobs = await store.topic("jobs", value=int)
         await jobs.append_many(range(5))
         async with store.share_group("g", [jobs]) as group:
-            some = group.records(max_records=2)
+            some = group.records(until="end", max_records=2)
             assert await _all(some) == [0, 1]
             assert [record async for record in some] == []
             assert await _all(group.records(until=None, timeout=1e-9)) == [2, 3, 4]  # it looks before it times out
@@ -293,9 +293,9 @@ async def test_closing_the_store_releases_records_and_stops_waiting_tasks(path: 
         await group.poll()
     with kafkalite.connect(path) as again:
         with again.share_group("g", ["jobs"]) as member:
-            assert [record.delivery_count for record in member.records()] == [2]
+            assert [record.delivery_count for record in member.records(until="end")] == [2]
         with again.share_group("other", ["jobs"]) as member:
-            assert list(member.records()) == []
+            assert list(member.records(until="end")) == []
 
 
 @in_loop

@@ -141,7 +141,7 @@ async def test_cancelling_the_block_aborts_and_rewinds_the_group(path: Path) -> 
         source, target = await store.topic("source", value=int), await store.topic("target", value=int)
         await source.append_many(range(3))
         async with store.consumer_group("g", [source], enable_auto_commit=False) as group:
-            records = group.records()
+            records = group.records(until="end")
 
             async def work() -> None:
                 async with producer.transaction(group) as tx:

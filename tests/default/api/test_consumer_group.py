@@ -101,17 +101,17 @@ def test_new_iterator_does_not_confirm_records_of_an_old_one(store: Store, topic
 
 def test_max_records_confirms_its_last_one(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
-        assert offsets(group.records(max_records=3)) == [0, 1, 2]
+        assert offsets(group.records(until="end", max_records=3)) == [0, 1, 2]
         assert group.position() == {FIRST: 3}
-        assert offsets(group.records(max_records=2)) == [3, 4]
+        assert offsets(group.records(until="end", max_records=2)) == [3, 4]
         assert offsets(group.records(until="end", max_records=5)) == [5]
-        assert offsets(group.records(max_records=0)) == []
+        assert offsets(group.records(until="end", max_records=0)) == []
     assert next_offset(store) == 6
 
 
 def test_the_iterator_that_max_records_ended_stays_at_its_end(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
-        records = group.records(max_records=2)
+        records = group.records(until="end", max_records=2)
         assert offsets(records) == [0, 1]
         assert next(records, None) is None
         assert one(group).offset == 2
@@ -119,9 +119,9 @@ def test_the_iterator_that_max_records_ended_stays_at_its_end(store: Store, topi
 
 def test_the_next_poll_confirms_the_one_before(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
-        assert offsets(group.poll(2, timeout=0)) == [0, 1]
+        assert offsets(group.poll(timeout=0, max_records=2)) == [0, 1]
         assert group.position() == {FIRST: 0}
-        assert offsets(group.poll(3, timeout=0)) == [2, 3, 4]
+        assert offsets(group.poll(timeout=0, max_records=3)) == [2, 3, 4]
     assert next_offset(store) == 2
 
 
@@ -134,7 +134,7 @@ def test_an_empty_poll_confirms_as_well(store: Store, topic: Topic[Any, Any]) ->
 
 def test_loop_after_a_poll_redelivers_the_polled_records(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
-        group.poll(4, timeout=0)
+        group.poll(timeout=0, max_records=4)
         assert offsets(group.records(until="end")) == [0, 1, 2, 3, 4, 5]
 
 
@@ -146,7 +146,7 @@ def test_max_poll_records_bounds_a_poll(store: Store, topic: Topic[Any, Any]) ->
 @pytest.mark.parametrize("most", [0, -1, 1.5, True, "2"])
 def test_a_poll_for_no_records_is_refused(store: Store, topic: Topic[Any, Any], most: Any) -> None:
     with store.consumer_group("g", topic) as group, pytest.raises(ConfigError, match="max_records"):
-        group.poll(most)
+        group.poll(max_records=most)
 
 
 @pytest.mark.usefixtures("stored_batches")
@@ -266,7 +266,7 @@ def test_break_after_commit_resumes_at_the_next_record(store: Store, topic: Topi
         one(group)
         group.commit()
         assert one(group).offset == 1
-        group.poll(2, timeout=0)
+        group.poll(timeout=0, max_records=2)
         group.commit()
         assert offsets(group.poll(timeout=0)) == [3, 4, 5]
 
@@ -329,7 +329,7 @@ def test_invalid_offset_is_not_committed(store: Store, topic: Topic[Any, Any], o
 def test_commit_for_an_unassigned_partition_is_refused(store: Store) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic) as one_member, store.consumer_group("g", topic) as other:
-        one_member.poll(1, timeout=0)
+        one_member.poll(timeout=0, max_records=1)
         (foreign,) = other.assignment
         assert foreign not in one_member.assignment
         with pytest.raises(FencedMemberError, match="partition"):
@@ -353,10 +353,10 @@ def test_commit_omits_partitions_that_a_rebalance_has_committed(store: Store) ->
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as member:
         member.pause([FIRST])
-        member.poll(2)
+        member.poll(max_records=2)
         member.resume([FIRST])
         member.pause([SECOND])
-        member.poll(1)
+        member.poll(max_records=1)
         with store.consumer_group("g", topic) as other:
             assert other.position() == {SECOND: 2}
             member.commit()
@@ -368,17 +368,17 @@ def test_commit_does_not_rewind_a_partition_that_returned_unnoticed(store: Store
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as member:
         member.pause([FIRST])
-        member.poll(2)
+        member.poll(max_records=2)
         member.resume([FIRST])
         member.pause([SECOND])
-        member.poll(1)
+        member.poll(max_records=1)
         with store.consumer_group("g", topic) as other:
-            assert offsets(other.records()) == [2, 3, 4, 5]
+            assert offsets(other.records(until="end")) == [2, 3, 4, 5]
         member.commit()
         assert next_offset(store, at=FIRST) == 1
         assert next_offset(store, at=SECOND) == 6
         member.resume([SECOND])
-        assert offsets(member.records()) == [1, 2, 3, 4, 5]
+        assert offsets(member.records(until="end")) == [1, 2, 3, 4, 5]
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
@@ -387,28 +387,28 @@ def test_a_rewind_by_another_member_holds_when_the_partition_comes_back_unseen(
 ) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic) as member:
-        assert len(list(member.records())) == 12
+        assert len(list(member.records(until="end"))) == 12
         with store.consumer_group("g", topic) as other:
             other.seek(SECOND, 2)
         if is_removed:  # as when it is killed: its file still has its old position
             membership(member).remove()
             assert next_offset(store, at=SECOND) == 2
-        assert offsets(member.records()) == [2, 3, 4, 5]
+        assert offsets(member.records(until="end")) == [2, 3, 4, 5]
 
 
 def test_explicit_offsets_do_not_rewind_a_partition_that_returned_unnoticed(store: Store) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as member:
         member.pause([SECOND])
-        member.poll(1)
+        member.poll(max_records=1)
         with store.consumer_group("g", topic) as other:
-            assert offsets(other.records()) == [0, 1, 2, 3, 4, 5]
+            assert offsets(other.records(until="end")) == [0, 1, 2, 3, 4, 5]
         with pytest.raises(FencedMemberError, match="has had another owner, and offset 6"):
             member.commit({FIRST: 1, SECOND: 2})
         assert (next_offset(store, at=FIRST), next_offset(store, at=SECOND)) == (0, 6)
         member.commit({FIRST: 1})
         member.resume([SECOND])
-        assert offsets(member.records()) == [1, 2, 3, 4, 5]
+        assert offsets(member.records(until="end")) == [1, 2, 3, 4, 5]
         member.commit({SECOND: 2})
         assert next_offset(store, at=SECOND) == 2
 
@@ -420,7 +420,7 @@ def test_a_callback_that_polls_repeats_no_record_of_its_loop(store: Store, *, po
     in_callback: list[int] = []
 
     def take_one(group: ConsumerGroup[Any, Any], _: object) -> None:
-        in_callback.extend(offsets(group.poll(1, timeout=0)))
+        in_callback.extend(offsets(group.poll(timeout=0, max_records=1)))
 
     with store.consumer_group("g", topic, on_assigned=take_one) as member:
         other = store.consumer_group("g", topic)
@@ -431,7 +431,9 @@ def test_a_callback_that_polls_repeats_no_record_of_its_loop(store: Store, *, po
         for number in range(6):
             topic.append(b"%d" % number, partition=0)
         found = []
-        for record in itertools.chain.from_iterable(iter(lambda: member.poll(1, timeout=0), [])) if polls else member:
+        for record in (
+            itertools.chain.from_iterable(iter(lambda: member.poll(timeout=0, max_records=1), [])) if polls else member
+        ):
             found.append(record.offset)
             if record.offset == 2:
                 other.close()
@@ -455,35 +457,35 @@ def test_ctrl_c_while_records_are_taken_skips_none(store: Store, step: types.Fun
         try:
             sys.setprofile(interrupt)
             with pytest.raises(KeyboardInterrupt):
-                next(group.records())
+                next(group.records(until="end"))
         finally:
             sys.setprofile(None)
-        assert sorted(offsets(group.records())) == sorted([*range(6)] * 2)
+        assert sorted(offsets(group.records(until="end"))) == sorted([*range(6)] * 2)
 
 
 def test_interrupted_sync_is_repeated(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = filled(store, partitions=2)
     with store.consumer_group("g", topic) as member:
         member.pause([FIRST])
-        member.poll(2)
+        member.poll(max_records=2)
         member.resume([FIRST])
         member.pause([SECOND])
-        member.poll(1)
+        member.poll(max_records=1)
         with store.consumer_group("g", topic) as other:
-            assert offsets(other.records()) == [2, 3, 4, 5]
+            assert offsets(other.records(until="end")) == [2, 3, 4, 5]
         member.resume([SECOND])
         with monkeypatch.context() as patch:
             patch.setattr(Membership, "committed_offsets", Mock(side_effect=StoreBusyError("busy")))
             with pytest.raises(StoreBusyError):
                 member.poll()
-        assert offsets(member.records()) == [1, 2, 3, 4, 5]
+        assert offsets(member.records(until="end")) == [1, 2, 3, 4, 5]
         assert next_offset(store, at=SECOND) == 6
 
 
 def test_rejoined_member_records_its_position_in_its_new_file(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         membership(group).remove()
-        records = group.records()
+        records = group.records(until="end")
         assert [next(records).offset for _ in range(3)] == [0, 1, 2]
         assert membership(group).file.confirmed() == {topic._state.log_ids[0]: 2}
 
@@ -542,7 +544,7 @@ def test_seek_offset_survives_a_joining_member(store: Store, *, commits_itself: 
         group.commit()
         group.seek(FIRST, 2)
         with store.consumer_group("g", topic):
-            assert offsets(group.records(max_records=1)) == [2]
+            assert offsets(group.records(until="end", max_records=1)) == [2]
             assert group.assignment == [FIRST]
 
 
@@ -583,7 +585,7 @@ def test_a_position_beyond_the_end_is_reset(store: Store) -> None:
         group.commit({FIRST: 100})
     topic.append_many([b"x"] * 4)
     with store.consumer_group("g", topic) as group:
-        assert offsets(group.poll(1, timeout=0.1)) == [0]
+        assert offsets(group.poll(timeout=0.1, max_records=1)) == [0]
 
 
 def test_a_position_out_of_range_with_reset_error_raises_each_time(store: Store, topic: Topic[Any, Any]) -> None:
@@ -703,7 +705,7 @@ def test_a_partition_that_was_asked_for_and_left_goes_on_where_it_was(open_store
     for number in range(2):
         topic.append_many(range(10 * number, 10 * number + 5), partition=number)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
-        seen = group.poll(2)
+        seen = group.poll(max_records=2)
         with store.consumer_group("g", topic):
             pass
         while found := group.poll(timeout=0):

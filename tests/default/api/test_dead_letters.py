@@ -27,7 +27,7 @@ def test_the_letters_of_both_kinds_of_groups_are_described(store: kafkalite.Stor
     store.topic("failed")
     store.topic("orders", partitions=2).append_many([b"1", b"{"], partition=1)
     with store.consumer_group("g", store.topic("orders", value=kafkalite.JSON), dead_letter="failed") as group:
-        assert [record.value for record in group.records()] == [1]
+        assert [record.value for record in group.records(until="end")] == [1]
     with store.share_group("s", "orders", dead_letter="failed") as shared:
         shared.reject(shared.poll()[0])
     first, second = kafkalite.dead_letters(store, "failed")

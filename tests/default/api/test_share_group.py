@@ -60,8 +60,8 @@ def test_groups_are_independent_and_start_at_the_first_record(store: Store, jobs
 
 def test_two_members_share_and_none_gets_what_the_other_has(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as first, store.share_group("g", [jobs]) as second:
-        mine = [record.value for record in first.poll(4)]
-        assert [record.value for record in second.poll(100)] == [4, 5, 6, 7, 8, 9]
+        mine = [record.value for record in first.poll(max_records=4)]
+        assert [record.value for record in second.poll(max_records=100)] == [4, 5, 6, 7, 8, 9]
         assert second.poll(timeout=0) == []
         assert mine == [0, 1, 2, 3]
         assert first.poll(timeout=0) == []
@@ -87,7 +87,7 @@ def test_names_are_read_as_bytes(store: Store) -> None:
 
 def test_record_is_a_record_that_carries_its_delivery_count(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
-        [record] = group.poll(1)
+        [record] = group.poll(max_records=1)
     assert isinstance(record, kafkalite.Record)
     assert repr(record).endswith("value=0, headers=(), delivery_count=1)")
     again = pickle.loads(pickle.dumps(record))
@@ -111,7 +111,7 @@ def test_end_of_an_empty_topic(store: Store) -> None:
 
 def test_end_waits_for_in_flight_records_of_other_members(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as slow:
-        [record] = slow.poll(1)
+        [record] = slow.poll(max_records=1)
         seen: list[int] = []
         with store.share_group("g", [jobs]) as fast:
 
@@ -130,15 +130,15 @@ def test_end_waits_for_in_flight_records_of_other_members(store: Store, jobs: To
 
 def test_max_records_accepts_the_last_one_and_leaves_the_rest(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
-        assert [record.value for record in group.records(max_records=3)] == [0, 1, 2]
-        assert [record.value for record in group.records(max_records=3)] == [3, 4, 5]
+        assert [record.value for record in group.records(until="end", max_records=3)] == [0, 1, 2]
+        assert [record.value for record in group.records(until="end", max_records=3)] == [3, 4, 5]
     assert drained(store, jobs) == [(value, 1) for value in range(6, 10)]
 
 
 def test_timeout_ends_the_loop(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
-        assert len(list(group.records(timeout=0))) == 10
-        assert list(group.records(timeout=0.01)) == []
+        assert len(list(group.records(until="end", timeout=0))) == 10
+        assert list(group.records(until="end", timeout=0.01)) == []
         assert group.poll(timeout=0.01) == []
 
 
@@ -179,7 +179,7 @@ def test_record_released_after_the_end_does_not_delay_it(store: Store, jobs: Top
     with store.share_group("g", [jobs]) as group, store.share_group("g", [jobs]) as other:
         records = group.records("end")
         late = jobs.append(10)
-        for record in other.poll(11):
+        for record in other.poll(max_records=11):
             other.release(record) if record.offset == late.offset else other.accept(record)
         other.commit()
         assert list(records) == []
@@ -188,8 +188,8 @@ def test_record_released_after_the_end_does_not_delay_it(store: Store, jobs: Top
 
 def test_poll_accepts_the_one_before_and_leaving_releases_the_last(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
-        assert [record.value for record in group.poll(3)] == [0, 1, 2]
-        assert [record.value for record in group.poll(3)] == [3, 4, 5]
+        assert [record.value for record in group.poll(max_records=3)] == [0, 1, 2]
+        assert [record.value for record in group.poll(max_records=3)] == [3, 4, 5]
     assert drained(store, jobs) == [(3, 2), (4, 2), (5, 2), *((value, 1) for value in range(6, 10))]
 
 
@@ -225,7 +225,7 @@ def test_break_confirms_nothing_and_the_next_loop_gets_it_again(store: Store, jo
                 break
         again = next(iter(group))
         assert (again.value, again.delivery_count) == (4, 1)
-        assert group.poll(2)[0].value == 4
+        assert group.poll(max_records=2)[0].value == 4
     assert drained(store, jobs)[0] == (4, 2)
 
 
@@ -267,7 +267,7 @@ def test_acknowledgements_are_written_in_the_background(
     store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
 ) -> None:
     with store.share_group("g", [jobs]) as group, store.share_group("g", [jobs]) as other:
-        for record in group.poll(10):
+        for record in group.poll(max_records=10):
             group.accept(record)
         manual_clock.advance(0.099)
         assert lag(other) == 10
@@ -288,7 +288,7 @@ def test_released_record_comes_again_and_counts(store: Store, jobs: Topic[bytes,
 
 def test_released_with_a_delay_comes_after_it(store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock) -> None:
     with store.share_group("g", [jobs]) as group:
-        for record in group.records(timeout=0):
+        for record in group.records(until="end", timeout=0):
             if record.value == 3:
                 group.release(record, delay=3600)
         assert lag(group) == 1
@@ -313,7 +313,7 @@ def test_released_by_one_wakes_another(store: Store) -> None:
     topic = store.topic("one", value=int)
     topic.append(7)
     with store.share_group("g", [topic]) as group, store.share_group("g", [topic]) as other:
-        [record] = group.poll(1)
+        [record] = group.poll(max_records=1)
         seen: list[int] = []
         thread = threading.Thread(target=lambda: seen.extend(one.delivery_count for one in other.poll(timeout=60)))
         thread.start()
@@ -351,11 +351,11 @@ def test_bad_arguments_are_named(store: Store, jobs: Topic[bytes, int], argument
     "call",
     [
         lambda group: group.records("start"),
-        lambda group: group.records(max_records=0),
-        lambda group: group.poll(0),
-        lambda group: group.release(group.poll(1)[0], delay=-1),
-        lambda group: group.release(group.poll(1)[0], delay=float("nan")),
-        lambda group: group.release(group.poll(1)[0], delay="1"),
+        lambda group: group.records(until="end", max_records=0),
+        lambda group: group.poll(max_records=0),
+        lambda group: group.release(group.poll(max_records=1)[0], delay=-1),
+        lambda group: group.release(group.poll(max_records=1)[0], delay=float("nan")),
+        lambda group: group.release(group.poll(max_records=1)[0], delay="1"),
     ],
 )
 def test_bad_calls_are_refused(store: Store, jobs: Topic[bytes, int], call: Callable[[Any], Any]) -> None:
@@ -390,7 +390,7 @@ def test_closing_the_store_leaves(open_store: OpenStore, tmp_path: Path) -> None
     jobs.append_many(range(3))
     group = store.share_group("g", [jobs])
     group.__enter__()
-    assert group.poll(1)[0].value == 0
+    assert group.poll(max_records=1)[0].value == 0
     store.close()
     again = open_store(tmp_path / "store")
     assert drained(again, again.topic("jobs", value=int)) == [(0, 2), (1, 1), (2, 1)]
@@ -400,7 +400,7 @@ def test_dropped_member_warns_and_releases_its_lock(
     store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
 ) -> None:
     groups = [store.share_group("g", [jobs])]
-    groups[0].__enter__().poll(1)
+    groups[0].__enter__().poll(max_records=1)
     with pytest.warns(ResourceWarning, match="ShareGroup 'g'"):
         groups.clear()
     manual_clock.jump(31)
@@ -455,7 +455,7 @@ def test_threads_acknowledge_what_one_polled(store: Store) -> None:
     topic = store.topic("jobs", value=int)
     topic.append_many(range(400))
     with store.share_group("g", [topic]) as group:
-        records = group.poll(400)
+        records = group.poll(max_records=400)
         threads = [
             threading.Thread(target=lambda some: [group.accept(one) for one in some], args=(records[number::4],))
             for number in range(4)
@@ -475,7 +475,7 @@ def test_threads_with_members_of_their_own_get_each_record_once(store: Store) ->
 
     def work(mine: list[int]) -> None:
         with store.share_group("g", topic) as group:
-            mine.extend(record.value for record in group.records())
+            mine.extend(record.value for record in group.records(until="end"))
 
     threads = [threading.Thread(target=work, args=(mine,)) for mine in seen]
     for thread in threads:
@@ -511,7 +511,7 @@ def test_end_follows_held_records_before_an_open_transaction(store: Store) -> No
     topic.append(b"held")
     Wire(engine_of(store), native.encode, 5).send(b"open")
     with store.share_group("g", [topic]) as first, store.share_group("g", [topic]) as second:
-        [held] = first.poll(1)
+        [held] = first.poll(max_records=1)
         records = second.records("end")
         background.after(0.1, lambda: first.release(held))  # the clock moves only once `second` waits
         assert [record.value for record in records] == [b"held"]
@@ -527,7 +527,7 @@ def test_returning_prefetched_records_starts_no_further_timer_for_acknowledgemen
     store = open_store(":memory:")
     store.topic("jobs").append_many([b""] * 500)
     with store.share_group("g", "jobs", priority=True) as group:
-        for record in group.records():
+        for record in group.records(until="end"):
             manual_clock.advance(duration := 0.003 if record.offset // 50 % 2 else 0.011)
             seconds += duration
     assert 0 < delays.count(acquisitions.WRITE_SECONDS) <= seconds / acquisitions.WRITE_SECONDS + 2

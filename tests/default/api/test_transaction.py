@@ -363,7 +363,7 @@ def test_an_unknown_outcome_raises_and_the_group_resumes_at_the_right_record(
         raise StoreFailedError("the flush failed")
 
     with store.consumer_group("g", source, **MANUAL) as group:
-        records = group.records()
+        records = group.records(until="end")
         with monkeypatch.context() as patch, pytest.raises(OutcomeUnknownError, match="do not just send it again"):
             with store.transaction(group) as tx:
                 delivery = tx.send(out, next(records).value)
@@ -433,20 +433,20 @@ def test_a_group_that_commits_by_itself_is_refused(store: Store, source: Any) ->
 def test_in_flight_offset_is_committed_with_the_records(store: Store, source: Any) -> None:
     with store.consumer_group("g", source, **MANUAL) as group, store.producer() as producer:
         before = commits(store)
-        for record in group.records(max_records=3):
+        for record in group.records(until="end", max_records=3):
             with producer.transaction(group) as tx:
                 tx.send("out", record.value)
         assert commits(store) == before + 3
         assert list(group.committed().values()) == [3]
     with store.consumer_group("g", source, **MANUAL) as group:
-        assert [record.value for record in group.records(max_records=1)] == [b"3"]
+        assert [record.value for record in group.records(until="end", max_records=1)] == [b"3"]
     assert values(store, "out") == [b"0", b"1", b"2"]
 
 
 def test_an_exception_rewinds_to_before_the_uncommitted_records_in_the_same_loop(store: Store, source: Any) -> None:
     seen, fails = [], [b"2", b"2", b"7"]
     with store.consumer_group("g", source, **MANUAL) as group, store.producer() as producer:
-        for record in group.records():
+        for record in group.records(until="end"):
             seen.append(record.value)
             try:
                 with producer.transaction(group) as tx:
@@ -463,8 +463,8 @@ def test_an_exception_rewinds_to_before_the_uncommitted_records_in_the_same_loop
 def test_several_records_in_one_transaction_come_again_after_an_abort(store: Store, source: Any, how: str) -> None:
     def take(group: Any) -> list[bytes]:
         if how == "records":
-            return [record.value for record in group.records(max_records=4)]
-        found = group.poll(4) if how == "poll" else next(group.batches())
+            return [record.value for record in group.records(until="end", max_records=4)]
+        found = group.poll(max_records=4) if how == "poll" else next(group.batches())
         return [record.value for record in found]
 
     with store.consumer_group("g", source, **MANUAL) as group:
@@ -474,20 +474,20 @@ def test_several_records_in_one_transaction_come_again_after_an_abort(store: Sto
         with store.transaction(group) as tx:
             assert take(group) == first
             tx.send_many("out", first)
-        rest = [record.value for record in group.records()]
+        rest = [record.value for record in group.records(until="end")]
     assert first + rest == [b"%d" % number for number in range(10)]
     assert values(store, "out") == first
 
 
 def test_abort_after_a_seek_rewinds_to_the_seek_offset(store: Store, source: Any) -> None:
     with store.consumer_group("g", source, **MANUAL) as group:
-        list(group.records())
+        list(group.records(until="end"))
         group.commit()
         (partition,) = group.assignment
         group.seek(partition, 2)
         for how, first, committed in (("abort", 2, 10), ("commit", 2, 5), ("abort", 5, 5)):
             with store.transaction(group) as tx:
-                assert [record.offset for record in group.poll(3)] == [first, first + 1, first + 2]
+                assert [record.offset for record in group.poll(max_records=3)] == [first, first + 1, first + 2]
                 group.committed()  # only looks
                 getattr(tx, how)()
             assert group.committed() == {partition: committed}
@@ -506,7 +506,7 @@ def test_no_partition_is_revoked_during_a_transaction(store: Store) -> None:
     store.topic("out")
     with store.consumer_group("g", source, **MANUAL) as first:
         with store.transaction(first) as tx:
-            records = first.records()
+            records = first.records(until="end")
             tx.send("out", next(records).value)
             with store.consumer_group("g", source, **MANUAL) as second:
                 assert second.poll(timeout=0.2) == []
@@ -527,7 +527,7 @@ def test_member_without_partitions_accepts_an_assignment_during_a_transaction(st
         source.append_many([b"%d" % number] * 3, partition=number)
     store.topic("out")
     with store.consumer_group("g", source, **MANUAL) as first:
-        assert len(first.poll(1)) == 1
+        assert len(first.poll(max_records=1)) == 1
         with store.consumer_group("g", source, **MANUAL) as second:
             with store.transaction(second) as tx:
                 assert second.assignment == []
@@ -542,37 +542,37 @@ def test_member_without_partitions_accepts_an_assignment_during_a_transaction(st
 def test_a_member_that_was_removed_meanwhile_commits_nothing(store: Store, source: Any) -> None:
     with store.consumer_group("g", source, **MANUAL) as group:
         with pytest.raises(FencedMemberError), store.transaction(group) as tx:
-            tx.send("out", next(group.records()).value)
+            tx.send("out", next(group.records(until="end")).value)
             membership(group).remove()
         assert values(store, "out") == []
         with store.transaction(group) as tx:
-            tx.send("out", next(group.records()).value)
+            tx.send("out", next(group.records(until="end")).value)
     assert values(store, "out") == [b"0"]
 
 
 def test_a_member_that_joined_again_within_the_transaction_commits_nothing(store: Store, source: Any) -> None:
     with store.consumer_group("g", source, **MANUAL) as group:
         with pytest.raises(FencedMemberError, match="was removed from group"), store.transaction(group) as tx:
-            tx.send("out", next(group.records()).value)
+            tx.send("out", next(group.records(until="end")).value)
             membership(group).remove()
-            tx.send("out", next(group.records()).value)
+            tx.send("out", next(group.records(until="end")).value)
         with store.transaction(group) as tx:
-            tx.send_many("out", [record.value for record in group.records()])
+            tx.send_many("out", [record.value for record in group.records(until="end")])
     assert values(store, "out") == [b"%d" % number for number in range(10)]
 
 
 def test_a_commit_that_conflicts_rewinds_the_group(store: Store, source: Any) -> None:
     with store.consumer_group("g", source, **MANUAL) as group:
         with pytest.raises(OffsetConflictError), store.transaction(group) as tx:
-            tx.send("out", next(group.records()).value, expected_end_offset=5)
-        assert next(group.records()).value == b"0"
+            tx.send("out", next(group.records(until="end")).value, expected_end_offset=5)
+        assert next(group.records(until="end")).value == b"0"
 
 
 def test_leaving_the_group_within_the_transaction_fails_its_commit(store: Store, source: Any) -> None:
     group = store.consumer_group("g", source, **MANUAL)
     group.join()
     with pytest.raises(ClosedError), store.transaction(group) as tx:
-        tx.send("out", next(group.records()).value)
+        tx.send("out", next(group.records(until="end")).value)
         group.close()
     assert values(store, "out") == []
 

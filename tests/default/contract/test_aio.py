@@ -47,7 +47,7 @@ def test_tasks_produce_and_consume_in_order(target: str) -> None:
             assert len([record async for record in topic.read(until=None, timeout=0.01)]) == 50
             assert [tuple(row) async for row in await store.sql("SELECT count(*) FROM t")] == [(50,)]
             async with store.consumer_group("tasks", topic) as group:
-                assert [record.value async for record in group.records()] == values
+                assert [record.value async for record in group.records(until="end")] == values
                 waiting = asyncio.ensure_future(group.poll(timeout=None))
                 await asyncio.sleep(0)
                 waiting.cancel()

@@ -218,7 +218,7 @@ def test_calls_on_a_producer_and_a_transaction(store: kafkalite.Store, names: di
 
 def test_calls_on_a_group(store: kafkalite.Store, names: dict[str, Any]) -> None:
     with store.consumer_group("checked", re.compile("t")) as group:
-        assert len(list(group.records())) == 3
+        assert len(list(group.records(until="end"))) == 3
         assert group.committed()[FIRST] == 3
         check_refused(GROUP, names | {"group": group})
         assert (group.committed()[FIRST], group.position()[FIRST]) == (3, 3)

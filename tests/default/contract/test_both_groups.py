@@ -250,7 +250,7 @@ def test_a_record_that_was_not_confirmed_is_delivered_again(store: Store, kind: 
     jobs = store.topic("jobs", value=str)
     jobs.append_many("ab")
     with kind.member(jobs) as group:
-        assert [next(group.records()).value for _ in range(2)] == ["a", "a"]
+        assert [next(group.records(until="end")).value for _ in range(2)] == ["a", "a"]
     with kind.member(jobs) as group:
         assert drain(group) == [*"ab"]
 
@@ -361,3 +361,22 @@ def test_a_named_group_counts_before_it_has_joined_and_in_addition_to_others(sto
     jobs.alter(delete_finished=[kind.name, "absent"])
     finish(other, jobs, 4)
     assert start_after_cleaning(store, jobs) == 6
+
+
+def test_records_waits_for_new_records(kind: Kind) -> None:
+    topic = kind.store.topic("t")
+    with kind.member(topic) as group:
+        records = group.records(timeout=60)
+        topic.append(b"late")
+
+        assert next(records).value == b"late"
+
+
+def test_poll_takes_the_timeout_first(kind: Kind) -> None:
+    topic = kind.store.topic("t")
+    with kind.member(topic) as group:
+        assert group.poll(0.0) == []
+
+        topic.append_many([b"a", b"b", b"c"])
+
+        assert [record.value for record in group.poll(60, max_records=2)] == [b"a", b"b"]

@@ -111,7 +111,7 @@ def test_a_transaction_commits_the_offsets_of_another_consumer(store: kafkalite.
         transaction.send(target, b"A")
         transaction.send_offsets({TopicPartition("source", 0): 1}, GroupMetadata("other"))
     with store.consumer_group("other", source) as group:
-        assert [record.value for record in group.records()] == [b"b"]
+        assert [record.value for record in group.records(until="end")] == [b"b"]
 
 
 def test_offsets_of_an_unknown_member_abort_the_transaction(store: kafkalite.Store) -> None:
@@ -124,7 +124,7 @@ def test_offsets_of_an_unknown_member_abort_the_transaction(store: kafkalite.Sto
             transaction.send_offsets({TopicPartition("t", 0): 1}, GroupMetadata("fenced", "nobody", 1))
 
     with store.consumer_group("fenced", topic, enable_auto_commit=False) as group:
-        assert len(list(group.records())) == 1
+        assert len(list(group.records(until="end"))) == 1
         with pytest.raises(FencedMemberError):
             commit()
     assert [record.value for record in topic.read()] == [b"a"]

@@ -62,8 +62,8 @@ def test_unconfirmed_records_are_redelivered(store: kafkalite.Store, topic: kafk
 
 def test_polls_confirm_the_poll_before(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
     with store.consumer_group("g", topic) as group:
-        assert values(iter(group.poll(2, timeout=60))) == "ab"
-        assert values(iter(group.poll(2, timeout=60))) == "cd"
+        assert values(iter(group.poll(timeout=60, max_records=2))) == "ab"
+        assert values(iter(group.poll(timeout=60, max_records=2))) == "cd"
     with store.consumer_group("g", topic) as group:
         assert values(iter(group.poll(timeout=60))) == "cde"
         assert group.poll(timeout=0.01) == []
@@ -240,11 +240,11 @@ def test_a_recreated_topic_does_not_inherit_an_automatic_commit(
     store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]
 ) -> None:
     with store.consumer_group("g", "t", value=str) as group:
-        assert values(group.records()) == "abcde"
+        assert values(group.records(until="end")) == "abcde"
         store.delete_topic("t")
         store.topic("t", value=str).append_many("1234567")
     with store.consumer_group("g", "t", value=str) as group:
-        assert values(group.records()) == "1234567"
+        assert values(group.records(until="end")) == "1234567"
 
 
 @pytest.mark.parametrize("commits", [True, False])
@@ -253,10 +253,10 @@ def test_latest_is_where_the_group_first_started(
 ) -> None:
     settings = {"auto_offset_reset": "latest", "enable_auto_commit": commits}
     with store.consumer_group("g", topic, **settings) as group:
-        assert values(group.records()) == ""
+        assert values(group.records(until="end")) == ""
     topic.append("f")
     with store.consumer_group("g", topic, **settings) as group:
-        assert values(group.records()) == "f"
+        assert values(group.records(until="end")) == "f"
 
 
 @pytest.mark.slow
@@ -265,10 +265,10 @@ def test_the_end_includes_an_added_partition_from_its_beginning(
     store: kafkalite.Store, topic: kafkalite.Topic[bytes, str], reset: str
 ) -> None:
     with store.consumer_group("g", topic, auto_offset_reset=reset) as group:
-        list(group.records())
+        list(group.records(until="end"))
         topic.alter(partitions=2)
         topic.append("f", partition=1)
-        assert values(group.records()) == "f"
+        assert values(group.records(until="end")) == "f"
 
 
 @over(clusters="joining may take longer than a member waits for it")

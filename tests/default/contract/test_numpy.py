@@ -45,7 +45,7 @@ def test_arguments_of_groups(store: kafkalite.Store) -> None:
     with store.consumer_group("g", topic) as group:
         assert [one.value for one in group.poll(max_records=ONE, timeout=SECONDS)] == [b"1"]
         group.seek(TopicPartition("t", ZERO), ZERO)
-        assert [one.value for one in group.records(max_records=ONE, timeout=SECONDS)] == [b"0"]
+        assert [one.value for one in group.records(until="end", max_records=ONE, timeout=SECONDS)] == [b"0"]
         group.commit({TopicPartition("t", ZERO): TWO})
 
 

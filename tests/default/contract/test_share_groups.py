@@ -109,8 +109,8 @@ def test_a_record_that_cannot_be_deserialized_is_raised_and_rejected(store: Stor
 @not_on_kafka
 def test_members_share_the_records_and_see_each_others_locks(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", jobs) as first, store.share_group("g", jobs) as second:
-        assert deliveries(first.poll(2)) == [(0, 1), (1, 1)]
-        assert deliveries(second.records(timeout=0)) == [(value, 1) for value in range(2, 6)]
+        assert deliveries(first.poll(max_records=2)) == [(0, 1), (1, 1)]
+        assert deliveries(second.records(until="end", timeout=0)) == [(value, 1) for value in range(2, 6)]
         assert second.lag() == {TopicPartition("jobs", 0): 2}
         state: Any = second.describe()[0]
         assert (state["topic"], state["start offset"], state["end offset"]) == ("jobs", 0, 6)
@@ -120,7 +120,7 @@ def test_members_share_the_records_and_see_each_others_locks(store: Store, jobs:
         ]
         assert len(store.admin.groups("g")[0].members) == 2
         first.close()
-        assert deliveries(second.records()) == [(0, 2), (1, 2)]
+        assert deliveries(second.records(until="end")) == [(0, 2), (1, 2)]
     assert store.admin.groups("g")[0].members == ()
 
 
@@ -130,7 +130,7 @@ def test_the_delivery_limit_leads_to_a_dead_letter_and_a_delay_holds_a_record_ba
 ) -> None:
     dead = store.topic("dead", value=int)
     with store.share_group("g", jobs, max_delivery_count=2, dead_letter=dead) as group:
-        for record in group.records(timeout=0):
+        for record in group.records(until="end", timeout=0):
             if record.value in (1, 4):
                 group.release(record, delay=3600 if record.value == 4 else 0)
         assert (group.archived_count, sum(group.lag().values())) == (1, 1)
@@ -147,7 +147,7 @@ def test_a_deferred_record_uses_no_delivery_and_holds_up_no_other(
 ) -> None:
     seen: list[Any] = []
     with store.share_group("g", jobs, max_delivery_count=2) as group:
-        for record in group.records():
+        for record in group.records(until="end"):
             seen.append(record)
             counts = [count for value, count in deliveries(seen) if value == 0]
             if record.value == 0 and len(counts) == 4:
@@ -167,7 +167,9 @@ def test_priority_takes_the_topics_in_the_order_listed(store: Store, limit: int)
     for number in range(60):
         topics[2 - number // 20].append(number, partition=number % 10)
     with store.share_group("g", topics, priority=True, max_delivery_count=limit) as group:
-        assert [record.topic for record in group.records()] == [one.name for one in topics for _ in range(20)]
+        assert [record.topic for record in group.records(until="end")] == [
+            one.name for one in topics for _ in range(20)
+        ]
 
 
 @not_on_kafka
@@ -198,8 +200,8 @@ def test_prefetched_records_delay_an_urgent_one_by_at_most_100_ms(store: Store) 
 @not_on_kafka
 def test_the_end_waits_for_an_expired_lock(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", jobs, acquire_timeout_ms=200) as slow, store.share_group("g", jobs) as other:
-        [record] = slow.poll(1, timeout=PATIENCE)
-        assert sorted(value for value, _ in deliveries(other.records())) == list(range(6))
+        [record] = slow.poll(timeout=PATIENCE, max_records=1)
+        assert sorted(value for value, _ in deliveries(other.records(until="end"))) == list(range(6))
         with pytest.raises(InvalidRecordStateError, match="lock expired"):
             slow.accept(record)
 
@@ -235,13 +237,13 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, for
             store.share_group(**{"group_id": name, "topics": jobs} | arguments).__enter__()
     with store.share_group(name, jobs) as entered:
         group: Any = entered
-        [record] = group.poll(1, timeout=PATIENCE)
+        [record] = group.poll(timeout=PATIENCE, max_records=1)
         calls: list[Callable[[], object]] = [
-            lambda: group.poll(0),
+            lambda: group.poll(max_records=0),
             lambda: group.poll(timeout=-1),
             lambda: group.records("start"),
-            lambda: group.records(timeout="1"),
-            lambda: group.records(max_records=0),
+            lambda: group.records(until="end", timeout="1"),
+            lambda: group.records(until="end", max_records=0),
             lambda: group.release(record, delay=-1),
             lambda: group.defer(record, "1"),
             lambda: group.accept(record.offset),
@@ -269,9 +271,9 @@ def test_kafka_refuses_what_its_share_consumer_cannot_do(store: Store, jobs: Top
         with pytest.raises(UnsupportedError, match="run"):
             store.share_group(name, jobs).run(print)
     with store.share_group(name, jobs) as group:
-        [record] = group.poll(1, timeout=PATIENCE)
+        [record] = group.poll(timeout=PATIENCE, max_records=1)
         for call in (
-            group.records,
+            lambda: group.records(until="end"),
             group.lag,
             group.describe,
             lambda: group.release(record, delay=1),

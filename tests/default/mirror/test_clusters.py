@@ -15,7 +15,7 @@ def test_a_served_store_is_a_source_and_a_target(open_store: OpenStore, tmp_path
     shop, copy, third = (open_store(tmp_path / name) for name in ("shop", "copy", "third"))
     shop.topic("orders", partitions=2).append_many([b"%d" % n for n in range(100)])
     with shop.consumer_group("billing", ["orders"]) as group:
-        for _ in group.records(max_records=70):
+        for _ in group.records(until="end", max_records=70):
             pass
     with kafkalite.serve(shop, port=0) as server:
         assert Mirror(f"kafka://{server.bootstrap}", copy.path).run(until="end") == (100, 0)

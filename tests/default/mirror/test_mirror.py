@@ -72,7 +72,7 @@ def copy(open_store: OpenStore, tmp_path: Path) -> kafkalite.Store:
 
 def test_records_settings_and_groups_follow(shop: kafkalite.Store, copy: kafkalite.Store) -> None:
     with shop.consumer_group("billing", ["orders"]) as group:
-        for _ in group.records(max_records=40):
+        for _ in group.records(until="end", max_records=40):
             pass
     told: list[Status] = []
     assert Mirror(shop.path, copy.path, progress=told.append).run(until="end") == (101, 0) == told[-1]

@@ -70,9 +70,9 @@ async def test_producers_and_groups(server: kafkalite.Server) -> None:
             assert [place.offset for place in places] == [0, 1, 2]
             assert await producer.send_many(topic, "de") == {0: range(3, 5)}
         async with store.consumer_group("g", topic, on_assigned=assigned) as group:
-            assert [record.value async for record in group.records(max_records=2)] == ["a", "b"]
+            assert [record.value async for record in group.records(until="end", max_records=2)] == ["a", "b"]
             await group.commit()
-            assert [record.value async for record in group.records()] == ["c", "d", "e"]
+            assert [record.value async for record in group.records(until="end")] == ["c", "d", "e"]
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.2):
                     await anext(aiter(group))

@@ -106,7 +106,7 @@ def test_local_and_remote_members_share_a_group(cluster: kafkalite.Store, served
         for partition in range(4):
             topic.append(b"x", partition=partition)
         for member in (local, remote):
-            assert sorted(record[:2] for record in member.records()) == member.assignment
+            assert sorted(record[:2] for record in member.records(until="end")) == member.assignment
     assert backlog(served.admin.groups("g")[0]) == 0
 
 
@@ -128,7 +128,7 @@ def test_a_classic_member_commits_in_a_transaction_and_explicitly(
     place = kafkalite.TopicPartition("t", 0)
     with cluster.consumer_group("g", topic, enable_auto_commit=False, **settings) as group:
         with cluster.transaction(group) as transaction:
-            transaction.send(out, group.poll(1, timeout=60)[0].value)
+            transaction.send(out, group.poll(timeout=60, max_records=1)[0].value)
         assert group.committed() == {place: 1}
         group.commit({place: 2})
         assert group.committed() == {place: 2}
@@ -138,10 +138,10 @@ def test_a_classic_member_commits_in_a_transaction_and_explicitly(
 def test_confirmed_records_are_committed_while_a_loop_runs(cluster: kafkalite.Store, served: kafkalite.Store) -> None:
     served.topic("t").append_many([b"a", b"b"])
     with cluster.consumer_group("g", "t", auto_commit_interval_ms=1) as group:
-        assert group.poll(1, timeout=60)
+        assert group.poll(timeout=60, max_records=1)
         served.topic("t").append(b"c")
         while group.committed() != {("t", 0): 1}:
-            assert group.poll(1, timeout=60)
+            assert group.poll(timeout=60, max_records=1)
 
 
 @pytest.mark.slow

@@ -280,9 +280,9 @@ def test_a_share_member_keeps_its_locks_while_a_poll_times_out(
 ) -> None:
     (topic := cluster.topic("t")).append_many([b"a", b"b"])
     with cluster.share_group("g", topic) as group:
-        assert group.poll(1, timeout=PATIENCE)
+        assert group.poll(timeout=PATIENCE, max_records=1)
         with silenced(server):
-            assert group.poll(1, timeout=0) == []
+            assert group.poll(timeout=0, max_records=1) == []
         assert [(one.value, one.delivery_count) for one in group.poll(timeout=PATIENCE)] == [(b"b", 1)]
         group.commit()
 

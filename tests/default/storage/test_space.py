@@ -263,7 +263,7 @@ def test_a_store_that_groups_have_filled_can_delete_them(
 
     def retry_all(number: int) -> None:
         with store.share_group(f"g{number}", topic) as queue:
-            while records := queue.poll(500, timeout=0):
+            while records := queue.poll(timeout=0, max_records=500):
                 for record in records:
                     queue.release(record, delay=9999 + record.offset)
                 queue.commit()

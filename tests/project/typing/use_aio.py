@@ -85,7 +85,7 @@ async def shared(store: aio.Store, orders: aio.Topic[bytes, Order]) -> None:
             assert_type(job.delivery_count, int)
             queue.accept(job)
             queue.release(job, delay=1)
-        assert_type(await queue.poll(10), list[ShareRecord[bytes, Order]])
+        assert_type(await queue.poll(max_records=10), list[ShareRecord[bytes, Order]])
         assert_type(await queue.lag(), dict[TopicPartition, int])
         await queue.commit()
     assert_type(store.share_group("g", ["orders"]), aio.ShareGroup[bytes, bytes | None])

@@ -124,9 +124,12 @@ def finish(path: Path, notes: Path) -> dict[str, int]:
         topic, target = store.topic(history.TOPIC), store.topic(abuse.COPY)
         everything = {(partition, offset) for partition, end in topic.end_offsets().items() for offset in range(end)}
         with store.consumer_group("consumers", [topic]) as group:
-            consumed = [*_places(notes, "consumed"), *((one.partition, one.offset) for one in group.records())]
+            consumed = [
+                *_places(notes, "consumed"),
+                *((one.partition, one.offset) for one in group.records(until="end")),
+            ]
         with store.share_group("sharers", [topic], max_delivery_count=100) as sharers:
-            shared = [*_places(notes, "shared"), *((one.partition, one.offset) for one in sharers.records())]
+            shared = [*_places(notes, "shared"), *((one.partition, one.offset) for one in sharers.records(until="end"))]
         with store.consumer_group("copiers", [topic], enable_auto_commit=False) as group:
             while True:
                 with store.transaction(group) as transaction:

@@ -214,7 +214,7 @@ class Stalls:
     def _copy(self, store: kafkalite.Store, name: str) -> None:
         def copy_some() -> None:
             with producer.transaction(group) as transaction:
-                transaction.send_many(target, [record.value for record in group.poll(3, timeout=0.1)])
+                transaction.send_many(target, [record.value for record in group.poll(timeout=0.1, max_records=3)])
 
         target = store.topic(f"{name}_copy")
         with store.producer() as producer, store.consumer_group(name, "events", enable_auto_commit=False) as group:

@@ -32,7 +32,7 @@ async def _booked(store: aio.Store, producer: aio.Producer) -> list[int]:
     source, target = await store.topic("source", value=int), await store.topic("target", value=int)
     seen: list[int] = []
     async with store.consumer_group("g", [source], enable_auto_commit=False) as group:
-        async for record in group.records():
+        async for record in group.records(until="end"):
             seen.append(record.value)
             async with producer.transaction(group) as tx:
                 await tx.send(target, 10 * record.value)

@@ -14,7 +14,7 @@ __all__ = ["jobs", "store"]  # fixtures
 
 def test_forked_child_is_refused_and_its_end_changes_nothing(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
-        [record] = group.poll(1)
+        [record] = group.poll(max_records=1)
         pid = os.fork()
         if not pid:
             status = 1
@@ -25,7 +25,7 @@ def test_forked_child_is_refused_and_its_end_changes_nothing(store: Store, jobs:
                 group.stop()
                 group.close()
                 with store.share_group("g", [jobs]) as own:
-                    status = 0 if own.poll(1)[0].value == 1 else 2
+                    status = 0 if own.poll(max_records=1)[0].value == 1 else 2
             finally:
                 os._exit(status)
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0

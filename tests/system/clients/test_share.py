@@ -93,7 +93,9 @@ def test_each_record_is_handled_though_a_worker_is_killed(
 
         def work() -> None:
             """The embedded worker accepts what it had, and takes more."""
-            embedded.update(f"{record.delivery_count} {record.value}" for record in group.poll(5, timeout=0))
+            embedded.update(
+                f"{record.delivery_count} {record.value}" for record in group.poll(timeout=0, max_records=5)
+            )
 
         def both_work() -> bool:
             more = [f"value {len(sent) + number}" for number in range(10)]

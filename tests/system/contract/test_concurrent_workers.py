@@ -157,7 +157,7 @@ def test_a_queue_worker_locks_only_what_it_runs(store: kafkalite.Store, tmp_path
     with running(queue, handlers.concurrent, concurrency=4):
         until(lambda: len(values("began")) == 104)
         with store.share_group("g", jobs) as other:
-            assert len(other.poll(100)) == 16
+            assert len(other.poll(max_records=100)) == 16
         queue.stop()
         (tmp_path / "release").touch()
     assert sorted(values("began")) == sorted(values("handled"))

@@ -149,14 +149,17 @@ def goes_along(store: kafkalite.Store) -> Callable[[], object]:
     group, _ = entered(store)
     other = store.consumer_group("g", "t", on_assigned=lambda *_: None)
     other.join()
-    return lambda: (group.poll(1, timeout=0), other.poll(1, timeout=0))
+    return lambda: (group.poll(timeout=0, max_records=1), other.poll(timeout=0, max_records=1))
 
 
 def all_is_well(path: Path, partitions: int) -> None:
     """A new member gets everything that was not committed, is alone soon, and nothing is skipped."""
     with kafkalite.connect(path) as store, store.consumer_group("g", "t") as group:
         until(lambda: len(group.members()) == 1, "the dead are removed")
-        until(lambda: group.poll(1, timeout=0) is None or len(group.assignment) == partitions, "all partitions move")
+        until(
+            lambda: group.poll(timeout=0, max_records=1) is None or len(group.assignment) == partitions,
+            "all partitions move",
+        )
         found = [(record.partition, record.offset) for record in group.records(until="end", timeout=PATIENCE_S)]
         firsts = {
             number: next((offset for one, offset in found if one == number), COUNT) for number in range(partitions)
@@ -220,7 +223,7 @@ def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Cal
         forget(store, crash)
         with kafkalite.connect(path) as again, again.consumer_group("g", "t") as group:
             until(lambda: len(group.members()) == 1, "the dead one is removed")
-            until(lambda: bool(group.assignment) or group.poll(1, timeout=0.01), "its partition moves")
+            until(lambda: bool(group.assignment) or group.poll(timeout=0.01, max_records=1), "its partition moves")
             assert group.position() == {FIRST: CONFIRMED}, "what it had confirmed is committed"
             assert again.check().ok
         witness.kill()
@@ -285,7 +288,7 @@ def test_a_thousand_groups(tmp_path: Path) -> None:
         filled(store, 3)
         for number in range(1000):
             with store.consumer_group(f"group-{number:04}", "t") as group:
-                list(group.records(max_records=number % 3 + 1))
+                list(group.records(until="end", max_records=number % 3 + 1))
         assert member_files(store) == 0
     with kafkalite.connect(copied(path, tmp_path, "copy")) as again:
         assert engine_of(again).read(groups) == [f"group-{number:04}" for number in range(1000)]

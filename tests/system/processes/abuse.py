@@ -342,7 +342,7 @@ def consume(worker: Worker, store: kafkalite.Store, is_mortal: bool) -> None:
     with store.consumer_group("consumers", [TOPIC]) as group:
 
         def step() -> None:
-            for record in group.poll(100, timeout=0.2):
+            for record in group.poll(timeout=0.2, max_records=100):
                 notes.append(record.partition, record.offset)
 
         while not worker.is_over() and worker.random.random() > 0.005:
@@ -358,7 +358,7 @@ def copy(worker: Worker, store: kafkalite.Store, is_mortal: bool) -> None:
 
         def step() -> None:
             with store.transaction(group) as transaction:
-                for record in group.poll(200, timeout=0.2):
+                for record in group.poll(timeout=0.2, max_records=200):
                     transaction.send(target, b"%d %d" % (record.partition, record.offset), partition=record.partition)
 
         worker.steps(step, is_mortal=is_mortal)
@@ -371,7 +371,7 @@ def share(worker: Worker, store: kafkalite.Store, is_mortal: bool) -> None:
         while not worker.is_over() and worker.random.random() > 0.005:
             worker.begin()
             with worker._trouble(is_mortal):
-                for record in group.poll(100, timeout=0.2):
+                for record in group.poll(timeout=0.2, max_records=100):
                     if worker.random.random() < 0.01:
                         group.release(record)
                     else:

@@ -95,7 +95,7 @@ def waits(store: Any) -> None:
 
     def consume(join: Callable[..., Any], **settings: str) -> int:
         with join(f"{join.__name__}s", topic, **settings) as group:
-            return int(group.poll(1, timeout=PATIENCE)[0].value)
+            return int(group.poll(timeout=PATIENCE, max_records=1)[0].value)
 
     def send() -> int:
         gevent.sleep(0.3)

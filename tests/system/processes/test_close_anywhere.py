@@ -22,14 +22,14 @@ Program = Callable[[kafkalite.Store, list[Any]], None]
 
 def iterate(store: kafkalite.Store, seen: list[Any]) -> None:
     with store.consumer_group("g", ["t"]) as group:
-        seen.extend(record.value for record in group.records())
+        seen.extend(record.value for record in group.records(until="end"))
 
 
 def copy(store: kafkalite.Store, seen: list[Any]) -> None:
     with store.consumer_group("g", ["t"], enable_auto_commit=False) as group:
         for _ in VALUES:
             with store.transaction(group) as transaction:
-                for record in group.poll(2, timeout=0.001):
+                for record in group.poll(timeout=0.001, max_records=2):
                     transaction.send("copy", record.value)
     seen[:] = [record.value for record in store.topic("copy").read()]
     assert seen == VALUES
@@ -37,8 +37,8 @@ def copy(store: kafkalite.Store, seen: list[Any]) -> None:
 
 def share(store: kafkalite.Store, seen: list[Any]) -> None:
     with store.share_group("g", ["t"]) as group:
-        seen.extend(record.value for record in group.poll(1, timeout=0.001))
-        seen.extend(record.value for record in group.records())
+        seen.extend(record.value for record in group.poll(timeout=0.001, max_records=1))
+        seen.extend(record.value for record in group.records(until="end"))
 
 
 def produce(store: kafkalite.Store, seen: list[Any]) -> None:

@@ -137,7 +137,7 @@ def test_the_next_leader_delivers_scheduled_records_and_retries(tmp_path: Path) 
         jobs.append("retried")
         with store.share_group("g", jobs) as group:
             earliest_ms = clock.now_ms() + 15_000
-            group.release(group.poll(1, timeout=60)[0], delay=15)
+            group.release(group.poll(timeout=60, max_records=1)[0], delay=15)
         jobs.append("scheduled", delay=15)
         hosts.kill(hosts.leader())
         with store.share_group("g", jobs) as group:

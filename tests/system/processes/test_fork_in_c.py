@@ -179,7 +179,7 @@ def test_the_parents_group_and_pending_records_stay_its_own(fork: Fork, place: P
 
                 finish(start_in_c(child))
                 producer.flush()
-                assert [record.value for record in group.records()] == [b"pending"]
+                assert [record.value for record in group.records(until="end")] == [b"pending"]
                 assert list(group.members()) == [group.member_id]
 
     fork(parent).result()

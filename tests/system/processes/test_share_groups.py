@@ -198,7 +198,7 @@ def take_and_wait(path: Path) -> None:
 
 def next_after(path: Path) -> tuple[int, int]:
     with kafkalite.connect(path) as store, store.share_group("g", ["jobs"]) as group:
-        [record] = group.poll(1, timeout=60)
+        [record] = group.poll(timeout=60, max_records=1)
         return record.offset, record.delivery_count
 
 
@@ -220,7 +220,7 @@ def test_stopped_member_keeps_its_locks_and_a_killed_one_does_not(fork: Fork, sc
 
 def take_and_accept_late(path: Path, board: Board) -> str:
     with kafkalite.connect(path) as store, store.share_group("g", ["jobs"], acquire_timeout_ms=300) as group:
-        [record] = group.poll(1)
+        [record] = group.poll(max_records=1)
         board[0] = 1
         while not board[1]:
             time.sleep(0.001)
@@ -305,14 +305,14 @@ def life(path: Path, acks: Path, step: int) -> int:
         notes.append(0, TAKEN)
         steps = die_at(step, note_beside(acks))
         with store.share_group("g", [jobs], max_delivery_count=2, dead_letter="dead") as group:
-            records = group.poll(6)
+            records = group.poll(max_records=6)
             for record in records[:2]:
                 group.accept(record)
             group.release(records[2])
             group.reject(records[3])
             group.commit()
             notes.append(1, ACCEPTED)
-            list(group.records(max_records=2))
+            list(group.records(until="end", max_records=2))
             notes.append(2, ACCEPTED)
         disk.on_step = None
     return steps()

@@ -132,7 +132,7 @@ def test_user_code_and_handlers_that_interrupt_it_may_call_anything(target: Path
         handle(lambda: topic.append(b"handler"))
         topic.append_many(user_code() or b"many" for _ in range(1))
         with store.consumer_group("g", ["t"], on_assigned=user_code) as group:
-            for _ in group.records(max_records=1):
+            for _ in group.records(until="end", max_records=1):
                 user_code()
     assert values(target) == [b"user", b"handler", b"many", *[b"user", b"handler"] * 2]
 
@@ -258,4 +258,4 @@ def test_a_share_group_refuses_a_commit_and_defers_close(tmp_path: Path, handle:
         assert found == [InterruptedCallError, type(None)]
         assert outcome(group.poll) is ClosedError
         with store.share_group("g", ["t"]) as other:
-            assert [record.value for record in other.records()] == [b"v"]
+            assert [record.value for record in other.records(until="end")] == [b"v"]

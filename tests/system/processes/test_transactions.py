@@ -51,7 +51,7 @@ def pipeline(
             begins()
             while True:
                 with producer.transaction(group) as tx:
-                    found = list(group.records(max_records=at_a_time))
+                    found = list(group.records(until="end", max_records=at_a_time))
                     for record in found:
                         tx.send("out", b"%d" % int(record.value) ** 2, partition=record.partition)
                 if not found and until_end:
@@ -163,14 +163,14 @@ def test_transaction_raises_in_a_forked_child_and_its_exit_does_nothing(
 def take_and_die(path: Path) -> None:
     """Two records handed out and not committed, and a third in hand."""
     with kafkalite.connect(path) as store, store.consumer_group("g", ["in"], **MANUAL) as group:
-        for record in group.records():
+        for record in group.records(until="end"):
             if record.offset == 2:
                 os.kill(os.getpid(), signal.SIGKILL)
 
 
 def next_offset(path: Path) -> int:
     with kafkalite.connect(path) as store, store.consumer_group("g", ["in"], **MANUAL) as group:
-        found = group.poll(1, timeout=60)
+        found = group.poll(timeout=60, max_records=1)
         assert store.check().ok
     return found[0].offset
 

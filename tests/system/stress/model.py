@@ -251,7 +251,7 @@ class Round:
                 self.counts.update({"merged batches": report.merged, "purges": purges})
             else:
                 with self.store.consumer_group("projection", topic) as group:
-                    found = [(record.key, record.value) for record in group.records(max_records=5)]
+                    found = [(record.key, record.value) for record in group.records(until="end", max_records=5)]
                 assert found == state.events[state.projected :][:5]
                 state.projected += len(found)
         assert pairs_of(self.store, "events") == self.fetch("events", 0, {0: 0}) == state.events
@@ -401,7 +401,7 @@ class Round:
     def consume(self, *, is_last: bool) -> None:
         state = self.state
         with self.store.consumer_group("group", "log") as group:
-            records = group.records(max_records=None if is_last else self.pace.randrange(1, 12))
+            records = group.records(until="end", max_records=None if is_last else self.pace.randrange(1, 12))
             state.consumed.update((record.key, record.value) for record in records)
         assert max(state.consumed.values(), default=1) == 1
         assert set(state.consumed) <= set(self.committed("log"))

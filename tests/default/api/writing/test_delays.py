@@ -157,18 +157,18 @@ def test_waiting_retries_do_not_hold_up_new_records(store: Store, manual_clock: 
     jobs, count = store.topic("jobs", value=int), MAX_SPANS + 500
     jobs.append_many(range(count))
     with store.share_group("g", jobs) as group, store.share_group("other", jobs) as other:
-        while polled := group.poll(500, timeout=0):
+        while polled := group.poll(timeout=0, max_records=500):
             for job in polled:
                 group.release(job, delay=300 + job.value / 100)
         jobs.append(-1)
         assert [job.value for job in group.poll(timeout=0)] == [-1]
-        assert sum(1 for _ in other.records()) == count + 1
+        assert sum(1 for _ in other.records(until="end")) == count + 1
         assert group.poll(timeout=0) == []
         assert (group.lag(), group.describe()[0]["delayed"]) == ({TopicPartition("jobs", 0): count}, count)
         assert store.admin.groups("g")[0].partitions[0].committed == 0
         manual_clock.jump(400)
         jobs.append_many([-2, -3])
-        assert [job.value for _ in range(5) for job in group.poll(1, timeout=0)] == [0, -2, 1, -3, 2]
+        assert [job.value for _ in range(5) for job in group.poll(timeout=0, max_records=1)] == [0, -2, 1, -3, 2]
         assert [job.value for job in other.poll(timeout=0)] == [-2, -3]
 
 
@@ -189,7 +189,7 @@ def test_retries_end_with_their_group_or_their_records(store: Store, manual_cloc
     else:
         jobs.delete_records({0: 2})
         with store.share_group("g", jobs) as group:
-            assert [(job.value, job.delivery_count) for job in group.records()] == [(2, 2)]
+            assert [(job.value, job.delivery_count) for job in group.records(until="end")] == [(2, 2)]
     assert rows(store) == 0
 
 
@@ -239,7 +239,7 @@ def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clo
         assert all(one.partition == partitions[one.key or b""] for one in store.topic("keyed").read())
         expected = {one for one, time_ms in retry_at.items() if time_ms <= now_ms}
         with store.share_group("g", store.topic("jobs", value=int), max_delivery_count=100) as group:
-            for job in group.records(timeout=0):
+            for job in group.records(until="end", timeout=0):
                 expected.remove(job.value)
                 deliveries[job.value] += 1
                 assert job.delivery_count == deliveries[job.value]

@@ -60,7 +60,7 @@ def test_describe_shows_members_and_assignments(run: Run, billed: Path) -> None:
         kafkalite.connect(billed) as store,
         store.consumer_group("billing", ["orders"], client_id="bill", group_instance_id="desk") as group,
     ):
-        next(group.records(timeout=0))
+        next(group.records(until="end", timeout=0))
         text = run("group", "describe", "-s", billed, "billing").stdout
         found = json.loads(run("group", "describe", "-s", billed, "billing", "--json").stdout)
     (member,) = found["members"]
@@ -76,8 +76,8 @@ def test_describe_shows_members_and_assignments(run: Run, billed: Path) -> None:
 
 def test_describe_shows_a_share_group_with_start_offsets_and_records_in_flight(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders) as store, store.share_group("billing", ["orders"]) as group:
-        group.accept(next(group.records()))
-        group.poll(1)
+        group.accept(next(group.records(until="end")))
+        group.poll(max_records=1)
         text = run("group", "describe", "-s", orders, "billing").stdout
         found = json.loads(run("group", "describe", "-s", orders, "billing", "--json").stdout)
     assert (found["type"], found["state"], found["lag"], len(found["members"])) == ("Share", "Stable", 4, 1)
@@ -165,7 +165,7 @@ def test_delete_removes_the_group_and_its_offsets(run: Run, billed: Path) -> Non
     assert "there is no group 'nobody'" in done.stderr
     assert run("group", "list", billed, "--json").stdout == ""
     with kafkalite.connect(billed) as store, store.consumer_group("billing", ["orders"]) as group:
-        assert sum(1 for _ in group.records()) == 5  # from the beginning again
+        assert sum(1 for _ in group.records(until="end")) == 5  # from the beginning again
 
 
 @pytest.mark.real_time

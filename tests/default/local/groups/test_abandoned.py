@@ -42,7 +42,7 @@ def test_callbacks_of_an_abandoned_group_are_not_called(
     with pytest.warns(ResourceWarning, match="was not closed"):
         groups.clear()
     with store.consumer_group("g", topic) as other:
-        until(lambda: other.poll(1, timeout=0.05), "the other member gets a record")
+        until(lambda: other.poll(timeout=0.05, max_records=1), "the other member gets a record")
     manual_clock.advance(0)  # the background thread closes the abandoned group
     assert called == []
 
@@ -59,7 +59,7 @@ def test_a_store_stays_open_while_something_of_it_is_in_use(tmp_path: Path) -> N
         assert len(list(connect().topic("t").read())) == 6
         assert len(list(connect().read(["t"]))) == 6
         with connect().consumer_group("g", "t") as group:
-            assert len(list(group.records())) == 6
+            assert len(list(group.records(until="end"))) == 6
         with connect().share_group("s", "t") as shares:
-            assert len(list(shares.records())) == 6
+            assert len(list(shares.records(until="end"))) == 6
         del group, shares

@@ -86,7 +86,7 @@ def test_share_groups_forget_a_deleted_topic(store: kafkalite.Store) -> None:
 
 def test_members_and_their_partitions_are_shown_until_they_leave(store: kafkalite.Store) -> None:
     with store.consumer_group("g", "t", client_id="desk") as group:
-        next(group.records())
+        next(group.records(until="end"))
         info = describe_group(engine_of(store), "g")
         (member,) = info.members
         assert (info.state, member.client_id, member.partitions) == ("Stable", "desk", (ZERO, ONE))
@@ -146,7 +146,7 @@ def test_share_group_begins_again_at_altered_offsets_and_with_its_deletion(store
             for refused in (lambda: store.admin.alter_offsets("g", {ZERO: 0}), lambda: store.admin.delete_group("g")):
                 with pytest.raises(GroupNotEmptyError, match="'g' has members, share-"):
                     refused()
-            return sorted(record.value for record in group.records())
+            return sorted(record.value for record in group.records(until="end"))
 
     assert values() == [b"a", b"b", b"c"]
     store.admin.alter_offsets("g", {ZERO: 1})
@@ -159,14 +159,14 @@ def test_share_group_begins_again_at_altered_offsets_and_with_its_deletion(store
 
 def test_deleted_group_leaves_nothing_and_is_not_there(store: kafkalite.Store) -> None:
     with store.consumer_group("g", "t") as group:
-        assert sum(1 for _ in group.records()) == 3
+        assert sum(1 for _ in group.records(until="end")) == 3
     store.admin.delete_group("g")
     assert store.admin.groups() == []
     for gone in (lambda: store.admin.delete_group("g"), lambda: describe_group(engine_of(store), "g")):
         with pytest.raises(GroupNotFoundError, match="there is no group 'g'"):
             gone()
     with store.consumer_group("g", "t") as group:
-        assert sum(1 for _ in group.records()) == 3
+        assert sum(1 for _ in group.records(until="end")) == 3
 
 
 def test_invalid_group_ids_are_refused(store: kafkalite.Store) -> None:

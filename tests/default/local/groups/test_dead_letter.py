@@ -28,7 +28,7 @@ def spoiled(store: Store) -> Topic[Any, Any]:
 
 
 def polled(group: Any) -> Iterator[Any]:
-    while batch := group.poll(2, timeout=0):
+    while batch := group.poll(timeout=0, max_records=2):
         yield from batch
 
 

@@ -24,7 +24,7 @@ def test_the_regular_cleaning_frees_a_drained_queue_and_writes_nothing_for_a_wai
         before = engine_of(store).last_transaction()
         manual_clock.advance(601)
         assert (engine_of(store).last_transaction(), used(path) > 6_000_000) == (before, True)
-        assert len(list(group.records())) == 60
+        assert len(list(group.records(until="end"))) == 60
     manual_clock.advance(361)
     assert (jobs.beginning_offsets(), used(path) < 2_000_000) == ({0: 60}, True)
 

@@ -98,7 +98,7 @@ def test_added_partitions_start_at_the_beginning_regardless_of_auto_offset_reset
     topic = filled(store, 2, partitions=2)
     store.admin.alter_offsets("g", {FIRST: 2, SECOND: 2})
     with store.consumer_group("g", topic, auto_offset_reset=how) as group:
-        assert list(group.records()) == []
+        assert list(group.records(until="end")) == []
         topic.alter(partitions=3)
         topic.append_many([b"a", b"b"], partition=2)
         found = list(group.records(until=None, max_records=2, timeout=PATIENCE_S))
@@ -117,7 +117,7 @@ def test_partitions_added_while_the_group_was_empty_start_at_the_beginning(store
         with store.consumer_group("g", topic, auto_offset_reset="latest") as group:
             assert group.position() == {FIRST: 2, SECOND: 0, THIRD: 0, TopicPartition("t", 3): 0}
     with store.consumer_group("g", topic, auto_offset_reset="latest") as group:
-        assert Counter(record.value for record in group.records()) == {b"meanwhile": 3}
+        assert Counter(record.value for record in group.records(until="end")) == {b"meanwhile": 3}
 
 
 def test_partitions_that_a_group_finds_when_it_begins_are_not_new_to_it(store: Store) -> None:
@@ -165,12 +165,12 @@ def test_a_deleted_group_remembers_nothing(store: Store) -> None:
 def test_lag_and_ends_know_the_new_partitions(store: Store) -> None:
     topic = filled(store, 2)
     with store.consumer_group("g", topic) as group:
-        list(group.records())
+        list(group.records(until="end"))
         topic.alter(partitions=2)
         topic.append_many([b"a", b"b", b"c"], partition=1)
-        until(lambda: len(group.lag()) == 2 or group.poll(1, timeout=0.01), "it is known")
+        until(lambda: len(group.lag()) == 2 or group.poll(timeout=0.01, max_records=1), "it is known")
         assert sum(group.lag().values()) in (2, 3)
-        list(group.records())
+        list(group.records(until="end"))
         assert group.lag() == {FIRST: 0, SECOND: 0}
     (info,) = store.admin.groups()
     assert [(one.partition, one.lag) for one in info.partitions] == [(0, 0), (1, 0)]
@@ -184,7 +184,7 @@ def test_a_transaction_writes_to_and_reads_from_new_partitions(store: Store) -> 
     keys = [b"%d" % number for number in range(20)]
     with store.producer() as producer, store.consumer_group("g", origin, enable_auto_commit=False) as group:
         with producer.transaction(group) as tx:
-            for record in group.records():
+            for record in group.records(until="end"):
                 tx.send(target, record.value)
         origin.alter(partitions=3)
         target.alter(partitions=5)

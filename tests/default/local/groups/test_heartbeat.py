@@ -115,7 +115,7 @@ def pair(tmp_path: Path, open_store: OpenStore) -> Iterator[tuple[Store, Group, 
     topic = filled(store, 100, partitions=2)
     with store.consumer_group("g", topic) as stays, store.consumer_group("g", topic) as other:
         for group in (stays, other, stays):
-            group.poll(1, timeout=0)
+            group.poll(timeout=0, max_records=1)
         until(lambda: not moved(stays) and not moved(other), "both have seen all")
         yield store, stays, other
 
@@ -123,13 +123,13 @@ def pair(tmp_path: Path, open_store: OpenStore) -> Iterator[tuple[Store, Group, 
 def moved(group: Group) -> bool:
     """Whether a member has something to see; it takes a look at what there is."""
     has_changed = member_of(group).has_changed()
-    group.poll(1, timeout=0)
+    group.poll(timeout=0, max_records=1)
     return has_changed
 
 
 def has_both(group: Group) -> bool:
     """Whether a member has both partitions; it takes a look at what there is."""
-    group.poll(1, timeout=0)
+    group.poll(timeout=0, max_records=1)
     return len(group.assignment) == 2
 
 
@@ -162,7 +162,7 @@ def test_member_with_an_unchanged_assignment_does_not_wait_for_the_write_lock(pa
     raise_epoch(stays, last_transaction(store))
     assert member_of(stays).has_changed()
     with busy(store):
-        assert len(stays.poll(1, timeout=0)) == 1
+        assert len(stays.poll(timeout=0, max_records=1)) == 1
     assert not member_of(stays).has_changed()
 
 
@@ -175,7 +175,7 @@ def test_a_change_that_is_not_committed_yet_is_waited_for(
     sound = member._step
     monkeypatch.setattr(member, "_step", lambda *given: steps.append(given) or sound(*given))
     raise_epoch(stays, last_transaction(store) + 1000)  # not to be reached by the background thread
-    assert len(stays.poll(1, timeout=0)) == 1
+    assert len(stays.poll(timeout=0, max_records=1)) == 1
     assert len(steps) == 1
     assert not member.has_changed()
 
@@ -204,7 +204,7 @@ def test_leaving_member_computes_the_target(pair: tuple[Store, Group, Group]) ->
     member = member_of(stays)
     group = member._engine.read(member._load).group
     assert group.target_epoch == group.epoch
-    stays.poll(1, timeout=0)
+    stays.poll(timeout=0, max_records=1)
     assert len(stays.assignment) == 2
 
 
@@ -265,10 +265,10 @@ def test_confirmed_offset_is_committed_when_its_partition_is_revoked(pair: tuple
     store, stays, other = pair
     has_both_from_50(stays, other)
     ends = {}
-    while (batch := stays.poll(7, timeout=0))[0].partition != 0 or len(ends) < 1:
+    while (batch := stays.poll(timeout=0, max_records=7))[0].partition != 0 or len(ends) < 1:
         ends[batch[0].partition] = batch[-1].offset + 1
     with store.consumer_group("g", "t") as third:
-        third.poll(1, timeout=0)
+        third.poll(timeout=0, max_records=1)
         assert third.assignment == [SECOND]
         assert next_offset(store, at=SECOND) == ends[1]
 
@@ -324,7 +324,7 @@ def test_polling_records_with_equal_offsets_counts_as_progress(tmp_path: Path, o
         heartbeat, member = heartbeat_service(engine_of(store)), member_of(group)
         heartbeat.remove(member)  # only this test looks after it
         for partition in group.assignment:
-            assert offsets(group.poll(1, timeout=0)) == [0], partition
+            assert offsets(group.poll(timeout=0, max_records=1)) == [0], partition
             heartbeat._check_poll_interval(member, clock.awake_ms(), is_late=False)
             member.polled_ms -= 2 * group.settings["max_poll_interval_ms"]
         assert list(group.members()) == [member.member_id]
@@ -333,7 +333,9 @@ def test_polling_records_with_equal_offsets_counts_as_progress(tmp_path: Path, o
 def test_confirmed_offsets_are_committed_when_a_member_is_removed(pair: tuple[Store, Group, Group]) -> None:
     store, stays, other = pair
     has_both_from_50(stays, other)
-    handed_out = [(batch[0].partition, batch[-1].offset) for batch in (stays.poll(7, timeout=0) for _ in range(2))]
+    handed_out = [
+        (batch[0].partition, batch[-1].offset) for batch in (stays.poll(timeout=0, max_records=7) for _ in range(2))
+    ]
     member_of(stays).remove()
     (first, last), (second, _) = handed_out
     assert next_offset(store, at=TopicPartition("t", first)) == last + 1
@@ -347,10 +349,10 @@ def test_stale_position_does_not_rewind_a_partition_that_had_another_owner(
     store, stays, other = pair
     has_both_from_50(stays, other)
     seen = set()
-    while (partition := stays.poll(7, timeout=0)[0].partition) != 0 or len(seen) < 1:
+    while (partition := stays.poll(timeout=0, max_records=7)[0].partition) != 0 or len(seen) < 1:
         seen.add(partition)
     with store.consumer_group("g", "t") as third:
-        third.poll(1, timeout=0)
+        third.poll(timeout=0, max_records=1)
         third.commit({SECOND: 90})
     assert not member_of(stays).commit_confirmed()
     assert next_offset(store, at=SECOND) == 90

@@ -100,7 +100,7 @@ def test_topic_deleted_with_records_in_flight(store: Store) -> None:
     with store.consumer_group("g", topic) as group:
         one(group)
         store.delete_topic("t")
-        until(lambda: group.poll(1, timeout=0.01) == [] and not group.assignment, "nothing of it is left")
+        until(lambda: group.poll(timeout=0.01, max_records=1) == [] and not group.assignment, "nothing of it is left")
     assert next_offset(store) is None
 
 
@@ -222,7 +222,7 @@ def test_outside_of_the_block_calls_are_refused(store: Store, topic: Topic[Any, 
 def test_leaving_twice_and_entering_again(store: Store, topic: Topic[Any, Any]) -> None:
     group = store.consumer_group("g", topic)
     with group:
-        list(group.records(max_records=2))
+        list(group.records(until="end", max_records=2))
         group.close()
         group.close()
     with group:
@@ -430,9 +430,9 @@ def test_a_static_member_comes_back_to_its_partitions(store: Store) -> None:
         with store.consumer_group("g", topic, group_instance_id="a") as static:
             mine = static.assignment
             assert len(mine) == 1
-            other.poll(1, timeout=0)
+            other.poll(timeout=0, max_records=1)
             assert len(other.assignment) == 1
-        other.poll(1, timeout=0)
+        other.poll(timeout=0, max_records=1)
         assert len(other.assignment) == 1, "they wait for it"
         with store.consumer_group("g", topic, group_instance_id="a") as static:
             assert static.assignment == mine
@@ -628,7 +628,7 @@ def test_member_leaves_even_if_a_callback_raises(store: Store, topic: Topic[Any,
         raise RuntimeError("no")
 
     with pytest.raises(RuntimeError, match="no"), store.consumer_group("g", topic, on_revoked=fail) as group:
-        list(group.records(max_records=2))
+        list(group.records(until="end", max_records=2))
     assert next_offset(store) == 2
     assert member_files(store) == 0
 
@@ -648,11 +648,11 @@ def test_late_step_does_not_discard_progress_in_a_returned_partition(store: Stor
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
         with patch.object(StepResult, "deactivate_files", autospec=True) as late, store.consumer_group("g", topic):
             pass
-        assert len(list(group.records(max_records=10))) == 10
+        assert len(list(group.records(until="end", max_records=10))) == 10
         for call in late.call_args_list:
             StepResult.deactivate_files(*call.args)
     with store.consumer_group("g", topic) as group:
-        assert list(group.records()) == []
+        assert list(group.records(until="end")) == []
 
 
 def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_again(store: Store) -> None:
@@ -663,18 +663,18 @@ def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_aga
         begin(*given)
         if others:
             with others.pop() as other:
-                seen.extend(other.records())
+                seen.extend(other.records(until="end"))
 
     with patch.object(OwnedPartitions, "begin", begin_slowly), store.consumer_group("g", topic) as group:
         assert len(seen) == 5
-        seen.extend(group.records())
+        seen.extend(group.records(until="end"))
     assert len(seen) == 10
 
 
 def test_partition_returned_by_another_members_step_keeps_its_position(store: Store) -> None:
     topic, elsewhere = filled(store, 5, partitions=2), store.topic("elsewhere")
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
-        seen, give_up = group.poll(2), group._member._release
+        seen, give_up = group.poll(max_records=2), group._member._release
         with store.consumer_group("g", topic):
             pass
 
@@ -696,9 +696,9 @@ def test_starting_offset_does_not_rewind_another_members_commit(store: Store) ->
     def look_up_slowly(*given: Any) -> Any:
         if others:
             with others.pop() as other:
-                seen.extend(other.records())
+                seen.extend(other.records(until="end"))
         return bounds_of(*given)
 
     with patch.object(OwnedPartitions, "_bounds_of", look_up_slowly), store.consumer_group("g", topic) as group:
-        seen.extend(group.records())
+        seen.extend(group.records(until="end"))
     assert len(seen) == 10

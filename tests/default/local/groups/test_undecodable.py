@@ -75,7 +75,7 @@ def test_leaving_right_at_the_raised_record_repeats_it(store: Store, spoiled: To
 
 def test_max_records_and_batches_survive_raising(store: Store, spoiled: Topic[Any, Any]) -> None:
     with store.consumer_group("g", spoiled) as group:
-        assert collected(group.records(max_records=4)) == [1, "bad 1", 3, "bad 3"]
+        assert collected(group.records(until="end", max_records=4)) == [1, "bad 1", 3, "bad 3"]
         assert one(group).value == 5
     with store.consumer_group("other", spoiled) as group:
         batches = group.batches(until="end")
@@ -88,7 +88,7 @@ def test_max_records_and_batches_survive_raising(store: Store, spoiled: Topic[An
 def test_partial_poll_loses_no_record_after_a_bad_one(store: Store) -> None:
     store.topic("t").append_many([b"0", b"{", b"2", b"3", b"4"])
     with store.consumer_group("g", store.topic("t", value=kafkalite.JSON), on_error="skip") as group:
-        found = [[record.value for record in group.poll(3, timeout=0)] for _ in range(3)]
+        found = [[record.value for record in group.poll(timeout=0, max_records=3)] for _ in range(3)]
     assert found == [[0], [2, 3, 4], []]
 
 

@@ -226,7 +226,7 @@ def test_topics_and_groups_see_what_is_committed(tmp_path: Path, encode: Encode)
         one.end(control.COMMIT)
         assert [record.value for record in topic.read()] == [b"plain", b"committed", b"open", b"behind"]
         with store.consumer_group("g", topic) as group:
-            assert [record.value for record in group.records()] == [b"open", b"behind"]
+            assert [record.value for record in group.records(until="end")] == [b"open", b"behind"]
         assert store.check().ok
 
 

@@ -94,7 +94,7 @@ def test_readers_and_groups_get_the_records_of_a_mixed_log(store: Store, seed: i
         assert rows_of(topic.read(start=start, until=end)) == [row for row in model if start <= row[0] < end]
     with store.consumer_group("g", topic) as group:
         found = []
-        while polled := group.poll(limit := chance.choice((1, 2, 7, 100)), timeout=0):
+        while polled := group.poll(0, max_records=(limit := chance.choice((1, 2, 7, 100)))):
             assert len(polled) <= limit
             found += rows_of(polled)
     assert found == model
@@ -167,8 +167,8 @@ def test_a_record_of_a_run_costs_a_few_calls(store: Store) -> None:
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
         for read in (
             lambda: list(topic.read()),
-            lambda: list(group.records()),
-            lambda: jobs.poll(400),
+            lambda: list(group.records(until="end")),
+            lambda: jobs.poll(max_records=400),
         ):
             assert cost_of(read).calls < 400 * 9
 
@@ -178,9 +178,9 @@ def test_a_reader_of_one_record_decodes_one_batch(store: Store) -> None:
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
         for read in (
             lambda: list(topic.read(start=3, until=4)),
-            lambda: group.poll(1),
-            lambda: list(group.records(max_records=1)),
-            lambda: jobs.poll(1),
+            lambda: group.poll(max_records=1),
+            lambda: list(group.records(until="end", max_records=1)),
+            lambda: jobs.poll(max_records=1),
         ):
             functions = cost_of(read).by_function
             assert native.unpack.__code__ in functions

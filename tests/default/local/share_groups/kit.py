@@ -9,7 +9,7 @@ from kafkalite.api.share_group import ShareGroup
 def drained(store: Store, topic: Topic[Any, Any], group_id: str = "g", **settings: Any) -> list[tuple[Any, int]]:
     """What another member still gets: values and delivery counts."""
     with store.share_group(group_id, [topic], **settings) as group:
-        return [(record.value, record.delivery_count) for record in group.records()]
+        return [(record.value, record.delivery_count) for record in group.records(until="end")]
 
 
 def lag(group: ShareGroup[Any, Any]) -> int:

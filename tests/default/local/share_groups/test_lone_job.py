@@ -68,14 +68,14 @@ def test_member_sees_what_another_handle_did_between_its_jobs(
     with store.share_group("g", topic) as mine, open_store(tmp_path / "store").share_group("g", "jobs") as theirs:
 
         def next_job() -> tuple[int, int]:
-            [record] = mine.poll(1)
+            [record] = mine.poll(max_records=1)
             return record.offset, record.delivery_count
 
         assert next_job() == (0, 1)
-        theirs.accept(*theirs.poll(1))
+        theirs.accept(*theirs.poll(max_records=1))
         theirs.commit()  # only the durable state differs
         assert next_job() == (2, 1)
-        [held] = theirs.poll(1)  # only the locks differ
+        [held] = theirs.poll(max_records=1)  # only the locks differ
         assert next_job() == (4, 1)
         theirs.release(held)
         theirs.commit()
@@ -90,12 +90,12 @@ def test_state_of_an_aborted_commit_is_not_used(store: Store, monkeypatch: pytes
 
     store.topic("jobs").append_many([b"job"] * 3)
     with store.share_group("g", "jobs") as group:
-        group.poll(1)
+        group.poll(max_records=1)
         with monkeypatch.context() as patch:
             patch.setattr(disk, "on_step", fail)
             with pytest.raises(StoreFailedError):
-                group.poll(1)
-        assert [(one.offset, one.delivery_count) for one in group.poll(1)] == [(1, 1)]
+                group.poll(max_records=1)
+        assert [(one.offset, one.delivery_count) for one in group.poll(max_records=1)] == [(1, 1)]
         group.commit()
 
 
@@ -105,9 +105,9 @@ def test_deleted_key_is_not_delivered_from_an_earlier_read(store: Store, is_one_
     for some in [keys] if is_one_batch else [[key] for key in keys]:
         topic.append_many(some, keys=some)
     with store.share_group("g", topic) as group:
-        group.poll(1)
+        group.poll(max_records=1)
         topic.delete_key(b"b")
-        assert [one.value for one in group.poll(1)] == [b"c"]
+        assert [one.value for one in group.poll(max_records=1)] == [b"c"]
 
 
 def test_only_delivery_of_a_record_is_alone_on_a_quiet_queue(store: Store) -> None:
@@ -144,7 +144,7 @@ def test_remembered_state_always_equals_the_decoded_rows(
         groups = [stack.enter_context(store.share_group("g", topic, max_delivery_count=limit)) for limit in (2, 4)]
         for _ in range(400):
             last, group = topic.append(b"job").offset, rng.choice(groups)
-            for record in group.poll(rng.randint(1, 4), timeout=0):
+            for record in group.poll(max_records=rng.randint(1, 4), timeout=0):
                 if rng.random() < 0.3:
                     group.release(record, delay=20)
                 else:

@@ -77,7 +77,7 @@ def test_a_thousand_dead_letters(store: Store) -> None:
     topic, dead = store.topic("jobs", value=int), store.topic("dead", value=int)
     topic.append_many(range(1200))
     with store.share_group("g", [topic], dead_letter=dead) as group:
-        for record in group.poll(1200):
+        for record in group.poll(max_records=1200):
             group.reject(record)
         group.commit()
         assert list(group.records("end")) == []
@@ -112,7 +112,7 @@ def test_finished_records_count_against_no_limit(store: Store, monkeypatch: pyte
     store.admin.alter_group("g", share_partition_max_record_locks=100)
     store.topic("jobs").append_many([b"job"] * 300)
     with store.share_group("g", "jobs") as slow, store.share_group("g", "jobs") as other:
-        assert len(slow.poll(1)) == 1
+        assert len(slow.poll(max_records=1)) == 1
         sizes = []
         while batch := other.poll(timeout=0):
             sizes.append(len(batch))
@@ -153,7 +153,7 @@ def test_deleted_dead_letter_topic_raises_and_loses_no_acquired_record(store: St
 
 def test_max_delivery_count_of_one_delivers_at_most_once_one_at_a_time(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs], max_delivery_count=1) as group:
-        assert [record.value for record in group.poll(5)] == [0]
+        assert [record.value for record in group.poll(max_records=5)] == [0]
     assert drained(store, jobs, max_delivery_count=1) == [(value, 1) for value in range(1, 10)]
 
 
@@ -243,7 +243,7 @@ def test_damaged_batch_raises_and_later_records_are_delivered(store: Store, monk
 
 def test_records_deleted_under_the_group_are_done(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
-        assert group.poll(2)[1].value == 1
+        assert group.poll(max_records=2)[1].value == 1
         log_id = jobs._state.log_ids[0]
         engine_of(store).append([Append(0, catalog.batch_of([catalog.start_fact(log_id, 5)]))])
         assert [record.value for record in group.poll()] == [5, 6, 7, 8, 9]

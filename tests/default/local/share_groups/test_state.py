@@ -35,7 +35,7 @@ def test_late_acknowledgement_is_refused_immediately(
     store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock
 ) -> None:
     with store.share_group("g", [jobs], acquire_timeout_ms=60_000) as group:
-        [record] = group.poll(1)
+        [record] = group.poll(max_records=1)
         manual_clock.jump(60)
         for say in (group.accept, group.release, group.reject):
             with pytest.raises(InvalidRecordStateError, match="offset 0 of topic 'jobs', partition 0"):
@@ -47,7 +47,7 @@ def test_acknowledgement_that_is_written_late_is_refused_by_commit(
     store: Store, jobs: Topic[bytes, int], manual_clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     with store.share_group("g", [jobs], acquire_timeout_ms=60_000) as group:
-        records = group.poll(3)
+        records = group.poll(max_records=3)
         for record in records:
             group.accept(record)
         manual_clock.jump(60)
@@ -69,7 +69,7 @@ def test_record_with_an_expired_lock_is_not_delivered(
         assert ahead > last.offset
         manual_clock.jump(60)
         with store.share_group("g", [jobs]) as other:
-            taken = other.poll(1)[0]
+            taken = other.poll(max_records=1)[0]
             assert taken.delivery_count == 2
             assert taken.offset != next(records).offset
     drained(store, jobs)
@@ -83,7 +83,7 @@ def test_lock_of_another_boot_has_expired(
     jobs.append_many(range(3))
     group = store.share_group("g", [jobs])
     group.__enter__()
-    group.poll(2)
+    group.poll(max_records=2)
     group._is_entered = False  # it goes without a word, as a killed process does
     monkeypatch.setattr("kafkalite.system.disk.boot_id", lambda: b"\1" * 16)
     assert drained(store, jobs) == [(0, 2), (1, 2), (2, 1)]
@@ -96,7 +96,7 @@ def test_index_rebuild_drops_locks_and_keeps_acknowledgements(open_store: OpenSt
     jobs.append_many(range(6))
     group = store.share_group("g", [jobs])
     group.__enter__()
-    zero, one, two, *_ = group.poll(5)
+    zero, one, two, *_ = group.poll(max_records=5)
     group.accept(one)
     group.release(two)
     group.commit()
@@ -112,7 +112,7 @@ def test_index_rebuild_drops_locks_and_keeps_acknowledgements(open_store: OpenSt
 def test_check_ignores_locks_and_damaged_locks_free_their_records(store: Store, jobs: Topic[bytes, int]) -> None:
     group = store.share_group("g", [jobs])
     group.__enter__()
-    group.poll(3)
+    group.poll(max_records=3)
     group._is_entered = False
     assert store.check().ok
     with engine_of(store).index.begin(write=True) as transaction:
@@ -169,10 +169,10 @@ def test_newer_or_damaged_state_raises_and_is_not_overwritten(store: Store, jobs
 
 def test_an_idle_consumer_group_keeps_its_id_and_its_offsets(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.consumer_group("g", jobs) as group:
-        assert len(list(group.records())) == 10
+        assert len(list(group.records(until="end"))) == 10
     with pytest.raises(ConfigError, match="'g' is a consumer group with committed offsets"):
         store.share_group("g", [jobs]).__enter__()
     with store.consumer_group("g", jobs) as group:
-        assert list(group.records()) == []
+        assert list(group.records(until="end")) == []
     store.admin.delete_group("g")
     assert len(drained(store, jobs)) == 10

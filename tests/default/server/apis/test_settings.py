@@ -157,7 +157,7 @@ def test_a_local_share_member_obeys_the_group_s_limits(store: kafkalite.Store, s
     with pytest.raises(ConfigError, match="pass max_delivery_count=3"), store.share_group("g", "t"):
         pass
     with store.share_group("g", "t", max_delivery_count=3) as member:
-        assert len(member.poll(500, timeout=0)) == 100
+        assert len(member.poll(timeout=0, max_records=500)) == 100
 
 
 def test_heartbeats_follow_the_group_s_settings(script: Script) -> None:

@@ -39,15 +39,15 @@ def member_of(group: kafkalite.ShareGroup[Any, Any]) -> Any:
 
 def test_a_lost_connection_frees_its_records_and_the_member_joins_again(local: Store, remote: Store) -> None:
     with remote.share_group("g", "jobs", acquire_timeout_ms=3_600_000) as group:
-        [record], first_id = group.poll(1), member_of(group).member_id
+        [record], first_id = group.poll(max_records=1), member_of(group).member_id
         with local.share_group("g", "jobs") as other:
-            assert [one.value for one in other.records(timeout=0)] == [b"b", b"c"]
+            assert [one.value for one in other.records(until="end", timeout=0)] == [b"b", b"c"]
             member_of(group)._link.interrupt()
             assert [(one.value, one.delivery_count) for one in other.poll(timeout=PATIENCE)] == [(b"a", 2)]
         group.accept(record)
         with pytest.raises(InvalidRecordStateError, match=r"accept offsets 0 to 0 .* connection was lost"):
             group.commit()
-        assert [(one.value, one.delivery_count) for one in group.records()] == [(b"a", 3)]
+        assert [(one.value, one.delivery_count) for one in group.records(until="end")] == [(b"a", 3)]
         assert member_of(group).member_id != first_id
 
 
@@ -115,7 +115,7 @@ def test_a_member_with_locks_outlasts_the_idle_timeout(local: Store) -> None:
         kafkalite.connect(f"kafka://{server.bootstrap}") as remote,
         remote.share_group("g", "jobs", acquire_timeout_ms=3_600_000) as group,
     ):
-        [record] = group.poll(1)
+        [record] = group.poll(max_records=1)
         with socket.create_connection((server.host, server.port), PATIENCE) as idle:
             assert idle.recv(1) == b""
         group.accept(record)

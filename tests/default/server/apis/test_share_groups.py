@@ -234,14 +234,14 @@ def test_kafka_clients_and_embedded_workers_share_one_queue(
     one = worker()
     assert one.take(max_records=1, **RECORD_LIMIT) == [(b"a", 1)]
     with store.share_group("g", topic) as group:
-        (mail,) = group.poll(1, timeout=0)
+        (mail,) = group.poll(timeout=0, max_records=1)
         assert (mail.value, mail.delivery_count) == (b"b", 1)
         assert one.take() == [(b"c", 1)]
         group.release(mail)
         group.commit()
         assert one.take() == [(b"b", 2)]
         one.acknowledge((0, 2, [ACCEPT]))
-        assert group.poll(1, timeout=0) == []
+        assert group.poll(timeout=0, max_records=1) == []
 
 
 @pytest.fixture(params=[10, 0], ids=["few partitions", "many"])
@@ -346,7 +346,7 @@ def test_a_silent_worker_loses_its_records(
     later = Mock(wraps=clock, elapsed=lambda: clock.elapsed() + SESSION_TIMEOUT_S)
     monkeypatch.setattr(share_groups, "clock", later)
     with store.share_group("g", topic) as group:
-        assert [mail.delivery_count for mail in group.poll(1, timeout=LONG_MS / 1000)] == [2]
+        assert [mail.delivery_count for mail in group.poll(LONG_MS / 1000, max_records=1)] == [2]
     assert one.fetch().error_code == SHARE_SESSION_NOT_FOUND
 
 
@@ -403,7 +403,7 @@ def test_an_embedded_worker_sends_rejected_records_to_its_dead_letter_topic(
     with store.share_group("g", topic, dead_letter=dead) as group:
         one.take()
         assert one.take((0, 0, [REJECT])) == []
-        assert group.poll(1, timeout=0) == []
+        assert group.poll(timeout=0, max_records=1) == []
         assert [letter.value for letter in dead.read()] == [b"broken"]
     assert store.admin.groups()[0].lag == 0
 
@@ -668,4 +668,4 @@ def test_records_are_free_when_the_server_ends(store: kafkalite.Store, topic: An
         one.take()
     one.close()
     with store.share_group("g", topic) as group:
-        assert [mail.delivery_count for mail in group.poll(1, timeout=LONG_MS / 1000)] == [2]
+        assert [mail.delivery_count for mail in group.poll(LONG_MS / 1000, max_records=1)] == [2]

@@ -31,7 +31,7 @@ def test_a_classic_group_counts_from_its_assignment_and_not_beyond_the_end(open_
             consumer.subscribe(["jobs", store.topic("other").name])
             until(lambda: consumer.poll(0.01) is None and len(consumer.assignment()) == 2)
             with store.share_group("g", jobs) as group:
-                assert len(list(group.records())) == 3
+                assert len(list(group.records(until="end"))) == 3
             assert store.compact().expired == 0
             consumer.commit(offsets=[confluent_kafka.TopicPartition("jobs", 0, 100)], asynchronous=False)
     store.admin.delete_group("g")

@@ -55,7 +55,7 @@ def test_a_letter_may_have_more_headers_than_a_record(open_store: OpenStore) -> 
         kafkalite.connect(f"kafka://{server.bootstrap}") as store,
         store.consumer_group("g", "jobs", value=kafkalite.JSON, dead_letter="dead") as group,
     ):
-        assert list(group.records()) == []
+        assert list(group.records(until="end")) == []
     assert dead.end_offsets() == {0: 1}
 
 
@@ -74,5 +74,5 @@ def test_a_worker_with_minimal_permissions_knows_the_current_retention(
         with store.share_group("g", "jobs", dead_letter="dead") as group:
             jobs.alter(retention_ms=3_600_000)
             jobs.append(b"job", timestamp_ms=clock.now_ms() - 3_000_000)
-            group.release(next(group.records()), delay=1000)
+            group.release(next(group.records(until="end")), delay=1000)
     assert [letter.value for letter in dead.read()] == [b"job"]

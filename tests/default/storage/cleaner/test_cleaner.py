@@ -141,7 +141,7 @@ def test_overtaken_group_follows_auto_offset_reset_and_is_logged(
     topic = store.topic("t", retention_bytes=2)
     topic.append_many([b"0", b"1"], timestamps_ms=[1, 1])
     with store.consumer_group("slow", topic) as group:
-        assert [record.value for record in group.records(max_records=1)] == [b"0"]
+        assert [record.value for record in group.records(until="end", max_records=1)] == [b"0"]
         group.commit()
     for number in range(2, 6):
         topic.append(b"%d" % number)

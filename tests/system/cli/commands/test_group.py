@@ -14,7 +14,7 @@ DIES = """
 import os, signal, sys
 import kafkalite
 with kafkalite.connect(sys.argv[1]) as store, store.consumer_group("billing", "orders") as group:
-    records = group.records()
+    records = group.records(until="end")
     next(records), next(records)
     os.kill(os.getpid(), signal.SIGKILL)
 """

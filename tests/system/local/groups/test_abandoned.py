@@ -58,14 +58,14 @@ def test_a_consumer_group_collected_inside_a_commit_leaves_after_it(
 ) -> None:
     groups = [store.consumer_group("g", topic)]
     groups[0].join()
-    records = groups[0].records()
+    records = groups[0].records(until="end")
     assert [next(records).offset for _ in range(3)] == [0, 1, 2]
     del records
     with store.consumer_group("g", topic) as other:
         assert other.assignment == []
         abandon(groups)
         append_while_collecting(topic, monkeypatch, "was not closed")
-        until(lambda: other.poll(1, timeout=0.05), "the other member gets a record")
+        until(lambda: other.poll(timeout=0.05, max_records=1), "the other member gets a record")
         assert other.position() == {FIRST: 2}  # 0 and 1 were confirmed, 2 was in hand
 
 
@@ -73,11 +73,11 @@ def test_a_share_group_collected_inside_a_commit_releases_its_records_after_it(
     store: kafkalite.Store, topic: Topic[Any, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     groups = [store.share_group("g", topic, acquire_timeout_ms=3_600_000).__enter__()]
-    assert [record.offset for record in groups[0].poll(2)] == [0, 1]
+    assert [record.offset for record in groups[0].poll(max_records=2)] == [0, 1]
     abandon(groups)
     append_while_collecting(topic, monkeypatch, "was not closed")
     with store.share_group("g", topic) as other:
-        found = {record.offset: record.delivery_count for record in other.records(timeout=PATIENCE_S)}
+        found = {record.offset: record.delivery_count for record in other.records(until="end", timeout=PATIENCE_S)}
     assert found == {0: 2, 1: 2} | dict.fromkeys(range(2, 8), 1)
 
 

@@ -63,6 +63,6 @@ def test_dead_letters_go_to_a_topic_that_grew(store: Store) -> None:
     topic, letters = filled(store, 1), store.topic("letters")
     with store.share_group("g", topic, max_delivery_count=1, dead_letter=letters) as group:
         other_process.grow(store, "letters", 3)
-        for record in group.records():
+        for record in group.records(until="end"):
             group.reject(record)
     assert len(list(letters.read())) == 1
