@@ -453,3 +453,26 @@ async def test_flush_commits_lingering_batches_and_honors_its_timeout(path: Path
         await producer.flush(timeout=60)
         await topic.append(b"4")
         assert len(await values(topic)) == 8
+
+
+@in_loop
+@pytest.mark.parametrize("waits_for_a_lookup", [False, True])
+async def test_a_commit_stores_the_send_of_a_task_that_has_started(
+    path: Path, waits_for_a_lookup: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with opened(path) as (store, source), store.producer(linger_ms=AN_HOUR) as producer:
+        output = await store.topic("out")
+        await source.append(b"x")
+        if waits_for_a_lookup:
+            monkeypatch.setattr(producer, "_can_add_now", lambda: False)
+
+        async with store.consumer_group("stage", source) as group:
+            (record,) = await group.poll(60)
+            async with producer._lookup_lock:
+                sending = asyncio.create_task(producer.send(output, record.value))
+                committing = asyncio.create_task(group.commit())
+                await asyncio.wait([committing], timeout=0.05)  # a commit that ignored the send would finish here
+            await committing
+
+            assert await output.end_offsets() == {0: 1}
+            await sending

@@ -250,3 +250,22 @@ def test_the_kill_for_a_timeout_does_not_count_against_other_tasks(app: Tasks, m
     manual_clock.suspend(2 * 86400)
     manual_clock.advance(10)
     assert not list(app.task_store.keys.items())
+
+
+@pytest.mark.parametrize("does_send_fail", [False, True])
+def test_a_task_succeeds_only_once_its_sends_are_stored(app: Tasks, does_send_fail: bool) -> None:
+    output = app.store.topic("out")
+    deliveries = []
+
+    def send() -> None:
+        deliveries.append(producer.send(output, b"x"))
+        if does_send_fail:
+            app.store.delete_topic("out")
+
+    with app.store.producer(linger_ms=3_600_000) as producer:
+        result = declare(app, send).enqueue()
+        deliver(app, result)
+
+        assert deliveries[0].done()
+        assert (deliveries[0].exception() is not None) == does_send_fail
+        assert result.status == ("READY" if does_send_fail else "SUCCESSFUL")
