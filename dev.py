@@ -3,6 +3,7 @@
     python3 dev.py demo [OPTIONS]      the demo; --help lists its options
     python3 dev.py test [ARGUMENTS]    the tests that are not marked `slow`; the arguments are pytest's
 
+They install the versions in `.ci/constraints.txt`, or others if those cannot be installed on this machine.
 pytest runs in the checkout's root, unless an argument is a path in the current directory.
 On Windows, write `py` for `python3`.
 """
@@ -20,6 +21,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent
 VENV = ROOT / ".venv"
 PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
+CONSTRAINTS = ".ci/constraints.txt"  # relative to ROOT, because uv splits a path at its spaces
 MIN_PYTHON = (3, 11)
 TEST_WORKERS = min((os.cpu_count() or 1) + 1, 8)
 COMMANDS = {  # the extras, and the arguments of `python -m`
@@ -33,10 +35,10 @@ COMPILER_ADVICE = {
 }.get(sys.platform, f"install gcc and Python's headers (Debian, Ubuntu: `sudo apt install gcc {VERSIONED}-dev`)")
 
 
-def run_module(*arguments: str, cwd: Path = ROOT) -> int:
+def run_module(*arguments: str, cwd: Path = ROOT, env: "dict[str, str] | None" = None) -> int:
     """Print and run `python -m ARGUMENTS` in the environment, and return its exit status."""
     print(f"\n$ {PYTHON.relative_to(ROOT)} -m {shlex.join(arguments)}", flush=True)
-    return subprocess.call([PYTHON, "-m", *arguments], cwd=cwd)
+    return subprocess.call([PYTHON, "-m", *arguments], cwd=cwd, env=env)
 
 
 def can_run(code: str) -> bool:
@@ -69,23 +71,47 @@ def create_environment() -> None:
         sys.exit(f"{VENV} could not be created. Check that the directory is writable, and that the disk has space.")
 
 
+def try_install(extras: str, *, is_pinned: bool) -> bool:
+    """Install with uv, which is faster, or else with pip, which knows its mirrors. Return whether that succeeded."""
+    project = ["-e", f".[{extras}]"]
+    uv_options = ["--python", VENV.name]
+    pip_environment = dict(os.environ)
+    if is_pinned:
+        uv_options += ["--constraint", CONSTRAINTS, "--build-constraint", CONSTRAINTS]
+        # Before pip 25.3, only a variable can pin the requirements of a build.
+        url = (ROOT / CONSTRAINTS).as_uri()
+        pip_environment.update(PIP_CONSTRAINT=url, PIP_BUILD_CONSTRAINT=url)
+
+    has_uv = can_run("import uv") or run_module("pip", "install", "--quiet", "uv", env=pip_environment) == 0
+    if has_uv and run_module("uv", "pip", "install", *uv_options, *project) == 0:
+        return True
+    return run_module("pip", "install", *project, env=pip_environment) == 0
+
+
 def install(extras: str) -> None:
-    """Install the checkout and its extras with uv, which is faster, or else with pip, which knows its mirrors."""
-    sources = [ROOT / "pyproject.toml", *sorted(ROOT.glob("kafkalite/accelerator/*.[ch]"))]
+    """Install the checkout and its extras, with the pinned versions if possible."""
+    sources = [ROOT / "pyproject.toml", ROOT / CONSTRAINTS, *sorted(ROOT.glob("kafkalite/accelerator/*.[ch]"))]
     digest = hashlib.sha256(b"".join([os.fsencode(ROOT), *map(Path.read_bytes, sources)])).hexdigest()
-    stamp, project = VENV / f"installed-{extras}", ("-e", f".[{extras}]")
+    stamp = VENV / f"installed-{extras}"
     if stamp.exists() and stamp.read_text() == digest:  # so a second run needs no network
         return
+
     if not can_run("import pip"):  # as in an environment from `uv venv`
         run_module("ensurepip")
-    has_uv = can_run("import uv") or run_module("pip", "install", "--quiet", "uv") == 0
-    is_installed = has_uv and run_module("uv", "pip", "install", "--python", VENV.name, *project) == 0
-    if not is_installed and run_module("pip", "install", *project) != 0:
+    is_installed = try_install(extras, is_pinned=True)
+    if not is_installed:
+        print(
+            f"\nThe pinned versions in {CONSTRAINTS} could not be installed on this machine: see the error above.\n"
+            "Continuing without the pins, so some versions may be untested. To try the pins again, delete .venv."
+        )
+        is_installed = try_install(extras, is_pinned=False)
+    if not is_installed:
         sys.exit(
             "The installation failed. If a download failed, check the network and proxy settings. "
             f"If a package could not be built, {COMPILER_ADVICE}."
         )
     stamp.write_text(digest)
+
     if not can_run("import kafkalite.accelerator._c"):
         print(
             "\nThe optional C module was not built. Everything works without it, but single calls are slower.\n"

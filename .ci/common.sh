@@ -37,3 +37,11 @@ install_missing unshare:util-linux mount:mount losetup:mount mkfs.ext4:e2fsprogs
     gcc:gcc curl:curl
 python=$(find_python) || { echo "Python 3.11 or newer with venv is required: install python3-venv" >&2; exit 1; }
 python3() { "$python" "$@"; }  # what the README calls python3
+
+# Pins every later use of pip, also in builds and in tests. It is a URL, because pip splits a path at its spaces.
+pin_pip() {
+    PIP_CONSTRAINT=$(python3 -c 'import pathlib; print(pathlib.Path(".ci/constraints.txt").resolve().as_uri())')
+    export PIP_CONSTRAINT PIP_BUILD_CONSTRAINT=$PIP_CONSTRAINT
+}
+
+install() { .venv/bin/uv pip install -q --constraint .ci/constraints.txt --build-constraint .ci/constraints.txt "$@"; }

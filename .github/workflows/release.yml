@@ -122,6 +122,9 @@ jobs:
         with:
           python-version: "3.13"
       - run: python -m pip install ".[docs]"
+        env:
+          PIP_CONSTRAINT: .ci/constraints.txt
+          PIP_BUILD_CONSTRAINT: .ci/constraints.txt
       - run: zensical build --strict --clean
       - uses: actions/upload-pages-artifact@7b1f4a764d45c48632c6b24a0339c27f5614fb0b # v4.0.0
         with:

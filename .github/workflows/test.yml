@@ -30,6 +30,9 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: python -m pip install -e ".[test]"
+        env:
+          PIP_CONSTRAINT: .ci/constraints.txt
+          PIP_BUILD_CONSTRAINT: .ci/constraints.txt
       - name: Demo
         run: python -m examples.flights
       - name: Default tier, contract suite, worker pools and examples
@@ -47,6 +50,9 @@ jobs:
         with:
           python-version: "3.11"
       - run: python -m pip install -e ".[dev]"
+        env:
+          PIP_CONSTRAINT: .ci/constraints.txt
+          PIP_BUILD_CONSTRAINT: .ci/constraints.txt
       - run: ruff check . && ruff format --check .
       - run: for platform in linux darwin win32; do mypy --platform "$platform"; done
 

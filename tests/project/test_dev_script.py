@@ -14,7 +14,8 @@ ROOT = Path(__file__).parents[2]
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
     path = tmp_path / "a checkout"
-    path.mkdir()
+    (path / ".ci").mkdir(parents=True)
+    shutil.copy(ROOT / ".ci" / "constraints.txt", path / ".ci")
     shutil.copy(ROOT / "dev.py", path)
     return path
 
@@ -48,6 +49,60 @@ def test_a_broken_environment_is_reported_and_kept(checkout: Path) -> None:
     assert (checkout / ".venv").exists()
 
 
+SMALL_PROJECT = """
+[build-system]
+requires = ["setuptools"]
+build-backend = "setuptools.build_meta"
+
+[project]
+name = "small"
+version = "1"
+optional-dependencies.cli = ["six"]
+
+[tool.setuptools]
+packages = []
+
+[tool.uv]
+system-certs = true
+"""
+VERSIONS_DEMO = """
+from importlib import metadata
+print("the demo has six", metadata.version("six"))
+print([distribution.read_text("WHEEL") for distribution in metadata.distributions(name="small")])
+"""
+
+
+def demo_with_pins(checkout: Path, *pins: str) -> str:
+    """Return the output of `dev.py demo` in a project with one dependency, whose demo prints versions."""
+    (checkout / "pyproject.toml").write_text(SMALL_PROJECT)
+    (checkout / ".ci" / "constraints.txt").write_text("\n".join(pins))
+    (checkout / "examples").mkdir(exist_ok=True)
+    (checkout / "examples" / "flights.py").write_text(VERSIONS_DEMO)
+
+    done = dev(checkout, "demo", PIP_CONSTRAINT="", PIP_BUILD_CONSTRAINT="")  # the gate sets these
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("installer", ["uv", "pip"])
+def test_it_installs_the_pins_or_says_that_it_continues_without_them(checkout: Path, installer: str) -> None:
+    constraints = (ROOT / ".ci" / "constraints.txt").read_text().splitlines()
+    [uv] = [line for line in constraints if line.startswith("uv==")]
+    if installer == "pip":
+        uv = "uv==0.0.0.1"
+    tools = [uv, "setuptools==80.9.0"]
+
+    output = demo_with_pins(checkout, "six==1.15.0", *tools)
+    assert "the demo has six 1.15.0" in output
+    assert "setuptools (80.9.0)" in output
+    assert "without the pins" not in output
+
+    output = demo_with_pins(checkout, "six==0.0.0.1", *tools)
+    assert "Continuing without the pins" in output
+    assert "the demo has six 1." in output
+
+
 @pytest.mark.full
 def test_without_a_compiler_it_gives_advice_and_runs_the_demo(checkout: Path) -> None:
     for name in "pyproject.toml", "setup.py", "README.md", "LICENSE":
@@ -77,7 +132,7 @@ def test_pytest_gets_its_arguments_from_any_directory(directory: str, path: str)
     code = (
         f"import sys; sys.path.insert(0, {str(ROOT)!r}); import dev; "
         "dev.create_environment = dev.install = lambda *_: None; call = dev.subprocess.call; "
-        "dev.subprocess.call = lambda command, cwd: call([sys.executable, *command[1:]], cwd=cwd); "
+        "dev.subprocess.call = lambda command, **options: call([sys.executable, *command[1:]], **options); "
         "sys.exit(dev.main(sys.argv[1:]))"
     )
     arguments = ["test", "--collect-only", path, "--deselect", "tests/project/test_dev_script.py::test_usage"]
