@@ -209,7 +209,8 @@ _ROWS: Final = (
             "Whether a record's timestamp is set by the producer or on append (KIP-32).",
             broker_name="log.message.timestamp.type", is_public=True),
     Setting("topic", "message_timestamp_after_max_ms", int, 3_600_000, (0, INT64_MAX),
-            "How far in the future a record's timestamp may be. The default applies only to Kafka clients.",
+            "How far in the future a record's timestamp may be. In the Python API, the default applies only to a topic "
+            "whose records expire by `retention_ms`.",
             broker_name="log.message.timestamp.after.max.ms", is_append_rule=True),
     Setting("topic", "message_timestamp_before_max_ms", int, INT64_MAX, (0, INT64_MAX),
             "How far in the past a record's timestamp may be.",
@@ -628,6 +629,21 @@ _SPELLINGS: Final = {
     ("compression_type", "uncompressed"): "none",
     ("cleanup_policy", "delete,compact"): "compact,delete",
 }
+
+
+def max_future_ms(settings: Mapping[str, Any]) -> int:
+    """Return how far in the future the Python API may set timestamps, in a topic with these settings.
+
+    Retention stops at the first record that has not expired, so a topic with `retention_ms` needs Kafka's default
+    limit. Any other topic gets a limit here only if it differs from the default.
+    """
+    name = "message_timestamp_after_max_ms"
+    limit_ms: int = settings[name]
+    is_set = limit_ms != SETTINGS["topic"][name].default
+    expires = settings["retention_ms"] >= 0 and "delete" in settings["cleanup_policy"]
+    if settings["message_timestamp_type"] == "CreateTime" and (is_set or expires):
+        return limit_ms
+    return INT64_MAX
 
 
 def normalized(settings: Mapping[str, Any]) -> dict[str, Any]:

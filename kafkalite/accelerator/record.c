@@ -119,6 +119,19 @@ static bool choose_partition(Commit *commit, Record *record)
            (record->log = own(commit, PySequence_GetItem(log_ids, (Py_ssize_t)number)));
 }
 
+/* TopicEncoder.checked_timestamp. If the topic's state is outdated, the commit declines the record later. */
+static bool allows_timestamp(Commit *commit, PyObject *topic, int64_t timestamp_ms)
+{
+    int64_t max_future_ms, now_ns;
+    if (!to_integer(attribute(commit, topic, names.max_future_ms), &max_future_ms))
+        return false;
+    if (timestamp_ms <= max_future_ms) /* as without a limit, so the clock need not be read */
+        return true;
+    if (!to_integer(call(commit, FIXED(CLOCK), names.wall_ns), &now_ns))
+        return false;
+    return timestamp_ms - max_future_ms <= now_ns / 1000000;
+}
+
 /* TopicEncoder.one */
 static bool seal(Commit *commit, Record *record, Payload *payload)
 {
@@ -144,6 +157,8 @@ static bool seal(Commit *commit, Record *record, Payload *payload)
         if (!to_integer(call(commit, FIXED(CLOCK), names.wall_ns), &timestamp) || timestamp < 0)
             return false;
         timestamp /= 1000000;
+    } else if (!allows_timestamp(commit, record->topic, timestamp)) {
+        return false;
     }
     uint8_t *fields = record->fields;
     fields[1] = (uint8_t)attributes, fields[39] = 1; /* the count */

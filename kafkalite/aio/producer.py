@@ -278,6 +278,7 @@ class Producer:
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
             TransactionStateError: The producer has an open transaction or a `transactional_id`.
@@ -429,6 +430,7 @@ class Producer:
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
             TransactionStateError: The producer has an open transaction or a `transactional_id`.

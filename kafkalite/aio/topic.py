@@ -138,6 +138,7 @@ class Topic(Generic[K, V]):
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
             StoreFullError: The disk is full. Nothing was stored.
@@ -197,6 +198,7 @@ class Topic(Generic[K, V]):
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
             StoreFullError: The disk is full. Nothing was stored.

@@ -181,6 +181,7 @@ class Transaction:
             RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
                 `max_commit_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownTopicError: The topic does not exist.
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
@@ -250,7 +251,7 @@ class Transaction:
             delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule.
                 Expected offsets are checked when they are scheduled. The timestamp defaults to the due time.
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.
-            validate: Whether to check for oversized records, missing keys in a compacted topic, and negative
+            validate: Whether to check for oversized records, missing keys in a compacted topic, and negative or future
                 timestamps. Pass `False` to copy records that another topic has accepted. A broker still applies its own
                 checks.
 
@@ -264,6 +265,7 @@ class Transaction:
             RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
                 `max_commit_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownTopicError: The topic does not exist.
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.

@@ -36,7 +36,7 @@ from kafkalite.api.writing.delivery import (
     tokens,
 )
 from kafkalite.common import calls
-from kafkalite.common.encoder import TopicEncoder, check_timestamp, checked_column, header_tuple
+from kafkalite.common.encoder import TopicEncoder, checked_column, header_tuple
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState
@@ -258,6 +258,7 @@ class Producer:
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
             TransactionStateError: The producer has an open transaction or a `transactional_id`.
@@ -280,11 +281,15 @@ class Producer:
             target.encoder.refuse_missing_key(self._max_block)
         token: object = next(tokens)
         batches = target.open
+        due_ms = 0
         if delay is not None or deliver_at is not None:
             token = new_id(due_ms := due_time(delay, deliver_at, self._writer) or 0)
             if due_ms:
                 batches, timestamp_ms = target.buffer.scheduled, due_ms if timestamp_ms is None else timestamp_ms
-        now = clock.wall_ns() // 1_000_000 if timestamp_ms is None else check_timestamp(timestamp_ms)
+        if timestamp_ms is None:
+            now = clock.wall_ns() // 1_000_000
+        else:
+            now = target.encoder.checked_timestamp(timestamp_ms, due_ms, self._max_block)
         pairs = header_tuple(headers) if headers else None
         if pairs or size > target.max_bytes or not now:
             size = self._checked_size(target, record_size(key, value, pairs), now, pairs)
@@ -490,6 +495,7 @@ class Producer:
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
             TransactionStateError: The producer has an open transaction or a `transactional_id`.

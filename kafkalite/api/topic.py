@@ -88,7 +88,9 @@ class Topic(Generic[K, V]):
         self.value_serde = value
         self._try_lookup = self._backend.try_lookup
         self._topic_source = Source(state, key, value)
-        self._encoder: TopicEncoder[K, V] = TopicEncoder(state, key, value, partial(_current, self._backend))
+        self._encoder: TopicEncoder[K, V] = TopicEncoder(
+            state, key, value, partial(_current, self._backend), is_remote=self._backend.is_remote
+        )
 
     def __repr__(self) -> str:
         return self._summary(with_size=not self._backend.is_remote)  # a request could take a minute
@@ -220,6 +222,7 @@ class Topic(Generic[K, V]):
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
             StoreFullError: The disk is full. Nothing was stored.
@@ -260,7 +263,7 @@ class Topic(Generic[K, V]):
         due_ms = None if delay is None and deliver_at is None else due_time(delay, deliver_at, self._handle.writer)
         if due_ms and timestamp_ms is None:
             timestamp_ms = due_ms
-        partition, batch = self._encoder.one(value, key, partition, headers, timestamp_ms, expected_end_offset)
+        partition, batch = self._encoder.one(value, key, partition, headers, timestamp_ms, expected_end_offset, due_ms)
         log_id = state.log_ids[partition]
         ids = () if due_ms is None else (new_id(due_ms),)
         commit = Commit((_new(Append, (log_id, batch, state, expected_end_offset, ids if due_ms else (), None)),))
@@ -317,6 +320,7 @@ class Topic(Generic[K, V]):
             SerializationError: A key or value does not match the topic's type.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
             StoreFullError: The disk is full. Nothing was stored.

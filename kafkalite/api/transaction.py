@@ -30,7 +30,7 @@ from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingG
 from kafkalite.api.writing.topic_view import TopicView
 from kafkalite.backend import Backend, Commit, GroupOffsets, Source, Writer
 from kafkalite.common import calls
-from kafkalite.common.encoder import RawColumns, TopicEncoder, check_timestamp, header_tuple, missing_key
+from kafkalite.common.encoder import RawColumns, TopicEncoder, header_tuple, missing_key
 from kafkalite.common.offsets import check_offsets
 from kafkalite.common.operation import Append, Cancellation, Expectation, Priority
 from kafkalite.common.scheduled import SUFFIX, new_id
@@ -432,6 +432,7 @@ class Transaction:
             RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
                 `max_commit_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownTopicError: The topic does not exist.
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
@@ -448,7 +449,10 @@ class Transaction:
                 raise missing_key(state)
             pairs = header_tuple(headers) if headers else None
             due_ms = None if delay is None and deliver_at is None else due_time(delay, deliver_at, self._writer)
-            stamp = due_ms or clock.now_ms() if timestamp_ms is None else check_timestamp(timestamp_ms)
+            if timestamp_ms is None:
+                stamp = due_ms or clock.now_ms()
+            else:
+                stamp = encoder.checked_timestamp(timestamp_ms, due_ms, self._max_block)
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate((stamp,), (pairs or (),), is_conditional)
             size = record_size(raw_key, raw, pairs)
@@ -519,7 +523,7 @@ class Transaction:
             delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule.
                 Expected offsets are checked when they are scheduled. The timestamp defaults to the due time.
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.
-            validate: Whether to check for oversized records, missing keys in a compacted topic, and negative
+            validate: Whether to check for oversized records, missing keys in a compacted topic, and negative or future
                 timestamps. Pass `False` to copy records that another topic has accepted. A broker still applies its own
                 checks.
 
@@ -533,6 +537,7 @@ class Transaction:
             RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
                 `max_commit_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
+            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownTopicError: The topic does not exist.
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.

@@ -20,6 +20,7 @@ from kafkalite.config import MAX_RECORD_BYTES, MIB
 from kafkalite.errors import (
     ConfigError,
     InvalidRecordError,
+    InvalidTimestampError,
     RecordTooLargeError,
     SerializationError,
     UnknownPartitionError,
@@ -71,7 +72,7 @@ def _has_lone_surrogate(text: str) -> bool:
     return False
 
 
-def check_timestamp(timestamp_ms: Any) -> int:
+def _valid_timestamp(timestamp_ms: Any) -> int:
     """Check a record's timestamp: milliseconds since 1970 UTC, not negative. Raises `ConfigError`."""
     if type(timestamp_ms) is not int:
         timestamp_ms = plain(timestamp_ms)
@@ -100,6 +101,16 @@ def too_large(state: TopicState, size: int) -> RecordTooLargeError:
     )
 
 
+def too_far_ahead(state: TopicState, timestamp_ms: int) -> InvalidTimestampError:
+    """Return the error for a timestamp that is further in the future than the topic allows."""
+    return InvalidTimestampError(
+        f"the timestamp {timestamp_ms} differs from the current time, {clock.now_ms()}, by more than "
+        f"message_timestamp_after_max_ms={state.settings['message_timestamp_after_max_ms']} of topic {state.name!r}, "
+        "and would delay the expiry of all later records: check the sender's clock, and that it is in milliseconds, "
+        "or raise the limit with topic.alter(message_timestamp_after_max_ms=…)"
+    )
+
+
 def missing_key(state: TopicState) -> InvalidRecordError:
     """Return the error for a record without a key in a compacted topic."""
     return InvalidRecordError(
@@ -112,6 +123,7 @@ class TopicEncoder(Generic[K, V]):
     """Turns keys and values of one topic into batches. Threads may share it.
 
     `current` updates the topic's state: another process may have added partitions. `max_block` limits that, in seconds.
+    `is_remote` says that it takes a request.
     """
 
     def __init__(
@@ -120,9 +132,14 @@ class TopicEncoder(Generic[K, V]):
         key: BatchSerde[K],
         value: BatchSerde[V],
         current: Callable[[TopicState], TopicState],
+        *,
+        is_remote: bool = False,
     ) -> None:
         self.state = state
         self._current = current
+        self._is_remote = is_remote
+        self._past_ms = 0
+        """A time that has passed. Timestamps up to it are accepted without reading the clock."""
         self.serialize_key = key.serialize
         self.serialize_value = value.serialize
         self.takes_bytes_as_key = key.is_identity
@@ -153,6 +170,25 @@ class TopicEncoder(Generic[K, V]):
         """Raise `RecordTooLargeError` unless the topic allows a record of this size now."""
         if size > self.state.max_record_bytes and size > self._refreshed(max_block).max_record_bytes:
             raise too_large(self.state, size)
+
+    def checked_timestamp(self, timestamp_ms: Any, due_ms: int | None, max_block: float | None = None) -> int:
+        """Return a timestamp as an int, if the topic allows it now. That of a delayed record counts from `due_ms`.
+
+        Raises `ConfigError`, `InvalidTimestampError`.
+        """
+        if type(timestamp_ms) is int and 0 <= timestamp_ms <= self._past_ms:
+            return timestamp_ms
+
+        valid_ms = _valid_timestamp(timestamp_ms)
+        self._past_ms = now_ms = clock.now_ms()
+        ahead_ms = valid_ms - max(now_ms, due_ms or 0)
+
+        # Another process may have just set `retention_ms`. A broker checks that itself, but a local commit does not.
+        state = self.state
+        safe_ms = state.max_future_ms if self._is_remote else state.settings["message_timestamp_after_max_ms"]
+        if ahead_ms > safe_ms and ahead_ms > self._refreshed(max_block).max_future_ms:
+            raise too_far_ahead(state, valid_ms)
+        return valid_ms
 
     def refuse_missing_key(self, max_block: float | None = None) -> None:
         """Raise `InvalidRecordError` if records need a key now."""
@@ -197,6 +233,7 @@ class TopicEncoder(Generic[K, V]):
         headers: Headers,
         timestamp_ms: int | None,
         expected: int | None,
+        due_ms: int | None = None,
     ) -> tuple[int, SealedBatch]:
         """Return a batch of one serialized record, and its partition."""
         state = self.state
@@ -224,7 +261,7 @@ class TopicEncoder(Generic[K, V]):
         if timestamp_ms is None:
             timestamp_ms = clock.wall_ns() // 1_000_000
         else:
-            check_timestamp(timestamp_ms)
+            timestamp_ms = self.checked_timestamp(timestamp_ms, due_ms)
             if attributes:
                 timestamp_ms = clock.now_ms()
         return partition, native.encode_one(raw, raw_key, timestamp_ms, pairs, attributes, codec or compression.NONE)
@@ -378,7 +415,9 @@ class TopicEncoder(Generic[K, V]):
         if not validate and (stamps is None or _are_timestamps(stamps, -INT64_LIMIT)):
             return columns
         if stamps and not _are_timestamps(stamps, 0):
-            columns.stamps = list(map(check_timestamp, stamps))
+            columns.stamps = list(map(_valid_timestamp, stamps))
+        if columns.stamps:
+            self.checked_timestamp(max(columns.stamps), due_ms, max_block)
         for size in columns.sizes_over(self.state.max_record_bytes):
             self.check_size(size, max_block)
         return columns

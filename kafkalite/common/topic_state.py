@@ -70,8 +70,8 @@ class TopicState:
 
     __slots__ = (
         "__weakref__", "added_start_offset", "created_ms", "earlier_end_offsets", "epoch", "extents",
-        "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "max_record_bytes", "name", "overrides",
-        "settings", "topic_id",
+        "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "max_future_ms", "max_record_bytes", "name",
+        "overrides", "settings", "topic_id",
     )  # fmt: skip
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
@@ -92,7 +92,8 @@ class TopicState:
         self.overrides: dict[str, Any] = value["settings"]
         settings = _DEFAULTS | config.normalized(self.overrides)
         self.max_record_bytes: int = min(settings["max_message_bytes"], config.MAX_RECORD_BYTES)
-        self.settings: dict[str, Any] = settings  # after the limit, which an encoder caches for these settings
+        self.max_future_ms = config.max_future_ms(settings)
+        self.settings: dict[str, Any] = settings  # after the limits, which an encoder caches for these settings
         self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
         self.log_ids = log_ids_of(self.extents)

@@ -5,11 +5,13 @@ after other parts of a record: `_key`, `_timestamp`, `_headers`, and `_value` fo
 query selects without converting it keeps its bytes.
 """
 
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 import duckdb
 
+from kafkalite.config import max_future_ms
 from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.tables.chunk import Chunk
@@ -103,6 +105,7 @@ class RecordOutput:
         self._plan = plan
         self._needs_key = "compact" in settings["cleanup_policy"]
         self._max_bytes: int = settings["max_message_bytes"]
+        self._max_future_ms = max_future_ms(settings)
         names = {item["alias"].lower() for item in plan.node["select_list"]}
         names |= {one["key"].lower() for item in plan.node["select_list"] for one in item.get("replace_list", ())}
         is_moved = "_key" in names or partitions != plan.source.raw.partition_count
@@ -212,6 +215,11 @@ class RecordOutput:
         if rows.keys is not None:
             parts["_key"] = rows.keys
         self._check_limits(parts["_key"], parts["_value"], parts["_headers"])
+        if (latest_ms := max(parts["_timestamp"])) > self._last_allowed_ms():
+            raise QueryError(
+                f"the timestamp {latest_ms} is in the future, by more than the target's "
+                f"message_timestamp_after_max_ms={self._max_future_ms}"
+            )
         return list(zip(*(parts[name] for name in PARTS), partitions, strict=True))
 
     @property
@@ -222,12 +230,19 @@ class RecordOutput:
     def tombstones(self, chunk: Chunk, indexes: Sequence[int]) -> list[tuple[int, Any]]:
         """Return the index and the copy of each of these tombstones. One without a key deletes nothing in a table."""
         _, times_ms, keys, _, headers = chunk.columns
+        # A deletion must not be left out, so one with a timestamp that the target refuses gets the current time.
+        last_ms = self._last_allowed_ms()
+        times_ms = [NO_TIMESTAMP if time_ms > last_ms else time_ms for time_ms in times_ms]
         copies_headers = "_headers" in self._copied
         return [
             (at, (None, keys[at], times_ms[at], headers[at] if copies_headers else (), chunk.partitions[at]))
             for at in indexes
             if keys[at] is not None or not self._needs_key
         ]
+
+    def _last_allowed_ms(self) -> int:
+        """Return the latest timestamp that the target accepts now."""
+        return time.time_ns() // 1_000_000 + self._max_future_ms
 
     def _headers(self, headers: dict[Any, Any]) -> list[tuple[str, bytes | None]]:
         return [

@@ -1,12 +1,13 @@
 """The topic settings that restrict an append: limits on timestamps (KIP-937), required replicas, and forced flushes.
 
-The default limit on future timestamps applies only to Kafka's Produce API. Applications that embed a store choose
-timestamps freely unless a limit was set on the topic.
+The default limit on future timestamps applies to Kafka's Produce API, and to the topics that `config.max_future_ms`
+names. For those, a local commit leaves it to `common.encoder`, where a refusal affects no other record.
 """
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from kafkalite.common.encoder import too_far_ahead
 from kafkalite.common.operation import Append
 from kafkalite.common.scheduled import due_of_id
 from kafkalite.common.topic_state import TopicState
@@ -45,22 +46,18 @@ def check_native(topic: TopicState, append: Append, replicas: int | None) -> Non
 def check_latest(topic: TopicState, timestamp_ms: int, due_ms: int = 0) -> None:
     """Raise `InvalidTimestampError` if a batch's maximum timestamp is too far in the future."""
     if timestamp_ms - max(due_ms, clock.now_ms()) > topic.settings[AFTER]:
-        raise _invalid(topic, timestamp_ms, AFTER)
+        raise too_far_ahead(topic, timestamp_ms)
 
 
 def check_earliest(topic: TopicState, timestamps_ms: Iterable[int], due_ms: int = 0) -> None:
     """Raise `InvalidTimestampError` if a timestamp is too far in the past."""
     earliest = min({*timestamps_ms} - {NO_TIMESTAMP}, default=INT64_MAX)
     if (due_ms or clock.now_ms()) - earliest > topic.settings[BEFORE]:
-        raise _invalid(topic, earliest, BEFORE)
-
-
-def _invalid(topic: TopicState, timestamp_ms: int, setting: str) -> InvalidTimestampError:
-    return InvalidTimestampError(
-        f"the timestamp {timestamp_ms} differs from the current time, {clock.now_ms()}, by more than "
-        f"{setting}={topic.settings[setting]} of topic {topic.name!r}: check that it is in milliseconds, or raise "
-        "the setting"
-    )
+        raise InvalidTimestampError(
+            f"the timestamp {earliest} differs from the current time, {clock.now_ms()}, by more than "
+            f"{BEFORE}={topic.settings[BEFORE]} of topic {topic.name!r}: check that it is in milliseconds, or raise "
+            "the setting"
+        )
 
 
 def needs_flush(topic: TopicState, offset: int, count: int, store_settings: Mapping[str, Any]) -> bool:

@@ -227,6 +227,9 @@ def _checked(
         if topic.is_compacted and None in checked.keys:
             raise missing_key(topic)
         append, row_bytes = _append(batch, topic, checked, now_ms)
+        if append.batch.max_timestamp - now_ms > topic.max_future_ms:  # the client's clock may be wrong
+            due_ms = due_of_id(max(append.schedule_ids, default=b""))
+            append_rules.check_latest(topic, append.batch.max_timestamp, due_ms)
         if topic.has_append_rules:
             append_rules.check_native(topic, append, len(call.brokers.addresses))
             check_replicas(topic, len(call.brokers.in_sync))

@@ -209,6 +209,30 @@ def test_no_setting_refuses_a_dead_letter_once_the_query_exists(store: kafkalite
     assert [letter.timestamp_ms > 5 for letter in letters.read()] == [True]
 
 
+def test_a_timestamp_that_the_target_refuses_fails_only_its_record(store: kafkalite.Store) -> None:
+    store.topic("orders").append_many([b'{"amount":"1"}', b'{"amount":"2"}'], timestamps_ms=[2**42, 5])
+    store.sql(f"CREATE {CAST.format('dead_letter')}")
+    for name in "out", "out.dlq":
+        store.topic(name).alter(retention_ms=2**50)
+
+    assert run(store)["out"]["failed"] == 1
+    assert values(store, "out") == [{"n": 2}]
+    assert values(store, "out.dlq") == [{"amount": "1"}]
+
+
+def test_a_tombstone_from_the_future_still_deletes_its_key(store: kafkalite.Store) -> None:
+    prices = store.topic("prices", cleanup_policy="compact")
+    prices.append(b'{"amount":1}', key=b"tea")
+    store.sql("CREATE TABLE out AS SELECT amount FROM prices")
+    store.topic("out").alter(cleanup_policy="compact,delete", retention_ms=2**50)
+    run(store)
+
+    prices.append(None, key=b"tea", timestamp_ms=2**42)
+    run(store)
+
+    assert [record.value for record in store.topic("out").read()] == [b'{"amount":1}', None]
+
+
 def test_dead_letters_are_divided_to_fit_max_commit_bytes(store: kafkalite.Store) -> None:
     add(store, *["1", "x" * 300_000] * 4)
     store.alter(max_commit_bytes=1 << 20)
