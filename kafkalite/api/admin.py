@@ -74,8 +74,8 @@ class Admin:
     def delete_user(self, name: str) -> None:
         """Delete a user.
 
-        Clients that have already authenticated stay connected until they disconnect or their session expires
-        (`connections_max_reauth_ms`).
+        A kafkalite server refuses the user's requests at once, and closes its idle connections within about a second,
+        even if the name is added again. Apache Kafka keeps them until they expire (`connections.max.reauth.ms`).
 
         Args:
             name: The user name.

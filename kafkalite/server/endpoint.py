@@ -46,7 +46,7 @@ class Endpoint:
     is_pipelined: bool = False
     """Whether the handler returns a function that awaits the response, while the connection reads the next request."""
     is_long_poll: bool = False
-    """Whether the handler waits for records. The login is checked again afterward: a first user may have been added."""
+    """Whether the handler waits for records. The login is checked again afterward: the users may have changed."""
 
     def __call__(self, handler: Handler) -> Self:
         """Set the handler. A plain function is blocking, and runs in the request's thread pool."""

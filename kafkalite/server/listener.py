@@ -23,7 +23,7 @@ from kafkalite.system import disk
 from kafkalite.system.descriptors import fill_standard
 
 SWEEP_SECONDS: Final = 1.0
-"""Seconds between two checks for silent peers. Also the pause before it accepts clients again after a failure."""
+"""Seconds between two checks for silent peers and deleted users. Also the pause after a failure to accept a client."""
 SHUTDOWN_SECONDS: Final = 5.0
 """How long `close` waits for in-flight requests."""
 LOGIN_SLOTS: Final = 16
@@ -50,6 +50,7 @@ class SocketListener:
         self._peers: dict[RequestStream, _Accepted] = {}
         """The connections that count toward the limit, oldest first."""
         self._streams: dict[asyncio.Task[None], RequestStream] = {}
+        self._connections: set[ClientConnection] = set()
         self._sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet([listening])
         self._loop = asyncio.get_running_loop()
         self._sweep_due = self._loop.time() + SWEEP_SECONDS
@@ -181,10 +182,12 @@ class SocketListener:
         except OSError as error:  # including TLS errors
             rarely.info("a client could not connect: %s", str(error))
             return
-        try:
-            await ClientConnection(stream, self._broker).run()
-        finally:
-            stream.transport.abort()
+        with contextlib.ExitStack() as cleanup:
+            cleanup.callback(stream.transport.abort)
+            connection = ClientConnection(stream, self._broker)
+            self._connections.add(connection)
+            cleanup.callback(self._connections.remove, connection)
+            await connection.run()
 
     async def _sweep(self) -> None:
         """Drop peers that were silent for too long. Once there is a user, peers without a login are untrusted."""
@@ -197,3 +200,13 @@ class SocketListener:
                     stream.is_trusted = False
                 if stream.is_overdue():
                     stream.drop("it was silent or slow for too long")
+            self._end_deleted_users()
+
+    def _end_deleted_users(self) -> None:
+        """End the idle connections and long polls of deleted users. If the index is busy, the next sweep does."""
+        if not self._broker.authorizer.had_users or not self._broker.can_read():
+            return
+        with contextlib.suppress(KafkaliteError):  # requests report a store that cannot be read
+            epoch = self._broker.engine.positions().catalog
+            for connection in self._connections:
+                connection.end_if_user_is_deleted(epoch)

@@ -14,6 +14,7 @@ value removes the fact. Keys and values are msgpack:
     ["next_log"]          the first unused log id: ids are never used again
     ["log_start", id]     [log start offset, maximum timestamp before it]: records before it were removed
     ["user", name]        {mechanism: [salt, stored key, server key, iterations], …}: a user's credentials (`users`)
+    ["user_id", name]     a number that distinguishes the user from deleted ones of the same name (`users`)
     ["acl", digest]       an access control list's entry (`acls`); ["restricted"] is set with the first entry
     ["quota", digest]     how many bytes a second a user or a client id may send and receive (`quotas`)
     ["purge"]             a segment number: replicas erase the removed records before it (`cleaner.purge`)

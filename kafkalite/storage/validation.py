@@ -43,6 +43,7 @@ _FACTS: Final[dict[str, tuple[Any, Any]]] = {
     "next_log": ((), range(FIRST_USER_LOG, LOG_ID_LIMIT + 1)),
     "log_start": ((_LOG,), (range(OFFSET_MAX - 2**48), INT64)),  # which leaves room for appends
     "user": ((str,), lambda user: fits([*user.items()], [(str, (bytes, bytes, bytes, range(1, ITERATIONS + 1)))])),
+    "user_id": ((str,), NATURAL),
     "acl": ((bytes,), (str,) * len(Acl._fields)),
     "quota": ((bytes,), ([(str, str | None)], lambda rates: fits([*rates.items()], [(str, lambda x: 0 < x < inf)]))),
     "purge": ((), NATURAL),

@@ -45,6 +45,9 @@ CHECKSUMS = {
     "0.1.0-2-directory.json": "36f9695ef835bf512455d0c4faf42c1546549e831c23b34b39d2ec7326e183ae",
     "0.1.0-2-file.json": "74e57b0fd5b8b507f203a3e282fa18556d30623d2201c63261b779602a7177a5",
     "0.1.0-2.tar.xz": "6b676673568f4ebdbbca165da91bc8506217398a005ce46e1071d956b673cd08",
+    "0.1.0-3-directory.json": "dcd30348ecf065f0d9785d55b02769514dcb7b9b18fc15f53d2c9a975d88180a",
+    "0.1.0-3-file.json": "32e6f5f68940a08fd9850f7131009a28c5297f4f5d25230c42125d706d864ce7",
+    "0.1.0-3.tar.xz": "940b7ea300c6d103035c0a9cc1a1c4a7dfcf8a3ba3f4d99309a0f86d110e9135",
 }
 """The SHA-256 of each file, oldest release first. Add lines, and never change one."""
 VERSIONS = [name.removesuffix(".tar.xz") for name in CHECKSUMS if name.endswith(".tar.xz")]

@@ -53,7 +53,8 @@ def _alter(name: str, changes: Sequence[Change], call: Call) -> AlterUserScramCr
         if not error_code:
             if call.broker.cluster is None:
                 _refuse_lock_out(name, changes, call)
-            change_user(call.broker.engine, name, {BY_NUMBER[one.mechanism]: _credential(one) for one in changes})
+            by_mechanism = {BY_NUMBER[change.mechanism]: _credential(change) for change in changes}
+            change_user(call.broker.engine, name, by_mechanism, call.authentication.login)
     except KafkaliteError as error:
         error_code = ErrorCode.RESOURCE_NOT_FOUND if isinstance(error, ConfigError) else controller_code_of(error)
         message = str(error)

@@ -222,7 +222,11 @@ class Handler(BaseHTTPRequestHandler):
         with self._body() as size:
             client = ClientIdentity(f"User:{self._user()}", self.client_address[0])
         self.server.record_accepted(self.request)
-        return self.answer(client, self.rfile.read(size))
+
+        body = self.rfile.read(size)
+        if body:
+            self._user()  # a client can hold back the body until after its user is deleted
+        return self.answer(client, body)
 
     def refusal(self, error: HttpError) -> Response:
         """Return the response to a refused request."""

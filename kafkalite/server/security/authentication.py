@@ -7,6 +7,7 @@ Both use the same credentials (`storage.access.users`). A connection has one att
 timing reveal whether a user exists.
 
 With `connections_max_reauth_ms` a login expires. Clients then log in again, on the same connection (KIP-368).
+Unlike in Kafka, a login also ends when its user is deleted: each request checks that, and so does the listener's sweep.
 """
 
 import base64
@@ -25,7 +26,7 @@ from kafkalite.server.broker import Broker
 from kafkalite.server.request_stream import RequestStream
 from kafkalite.server.security.authorizer import ClientIdentity
 from kafkalite.storage.access import users
-from kafkalite.storage.access.users import Credential
+from kafkalite.storage.access.users import Credential, Login
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock, disk
 from kafkalite.system.loop.threads import LOGINS
@@ -55,7 +56,12 @@ class Authentication:
         self._mechanism = ""
         self._is_bare = False
         self._scram: Any = None
-        self._name = ""
+        self._attempt = Login("", None)
+        """The user of the login in progress. It is read before the credentials, so it is never newer than they are."""
+        self.login: Login | None = None
+        """The user of the last successful login."""
+        self._checked_epoch = -1
+        """The catalog's epoch when that user was last known to exist."""
         self._salt = b""
         self.lifetime_ms = 0
         """The lifetime of the client's last login, or 0 if it does not expire or there was none."""
@@ -63,13 +69,23 @@ class Authentication:
 
     async def check(self, what: str, *, may_expire: bool = True) -> None:
         """Raise `AuthenticationError` unless the client has a valid login, or needs none; `what` names its request."""
-        if self.stream.user is None and not self._broker.authorizer.had_users:
+        if self.login is not None:
             await self._broker.until_readable()
+            self.check_user(self._broker.engine.positions().catalog)
+        elif not self._broker.authorizer.had_users:
+            await self._broker.until_readable()
+
         is_expired = may_expire and self._end_ms and clock.boot_ms() >= self._end_ms
         if is_expired or (self.stream.user is None and self._broker.authorizer.requires_login()):
             raise AuthenticationError(
                 f"it sent {what} before it logged in: set sasl.username and sasl.password in the client"
             )
+
+    def check_user(self, epoch: int) -> None:
+        """Raise `AuthenticationError` if the client's user was deleted. `epoch` is the catalog's current one."""
+        if self.login is not None and epoch != self._checked_epoch:
+            self._broker.engine.read(users.check_login, self.login)
+            self._checked_epoch = epoch
 
     async def is_offered(self) -> bool:
         """Return whether clients can log in. Without users, the server is like Kafka's listener without SASL."""
@@ -98,7 +114,7 @@ class Authentication:
             if not self._mechanism:
                 raise ValueError("no mechanism was chosen")
             return await self._check_password(message) if self._mechanism == PLAIN else self._answer_scram(message)
-        except ValueError:
+        except (ValueError, AuthenticationError):
             rarely.warning("a client at %s could not log in", self.stream.transport.get_extra_info("peername"))
             self.mechanisms, self._mechanism = [], ""
             raise AuthenticationError(
@@ -108,12 +124,14 @@ class Authentication:
 
     async def _check_password(self, message: bytes) -> bytes:
         """Check a PLAIN message: an optional authorization id, the username and the password."""
-        authorization_id, self._name, password = message.decode().split("\0")
-        check = partial(is_password, self._broker.engine, self._name, password)
+        authorization_id, name, password = message.decode().split("\0")
+        self._attempt = self._broker.engine.read(users.login_of, name)
+        check = partial(is_password, self._broker.engine, name, password)
         with self.stream.cancelable():
             is_correct = await self._broker.threads.call_unless_canceled(check, LOGINS)
-        if not is_correct or authorization_id not in ("", self._name):
+        if not is_correct or authorization_id not in ("", name):
             raise ValueError("the password is wrong")
+        await self._broker.until_readable()
         return self._succeed(b"")
 
     def _answer_scram(self, message: bytes) -> bytes:
@@ -135,13 +153,18 @@ class Authentication:
 
         Kafka allows salts that are too short for `scramp`, so it gets a placeholder, which is replaced afterward.
         """
+        self._attempt = self._broker.engine.read(users.login_of, name)
         found = _credentials(self._broker.engine, name)[self._mechanism]
-        self._name, self._salt = name, found.salt
+        self._salt = found.salt
         return found._replace(salt=bytes(users.SALT_SIZE))
 
     def _succeed(self, message: bytes) -> bytes:
-        self.client, self._mechanism = ClientIdentity(f"User:{self._name}", self._host), ""
-        self.stream.log_in(self._name)
+        self._broker.engine.read(users.check_login, self._attempt)  # the user may have been deleted during the login
+
+        self.login = self._attempt
+        self.client = ClientIdentity(f"User:{self.login.name}", self._host)
+        self._mechanism = ""
+        self.stream.log_in(self.login.name)
         self.lifetime_ms = self._broker.settings["connections_max_reauth_ms"]
         self._end_ms = clock.boot_ms() + self.lifetime_ms if self.lifetime_ms else 0
         return message

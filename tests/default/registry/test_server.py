@@ -521,3 +521,16 @@ def test_acls_for_the_topic_of_schemas_say_who_may_read_and_change_them(store: k
         store.admin.add_acls(kafkalite.Acl("User:carol", "READ", "TOPIC", "*"))
         assert asked("carol", "GET", "/subjects") == (200, ["s"])
         assert asked("root", "DELETE", "/subjects/s") == (200, [1])
+
+
+def test_a_user_that_is_deleted_before_its_body_arrives_is_refused(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store.admin.add_user("bob", "secret")
+    login = "Basic " + base64.b64encode(b"bob:secret").decode()
+    monkeypatch.setattr(http_server.HttpServer, "record_accepted", lambda *_: store.admin.delete_user("bob"))
+
+    with Registry(store, port=0) as registry:
+        status, _ = call(registry, "POST", "/subjects/user/versions", {"schema": USER}, Authorization=login)
+
+    assert status == 401

@@ -51,7 +51,7 @@ def test_dump_of_a_topic_with_records(run: Run, orders: Path) -> None:
 def test_dump_hides_credentials(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders) as store:
         store.admin.add_user("alice", "secret")
-    (record,) = dumped(run, orders, "--topic", "__cluster_metadata", "--records")[-1]["records"]
+    record, _user_id = dumped(run, orders, "--topic", "__cluster_metadata", "--records")[-1]["records"]
     assert b"alice" in b64decode(record["key_base64"])
     assert record["value"] == "(hidden)"
 
