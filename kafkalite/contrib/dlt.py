@@ -14,7 +14,7 @@ for each pipeline: `<dataset>/<pipeline>/marker`, `…/state` and `…/schema`.
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -41,13 +41,14 @@ with Extra(__name__, "dlt", error=ModuleNotFoundError):
     from dlt.destinations.impl.filesystem.filesystem import FilesystemClient
     from dlt.extract import DltResource
 
+    from kafkalite.contrib.dlt_exports import DISCARD, inspecting
+
 __all__ = ["destination", "source"]
 
 BATCH_ROWS: Final = 2000
 BATCH_BYTES: Final = MIB
 EPOCH: Final = datetime.fromtimestamp(0, UTC)
 LOAD_ID: Final = r"(\d{10}\.\d+)"
-DISCARD: Final = "call pipeline.drop() to discard dlt's local folder, and run the pipeline again"
 
 
 def source(
@@ -62,6 +63,9 @@ def source(
 ) -> DltResource:
     """Return a resource that extracts the records that were appended since the pipeline's last load.
 
+    If two runs of a pipeline overlap, or two exports to one table, one of them fails before it changes anything. That
+    takes a directory that both use: the destination if it is one, and otherwise dlt's data directory.
+
     Args:
         store: The open store.
         topic: The topic's name, which is also the resource's.
@@ -70,7 +74,7 @@ def source(
         max_records: The most records that one run extracts from each partition.
         skip_removed: Whether to continue, instead of failing, if records were removed before they were extracted.
         delete_incomplete: Whether to delete the files that a lost load has left in the `filesystem` destination,
-            instead of failing. No other run may be writing to the table.
+            instead of failing.
     """
 
     def rows() -> Iterator[Any]:
@@ -124,23 +128,28 @@ def _prepare_table(delete_incomplete: bool) -> Any:
     loaded = () if isinstance(pipeline.destination, destination) else dlt.current.source().selected_resources.values()
     if names := [one.name for one in loaded if one.is_transformer and one.write_disposition == "append"]:
         raise UnsupportedError(f"a crash would repeat the rows of the transformers {names}: use add_map, or merge them")
-    if not pipeline.destination or resource.write_disposition != "append":
+    if not pipeline.destination or isinstance(pipeline.destination, destination):  # a store detects overlaps itself
         return dlt.mark.make_hints()
-    target = pipeline.destination.client_class
-    if issubclass(target, FilesystemClient):
-        with suppress(DestinationUndefinedEntity):  # nothing was loaded yet
-            _check_files(pipeline, resource.table_name, delete_incomplete)
-    elif pipeline.destination.capabilities().supported_merge_strategies:
+
+    is_appending = resource.write_disposition == "append"
+    has_files = issubclass(pipeline.destination.client_class, FilesystemClient)
+    table = None if callable(resource.table_name) else _naming().normalize_tables_path(resource.table_name)
+    with inspecting(table) as announce_change:
+        if is_appending and has_files:
+            with suppress(DestinationUndefinedEntity):  # nothing was loaded yet
+                _check_files(pipeline, table, delete_incomplete, announce_change)
+
+    if is_appending and not has_files and pipeline.destination.capabilities().supported_merge_strategies:
         if "YieldMapItem" in repr(resource):  # the only public list of its steps
             raise UnsupportedError("rows from add_yield_map share an offset: set 'merge' and a primary key of your own")
         return dlt.mark.make_hints(write_disposition="merge", primary_key=["_topic", "_partition", "_offset"])
     return dlt.mark.make_hints()
 
 
-def _check_files(pipeline: dlt.Pipeline, table: Any, delete: bool) -> None:
+def _check_files(pipeline: dlt.Pipeline, table: str | None, delete: bool, announce_change: Callable[[], None]) -> None:
     """Find the files of loads that have stored neither their state nor their completion."""
     files = cast("FilesystemClient", pipeline.destination_client())
-    if callable(table) or "{load_id}" not in files.config.layout:
+    if table is None or "{load_id}" not in files.config.layout:
         raise UnsupportedError("incomplete loads cannot be found: use a fixed table name, and {load_id} in the layout")
     stored = files.get_stored_state(pipeline.pipeline_name)
     known = [*pipeline.list_extracted_load_packages(), *pipeline.list_normalized_load_packages()]
@@ -149,14 +158,15 @@ def _check_files(pipeline: dlt.Pipeline, table: Any, delete: bool) -> None:
     known += re.findall(LOAD_ID, " ".join(files.list_table_files(files.schema.loads_table_name)))
     parts = {"load_id": LOAD_ID, "file_id": "[0-9a-f]+"}
     layout = re.sub(r"\\{(\w+)\\}", lambda found: parts.get(found[1], ".+"), re.escape(files.config.layout))
-    for path in files.list_table_files(table := _naming().normalize_tables_path(table)):
+    for path in files.list_table_files(table):
         found = re.search(layout, path.replace("\\", "/"))  # other files are not dlt's
         if found and found[1] > _last_loads().get(table, "") and found[1] not in known:
             if not delete:
                 raise UsageError(
-                    f"{path} is from a load that has not completed, and its rows would be loaded twice: if no other "
-                    "run is writing to this table, pass delete_incomplete=True"
+                    f"{path} is from a load that has not completed, and its rows would be loaded twice: "
+                    "pass delete_incomplete=True"
                 )
+            announce_change()  # the load of this file must not be resumed without it
             files.fs_client.rm(path)
 
 

@@ -39,6 +39,7 @@ GUIDE = Path(__file__).parents[3] / "docs/how-to/data-in-and-out.md"
 @pytest.fixture(autouse=True)
 def _small_batches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DLT_DATA_DIR", str(tmp_path / "dlt-data"))
     monkeypatch.setattr(module, "BATCH_ROWS", 2)
 
 
@@ -265,9 +266,9 @@ def test_a_load_resumes_when_a_full_store_has_space(store: Store, seed: int) -> 
     assert values(store, "texts") == rows
 
 
-def lake(folder: str = "local") -> dlt.Pipeline:
+def lake(folder: str = "local", name: str = "export") -> dlt.Pipeline:
     target = dlt.destinations.filesystem(str(Path("lake").absolute()))
-    return dlt.pipeline("export", str(Path(folder).absolute()), destination=target, dataset_name="shop")
+    return dlt.pipeline(name, str(Path(folder).absolute()), destination=target, dataset_name="shop")
 
 
 def export(resource: Any, columns: str = "_value") -> list[Any]:
@@ -407,6 +408,109 @@ def test_a_later_load_of_another_topic_does_not_hide_a_lost_one(store: Store, st
     lose_load(store, "t", step)
     export(source(store, "u", delete_incomplete=True).apply_hints(table_name=table))
     assert sorted(export(source(store, "t", delete_incomplete=True))) == ["t", "u"]
+
+
+@contextmanager
+def overlapping(owner: Any, method: str, other_run: Callable[[], object]) -> Iterator[list[BaseException | None]]:
+    """Finish another run just before the first call of a method. The list gets its error, or None."""
+    original = getattr(owner, method)
+    calls = itertools.count()
+    errors = []
+
+    def paused(*arguments: Any, **options: Any) -> Any:
+        if next(calls) == 0:
+            with ThreadPoolExecutor() as thread:  # dlt has one active pipeline in each thread
+                errors.append(thread.submit(other_run).exception())
+        return original(*arguments, **options)
+
+    with patch.object(owner, method, paused):
+        yield errors
+
+
+def run_export(store: Store, folder: str, name: str = "export", topic: str = "t") -> None:
+    lake(folder, name).run(source(store, topic, delete_incomplete=True), loader_file_format="parquet")
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(("name", "topic"), [("export", "t"), ("export", "u"), ("other", "t")])
+@pytest.mark.parametrize("step", ["complete_load", "initialize_storage", "_store_load"])
+def test_an_export_fails_while_another_one_loads(store: Store, step: str, name: str, topic: str) -> None:
+    store.topic("t", value=JSON).append_many([0, 1, 2])
+    store.topic("u", value=JSON).append(3)
+
+    with overlapping(module.FilesystemClient, step, lambda: run_export(store, "second", name, topic)) as errors:
+        run_export(store, "first")
+
+    assert "is running" in str(errors[0])
+    assert export(source(store, "t")) == [0, 1, 2]
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("step", ["load", "extract"])
+def test_an_export_fails_if_another_one_overtakes_it(store: Store, step: str) -> None:
+    store.topic("t", value=JSON).append_many([0, 1, 2])
+
+    with (
+        overlapping(dlt.Pipeline, step, lambda: run_export(store, "second")) as errors,
+        pytest.raises(PipelineStepFailed, match=r"pipeline\.drop\(\) to discard"),
+    ):
+        run_export(store, "first")
+
+    assert errors == [None]
+    assert export(source(store, "t")) == [0, 1, 2]
+
+
+def test_a_load_is_not_resumed_after_its_files_were_deleted(store: Store) -> None:
+    store.topic("t", value=JSON).append_many([0, 1, 2])
+    lose_load(store, "t")
+    lake("second").extract(source(store, "t", delete_incomplete=True))
+
+    with pytest.raises(PipelineStepFailed, match="has changed the destination"):
+        lake().run()
+
+    assert export(source(store, "t")) == [0, 1, 2]
+
+
+def test_the_loads_of_one_folder_do_not_exclude_each_other(store: Store) -> None:
+    topic = store.topic("t", value=JSON)
+    topic.append(0)
+    lose_load(store, "t")
+    for value in 1, 2:
+        topic.append(value)
+        lake().extract(source(store, "t"), loader_file_format="parquet")
+
+    lake().run()
+
+    assert export(source(store, "t")) == [0, 1, 2]
+
+
+@pytest.mark.full
+def test_independent_exports_to_one_dataset_may_overlap(store: Store) -> None:
+    for name in "tu":
+        store.topic(name, value=JSON).append(name)
+
+    with overlapping(module.FilesystemClient, "complete_load", lambda: run_export(store, "second", "other", "u")):
+        run_export(store, "first")
+
+    assert sorted(export(source(store, "t"))) == ["t", "u"]
+
+
+@pytest.mark.full
+def test_exports_to_a_database_do_not_share_its_staging_table(store: Store, tmp_path: Path) -> None:
+    store.topic("t", value=JSON).append_many([0, 1, 2])
+    target = dlt.destinations.duckdb(str(tmp_path / "reports.duckdb"))
+
+    def run(folder: str) -> dlt.Pipeline:
+        pipeline = dlt.pipeline("export", str(tmp_path / folder), destination=target)
+        pipeline.run(source(store, "t"))
+        return pipeline
+
+    with overlapping(target.client_class, "create_table_chain_completed_followup_jobs", lambda: run("b")) as errors:
+        first = run("a")
+
+    assert "is running" in str(errors[0])
+    with first.sql_client() as database:
+        assert database.execute_sql("SELECT _value FROM t ORDER BY _offset") == [(0,), (1,), (2,)]
 
 
 def test_neither_a_foreign_file_nor_a_last_copy_is_deleted(store: Store) -> None:
