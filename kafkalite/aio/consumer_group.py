@@ -8,21 +8,21 @@ Cancellation confirms nothing and skips no record.
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
-from concurrent.futures import wait
 from functools import partial
-from typing import Any, Final, Generic, Literal, Self, TypeVar
+from typing import Any, Generic, Literal, Self, TypeVar
 
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
+from kafkalite.api.groups.closer import Closer
 from kafkalite.backend import Subscription
 from kafkalite.errors import noted_on
 from kafkalite.model import Record, TopicPartition
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system.clock import Deadline, check_timeout
-from kafkalite.system.loop.threads import CALLBACKS, COMMITS
+from kafkalite.system.loop.threads import CALLBACKS, COMMITS, outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
 K = TypeVar("K")
@@ -30,14 +30,10 @@ V = TypeVar("V")
 T = TypeVar("T")
 
 Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], Awaitable[object] | object]
-"""A function or a coroutine function. The loop calls it, and the group waits for its end: it must not await the
-group.
-"""
+"""A function or a coroutine function. The loop calls it, and the rebalance continues when it has returned."""
 
 _Ends = Callable[[], sync.Ends]
 """Returns the offsets at which an iteration stops. Called in a thread."""
-LOOP_CHECK_SECONDS: Final = 1.0
-"""How often a thread that waits for a callback checks that the loop is still open."""
 
 
 @accepts_numpy
@@ -79,6 +75,7 @@ class ConsumerGroup(Generic[K, V]):
             context.store, group_id, subscription, settings, (assigned, revoked, lost), wait=nothing_yet
         )
         self._steps = Steps(context, f"member of group {group_id!r}", CALLBACKS if any(callbacks) else COMMITS)
+        self._closer = Closer(group_id, self._steps.current_task)
         self.group_id = group_id
         self.settings: Mapping[str, Any] = self._sync.settings
 
@@ -111,19 +108,31 @@ class ConsumerGroup(Generic[K, V]):
         """
         self._context.check_open()
         self._loop = asyncio.get_running_loop()
+        self._closer.reset()
         try:
-            await self._steps.do(self._sync.join)
+            await self._steps.do(self._sync.join, is_exclusive=True)
         except CANCELLED:
-            self._steps.begin_if_open(self._sync.close)
+            self._steps.begin_if_open(self._sync._close)
             raise
 
     async def close(self) -> None:
         """Leave the group and release its partitions. Calling it again does nothing.
 
-        With auto-commit, confirmed offsets are committed first. Canceling the task does not stop the operation.
+        With auto-commit, confirmed offsets are committed first. Canceling the task does not stop the operation. If a
+        rebalance callback awaits this, the call that ran the callback raises `ClosedError`.
+
+        A loop over the group in another task ends, and a `poll` that waits there returns an empty list. The record
+        that such a loop is processing will be delivered again; to let it finish, call `stop` instead.
         """
-        if not self._steps.is_closed:  # closing the store leaves the group
-            await self._steps.do(self._sync.close)
+        if self._steps.is_closed:  # closing the store leaves the group
+            return
+        left = self._steps.begin(self._sync._close, is_exclusive=True)
+
+        if not self._context.is_closed:  # if the whole store is closing, its readers raise `ClosedError`
+            self._closer.record()
+            if self._steps.one_task.is_in_use:
+                self.stop()
+        await outcome(left)
 
     def stop(self) -> None:
         """Stop the iteration as if there were no more records. Safe to call from any task, thread or signal handler."""
@@ -187,6 +196,7 @@ class ConsumerGroup(Generic[K, V]):
         return _GroupBatches(self, self._ends(until, timeout), timeout)
 
     def _ends(self, until: Literal["end"] | None, timeout: float | None) -> _Ends:
+        self._closer.check_open()
         if self._context.is_remote:
             return self._steps.begin(partial(self._sync._ends, until, timeout)).result
         ends = self._sync._ends(until)
@@ -211,10 +221,17 @@ class ConsumerGroup(Generic[K, V]):
             ConfigError: An argument is invalid.
         """
         check_timeout(timeout)
-        return await self._take(lambda left: self._sync.poll(left, max_records=max_records), timeout)
+        self._closer.check_open()
+        return await self._take(lambda left: self._sync.poll(left, max_records=max_records), timeout) or []
 
-    async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T:
-        return await self._steps.take(take, timeout, self._put_back)
+    async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
+        """Return what a step takes, or None if another task closes the group."""
+        with self._closer:
+            self._closer.check_open()
+            taken = await self._steps.take(take, timeout, self._put_back)
+            self._closer.check_open()  # leaving gives these records to other members
+            return taken
+        return None
 
     def _put_back(self) -> None:
         """Put back records that no task received, so that they are delivered next."""
@@ -233,13 +250,8 @@ class ConsumerGroup(Generic[K, V]):
 
         def called(_group: object, partitions: list[TopicPartition]) -> None:
             loop = self._loop
-            if loop is None or loop.is_closed():
-                return
-            done = asyncio.run_coroutine_threadsafe(call(partitions), loop)
-            while not done.done() and not loop.is_closed():
-                wait([done], LOOP_CHECK_SECONDS)
-            if done.done():
-                done.result()
+            if loop is not None and not loop.is_closed():
+                self._steps.run_callback(partial(call, partitions), loop)
 
         return called
 
@@ -291,7 +303,8 @@ class ConsumerGroup(Generic[K, V]):
     members = as_step(sync.ConsumerGroup.members)
 
     def _checked_sync(self) -> sync.ConsumerGroup[K, V]:
-        self._context.check_open()
+        if not self._steps.is_in_callback:  # a store that is closing waits for `on_revoked`, which may commit
+            self._context.check_open()
         return self._sync
 
 
@@ -308,7 +321,8 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
 
     async def __anext__(self) -> Record[K, V]:
         if self._count == self._limit:
-            await self._group._steps.do(partial(self._group._checked_sync()._confirm, self))
+            with self._group._closer:
+                await self._group._steps.do(partial(self._group._checked_sync()._confirm, self))
             raise StopAsyncIteration
         if self._count % RECORDS_PER_YIELD == RECORDS_PER_YIELD - 1:
             await asyncio.sleep(0)

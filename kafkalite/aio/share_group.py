@@ -14,11 +14,13 @@ from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.api import share_group as sync
+from kafkalite.api.groups.closer import Closer
 from kafkalite.common import calls
 from kafkalite.errors import ClosedError, noted_on
 from kafkalite.model import Record, ShareRecord
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system.clock import check_timeout
+from kafkalite.system.loop.threads import outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
 K = TypeVar("K")
@@ -53,6 +55,7 @@ class ShareGroup(Generic[K, V]):
         self._make = make
         self._sync: sync.ShareGroup[K, V] | None = None
         self._steps = Steps(context, f"member of share group {group_id!r}")
+        self._closer = Closer(group_id, self._steps.current_task)
         self.group_id = group_id
 
     def __repr__(self) -> str:
@@ -68,6 +71,7 @@ class ShareGroup(Generic[K, V]):
 
     async def __aenter__(self) -> Self:
         self._context.check_open()
+        self._closer.reset()
         try:
             await self._steps.do(self._enter)
         except CANCELLED:
@@ -84,7 +88,7 @@ class ShareGroup(Generic[K, V]):
 
     def _leave(self) -> None:
         if self._sync is not None:
-            self._sync.close()
+            self._sync._close()
 
     def _withdraw(self) -> None:
         self._checked_sync()._acquisitions.withdraw()
@@ -100,12 +104,22 @@ class ShareGroup(Generic[K, V]):
 
         Canceling the task does not interrupt it.
 
+        A loop over the group in another task ends, and a `poll` that waits there returns an empty list. The record
+        that such a loop is processing will be delivered again; to let it finish, call `stop` instead.
+
         Raises:
             KafkaliteError: The acknowledgements could not be written. The member has left anyway, and the records will
                 be delivered again.
         """
-        if not self._steps.is_closed:  # closing the store leaves the group
-            await self._steps.do(self._leave)
+        if self._steps.is_closed:  # closing the store leaves the group
+            return
+        left = self._steps.begin(self._leave, is_exclusive=True)
+
+        if not self._context.is_closed:  # if the whole store is closing, its readers raise `ClosedError`
+            self._closer.record()
+            if self._steps.one_task.is_in_use:
+                self.stop()
+        await outcome(left)
 
     def stop(self) -> None:
         """Stop the running iteration or `poll`, or else the next one, as if there were no more records.
@@ -152,6 +166,7 @@ class ShareGroup(Generic[K, V]):
             KafkaliteError: The iterator raises the other errors of `poll` too.
         """
         group = self._checked_sync()
+        self._closer.check_open()
         sync.check_reading(until, max_records, timeout)
         return _Records(self, lambda: calls.patiently(timeout, group._reading, until, max_records), timeout)
 
@@ -178,11 +193,18 @@ class ShareGroup(Generic[K, V]):
             ForkedError: The member belongs to the parent process.
         """
         group = self._checked_sync()
+        self._closer.check_open()
         check_timeout(timeout)
-        return await self._take(lambda left: group.poll(left, max_records=max_records), timeout)
+        return await self._take(lambda left: group.poll(left, max_records=max_records), timeout) or []
 
-    async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T:
-        return await self._steps.take(take, timeout, self._withdraw)
+    async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
+        """Return what a step takes, or None if another task closes the group."""
+        with self._closer:
+            self._closer.check_open()
+            taken = await self._steps.take(take, timeout, self._withdraw)
+            self._closer.check_open()  # leaving gives these records to other members
+            return taken
+        return None
 
     # Acknowledging
 
@@ -279,8 +301,11 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         """Return the next record if it is already acquired and no thread is using the member. Runs in the loop."""
         if self._reading is None or self._reading.is_over or not self._group._steps.is_idle:
             return None
-        with self._group._steps.one_task:
-            return self._group._checked_sync()._next_ready(self._reading)
+        try:
+            with self._group._steps.one_task:
+                return self._group._checked_sync()._next_ready(self._reading)
+        except ClosedError:
+            return None  # `_take` decides whether that is an error or the end
 
     def _next(self, left: float | None) -> ShareRecord[K, V] | None:
         """Return the next record, or None at the end. Runs in a thread."""

@@ -358,7 +358,7 @@ class Store:
         """Create a member of a consumer group. The group divides the topics' partitions among its members.
 
         Callbacks are functions or coroutine functions, and run in the event loop as `callback(group, partitions)`
-        (Kafka's `ConsumerRebalanceListener`). The member waits for them, so they must not await its methods.
+        (Kafka's `ConsumerRebalanceListener`). They may await the group's methods, such as `commit` and `seek`.
 
         Args:
             group_id: The group id (`group.id`).

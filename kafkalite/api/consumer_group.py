@@ -27,6 +27,7 @@ from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.api.batches import RecordBatch, decode_batch, runs
+from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
 from kafkalite.api.groups.subscription import CHOICES, check_topics
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
@@ -147,6 +148,9 @@ class ConsumerGroup(Generic[K, V]):
         """While the member has to rewind: the offsets that its last commit may have stored."""
         self._rewind_attempt, self._resolving = 1, calls.Resumable()
         self._rewinding = Outage("rewinding a member of a consumer group")
+        self._closer = Closer(group_id, threading.current_thread)
+        self._has_left = False
+        self._callback_depth = 0
         self._lock = threading.RLock()  # callbacks may commit and seek
         store._handle.children.add(self)
 
@@ -184,6 +188,8 @@ class ConsumerGroup(Generic[K, V]):
             if self._member is not None:
                 return
             self._stop_requested, self._in_doubt = False, None
+            self._has_left = False
+            self._closer.reset()
             check_topics(self._backend, self._subscription, self.settings["dead_letter"], is_worker=self._is_worker)
             config = MemberConfig(
                 self.group_id,
@@ -205,14 +211,31 @@ class ConsumerGroup(Generic[K, V]):
     def close(self) -> None:
         """Leave the group and release its partitions. Calling it again does nothing.
 
-        With auto-commit, confirmed offsets are committed first. A thread that is waiting for records is stopped. If a
-        rebalance callback calls this, the call that ran the callback raises `ClosedError`.
+        With auto-commit, confirmed offsets are committed first. If a rebalance callback calls this, the call that ran
+        the callback raises `ClosedError`.
+
+        A loop over the group in another thread ends, and a `poll` that waits there returns an empty list. The record
+        that such a loop is processing will be delivered again; to let it finish, call `stop` instead.
         """
+        if not self._store._handle.is_closed:  # closing the whole store is not a regular end for its readers
+            self._closer.record()
+        try:
+            self._close()
+        finally:
+            if self._member is not None:  # another thread's call did not return in time
+                self._closer.reset()
+
+    def _close(self) -> None:
+        if self._has_left:  # without the lock, which a callback that is closing the store may hold in another thread
+            return
         if self._forks != lifecycle.forks or not self._backend.is_open:
             self._member = None
             self._sends.close()
             return
-        with _Call(self, needs_member=False, timeout=CLOSE_TIMEOUT):
+
+        # A thread whose loop was ended by `close` leaves its block next, while the last commit may still be running.
+        timeout = DEFAULT_TIMEOUT if self._closer.is_another_caller() else CLOSE_TIMEOUT
+        with _Call(self, needs_member=False, timeout=timeout):
             if not self.member_id:  # checked under the lock, because another thread may be joining or leaving
                 return
             member = self._checked_member()
@@ -236,6 +259,7 @@ class ConsumerGroup(Generic[K, V]):
             self._member = self._in_flight = self._requester = None
             self._sends.close()
             member.leave(is_final=is_final)
+            self._has_left = True
 
     def stop(self) -> None:
         """Stop the iteration as if there were no more records. Safe to call from any thread or signal handler."""
@@ -291,7 +315,7 @@ class ConsumerGroup(Generic[K, V]):
     @lifecycle.call
     def _confirm(self, requester: object) -> None:
         """Confirm the last record when a caller asks for more than `max_records`."""
-        with _Call(self):
+        with self._closer, _Call(self):
             if self._requester in (requester, ANY_REQUESTER):
                 self._store_position(confirms=True)
                 self._sends.check()
@@ -340,6 +364,7 @@ class ConsumerGroup(Generic[K, V]):
         if type(limit) is not int or limit < 1:
             raise ConfigError(f"max_records={max_records!r} is not valid: pass 1 or more")
         check_timeout(timeout)
+        self._closer.check_open()
         batch = self._next_batch(POLL, None, limit, Deadline(timeout))
         return [] if batch is None else list(batch)
 
@@ -347,19 +372,20 @@ class ConsumerGroup(Generic[K, V]):
     def _next_batch(
         self, requester: object, ends: Ends, limit: int | None, deadline: Deadline
     ) -> RecordBatch[K, V] | None:
-        with _Call(self):
+        with self._closer, _Call(self):
             self._begin_request(requester)
             if (taken := self._take_next(ends, limit, deadline)) is None:
                 return None
             self._in_flight = InFlightBatch(self._taking, taken[0])
             return taken[1]
+        return None  # another thread has closed the group
 
     @lifecycle.resumable
     def _next_run(
         self, requester: object, ends: Ends, timeout: float | None, limit: int | None = None
     ) -> Iterator[Record[K, V]] | None:
         """Return the next run of records, or None at the end."""
-        with _Call(self):
+        with self._closer, _Call(self):
             self._begin_request(requester)
             if (taken := self._take_next(ends, limit, Deadline(timeout))) is None:
                 return None
@@ -367,6 +393,7 @@ class ConsumerGroup(Generic[K, V]):
             if self._stop_requested or self._sends.needs_check:
                 run.interrupt()
             return run.records
+        return None  # another thread has closed the group
 
     def _take_next(self, ends: Ends, limit: int | None, deadline: Deadline) -> tuple[Fetched, RecordBatch[K, V]] | None:
         """Wait for the next records, whose partition is then `_taking`. Returns None at the end, or the deadline."""
@@ -389,6 +416,7 @@ class ConsumerGroup(Generic[K, V]):
         """Return the current end of each subscribed partition, or None to read without an end."""
         self._refuse_forked()
         self._backend.check_open()
+        self._closer.check_open()
         return None if until is None else calls.patiently(timeout, self._checked_member().end_offsets)
 
     def _next_partition(self, ends: Ends, deadline: Deadline) -> Hashable:
@@ -695,7 +723,8 @@ class ConsumerGroup(Generic[K, V]):
             member = self._checked_member()
             if self._held is not None:
                 raise TransactionStateError(f"group {self.group_id!r} is already in a transaction: end that one first")
-            if self._in_doubt is None and not member.uncommitted(self._delivered(member)):
+            is_rebalancing = self._callback_depth > 0
+            if not is_rebalancing and self._in_doubt is None and not member.uncommitted(self._delivered(member)):
                 member.sync()  # otherwise this could release an in-flight record
             self._held = member
             member.hold(True)
@@ -892,7 +921,11 @@ class _Listener:
     def _run(callback: Callable[..., object], group: ConsumerGroup[Any, Any], partitions: list[TopicPartition]) -> None:
         """Run a callback. If it closes the group, abort the rebalance, which would otherwise join again."""
         member = group._member
-        calls.unlimited(callback, group, partitions)
+        group._callback_depth += 1
+        try:
+            calls.unlimited(callback, group, partitions)
+        finally:
+            group._callback_depth -= 1
         if group._member is not member:
             raise ClosedError(f"group {group.group_id!r} was closed by its rebalance callback")
 

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
+from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.subscription import check_dead_letter
 from kafkalite.api.handle import Owner
 from kafkalite.api.retries import EXPIRES, MIN_DEFERRAL, expires_within
@@ -54,7 +55,7 @@ class ShareGroup(Generic[K, V]):
     the program does not take the error from it, reading, committing and closing raise `DeliveryError`. Those records
     are then delivered again.
 
-    One thread at a time may request records. Any thread may acknowledge them, or call `commit` and `stop`.
+    One thread at a time may request records. Any thread may acknowledge them, or call `commit`, `stop` and `close`.
 
     Attributes:
         group_id: The name of the group (`group.id`).
@@ -68,6 +69,8 @@ class ShareGroup(Generic[K, V]):
         self._config = config
         self.group_id = config.group_id
         self._acquisitions = Acquisitions(self._backend, config, is_worker=is_worker)
+        self._closer = Closer(config.group_id, threading.current_thread)
+        self._leaving = threading.RLock()
         self._busy = threading.Lock()
         self._is_entered = False
         self._closed = False
@@ -101,13 +104,26 @@ class ShareGroup(Generic[K, V]):
     def close(self) -> None:
         """Write the acknowledgements, release all other records, and leave the group. Later calls do nothing.
 
+        A loop over the group in another thread ends, and a `poll` that waits there returns an empty list. The record
+        that such a loop is processing will be delivered again; to let it finish, call `stop` instead.
+
         Raises:
             KafkaliteError: The acknowledgements could not be written. The member has left anyway, and the records will
                 be delivered again.
         """
-        if not self._closed:
+        if not self._store._handle.is_closed:  # if the whole store is closing, its readers raise `ClosedError`
+            self._closer.record()
+        self._close()
+
+    def _close(self) -> None:
+        if not self._is_entered or not self._acquisitions.is_usable:
             self._closed = True
-            if self._is_entered and self._acquisitions.is_usable:
+            return
+
+        # The thread whose loop this ends may close the store next. It has to wait for the last acknowledgements.
+        with self._leaving:
+            if not self._closed:
+                self._closed = True
                 self._acquisitions.leave()
 
     def stop(self) -> None:
@@ -170,6 +186,7 @@ class ShareGroup(Generic[K, V]):
             KafkaliteError: The iterator raises the other errors of `poll` too.
         """
         check_reading(until, max_records, timeout)
+        self._closer.check_open()
         reading = calls.patiently(timeout, self._reading, until, max_records)
         return iter(partial(self._next, reading, timeout), None)  # survives an error
 
@@ -204,7 +221,7 @@ class ShareGroup(Generic[K, V]):
         check_timeout(timeout)
         deadline = Deadline(timeout)
         acquisitions = self._checked_acquisitions()
-        with self._exclusive():
+        with self._closer, self._exclusive():
             acquisitions.confirm(is_poll=True)
             acquisitions.switch_to(Unacknowledged(is_poll=True))
             found: list[ShareRecord[K, V]] = []
@@ -223,25 +240,31 @@ class ShareGroup(Generic[K, V]):
                     raise item.error
             acquisitions.is_stopped = acquisitions.is_stopped and bool(found)
             return found
+        return []  # another thread has closed the group
 
     @lifecycle.resumable
     def _next(self, reading: "IterationState", timeout: float | None) -> ShareRecord[K, V] | None:
         """Return the next record, or None at the end."""
         if reading.is_over:
             return None
-        self._checked_acquisitions()
-        with self._exclusive():
-            deadline = None
-            while (record := self._next_ready(reading)) is None:
-                deadline = deadline or Deadline(timeout)
-                if not self._fetch(reading, deadline):
-                    reading.is_over = True
-                    self._acquisitions.is_stopped = False
-                    self._acquisitions.in_time(self._acquisitions.return_ready, deadline)
-                    self._acquisitions.sends.check()
-                    return None
-                self._checked_acquisitions()
-            return record
+        try:  # not `with self._closer`, which would cost two calls for each record
+            self._checked_acquisitions()
+            with self._exclusive():
+                deadline = None
+                while (record := self._next_ready(reading)) is None:
+                    deadline = deadline or Deadline(timeout)
+                    if not self._fetch(reading, deadline):
+                        reading.is_over = True
+                        self._acquisitions.is_stopped = False
+                        self._acquisitions.in_time(self._acquisitions.return_ready, deadline)
+                        self._acquisitions.sends.check()
+                        return None
+                    self._checked_acquisitions()
+                return record
+        except ClosedError:
+            if self._closer.is_another_caller():
+                return None
+            raise
 
     def _next_ready(self, reading: "IterationState") -> ShareRecord[K, V] | None:
         """Return the next record if it is already acquired. The group must be entered. Takes no store lock."""

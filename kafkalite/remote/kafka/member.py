@@ -8,6 +8,7 @@ the rest.
 Fetched records are delivered once the ids of their topics are checked. While the cluster is down they stay queued.
 """
 
+import threading
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -126,6 +127,8 @@ class KafkaMember:
         self._ids_checked_at: float | None = None
         self._unchecked_topics, self._unchecked_runs = set[str](), list[Fetched]()
         """The topics and runs of the last fetch, until `_check_ids` has succeeded."""
+        self._poll_lock = threading.RLock()
+        self._member_id = "joining"
         self._id_check = calls.Resumable()
         self._consumer: Any = _new_consumer(cluster, config, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
@@ -158,7 +161,19 @@ class KafkaMember:
     @property
     def member_id(self) -> str:
         """The member id that the cluster assigned, or a placeholder until then."""
-        return self._consumer.memberid() or "joining"
+        self._refresh_member_id()
+        return self._member_id
+
+    def _refresh_member_id(self) -> None:
+        """Ask the library for the member id, unless another thread is polling.
+
+        The library would make this thread wait for that poll, whose callback may be waiting for this thread's loop.
+        """
+        if self._poll_lock.acquire(blocking=False):
+            try:
+                self._member_id = self._consumer.memberid() or "joining"
+            finally:
+                self._poll_lock.release()
 
     def group_metadata(self) -> object:
         """Return the member's identity, for a Kafka transaction that commits its offsets."""
@@ -170,6 +185,7 @@ class KafkaMember:
         if self._is_leaving:  # a client that is closing never answers a request for offsets
             return
         self.epoch += 1
+        self._refresh_member_id()
         assign = consumer.incremental_assign if self._is_cooperative else consumer.assign
         try:
             starts = self._starts(partitions)
@@ -296,7 +312,8 @@ class KafkaMember:
         """Poll the library, which runs the rebalance callbacks. If one of them closed it, it would use freed memory."""
         was_polling, self._is_polling = self._is_polling, True
         try:
-            messages = fetched(self._consumer, self._max_poll_records, seconds)
+            with self._poll_lock:
+                messages = fetched(self._consumer, self._max_poll_records, seconds)
         finally:
             self._is_polling = was_polling
             if self._is_leaving:

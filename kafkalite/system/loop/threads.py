@@ -51,10 +51,14 @@ class Threads:
         """Reset to no threads: initially, and in a forked child, which does not inherit them."""
         self._pools: dict[str, ThreadPoolExecutor] = {}
 
-    def start(self, work: Callable[[], T], pool: str = COMMITS) -> "Future[T]":
-        """Submit `work` to a pool. Raises `ClosedError` if the store is closed."""
+    def check_open(self) -> None:
+        """Raise `ClosedError` if the store is closed."""
         if self.is_closed:
             raise ClosedError("the store was closed meanwhile: open it again with aio.connect()")
+
+    def start(self, work: Callable[[], T], pool: str = COMMITS) -> "Future[T]":
+        """Submit `work` to a pool. Raises `ClosedError` if the store is closed."""
+        self.check_open()
         if pool not in self._pools:
             self._pools[pool] = ThreadPoolExecutor(SIZES[pool], pool)
         return self._pools[pool].submit(self._run, work)

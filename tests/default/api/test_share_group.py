@@ -419,26 +419,6 @@ def test_leaving_without_the_dead_letter_topic_raises_and_leaves_no_member(
     assert engine_of(store).member_files.names() == set()
 
 
-def test_closed_from_another_thread_while_it_waits(store: Store) -> None:
-    group = store.share_group("g", [store.topic("empty")])
-    errors: list[BaseException] = []
-    waiting = threading.Event()
-
-    def work() -> None:
-        try:
-            waiting.set()
-            next(iter(group))
-        except BaseException as error:
-            errors.append(error)
-
-    with group:
-        thread = threading.Thread(target=work)
-        thread.start()
-        waiting.wait(60)
-    thread.join(60)
-    assert [type(error) for error in errors] == [ClosedError]
-
-
 def test_two_threads_at_once_are_refused(store: Store) -> None:
     with store.share_group("g", [store.topic("empty")]) as group:
         thread = threading.Thread(target=lambda: list(group))

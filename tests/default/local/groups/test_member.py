@@ -702,3 +702,21 @@ def test_starting_offset_does_not_rewind_another_members_commit(store: Store) ->
     with patch.object(OwnedPartitions, "_bounds_of", look_up_slowly), store.consumer_group("g", topic) as group:
         seen.extend(group.records(until="end"))
     assert len(seen) == 10
+
+
+def test_a_transaction_in_on_revoked_does_not_restart_the_rebalance(store: Store) -> None:
+    topic = store.topic("two", partitions=2)
+    revoked: list[TopicPartition] = []
+
+    def on_revoked(group: Any, partitions: list[TopicPartition]) -> None:
+        revoked.extend(partitions)
+        with store.transaction(group):
+            pass
+
+    first = store.consumer_group("g", topic, enable_auto_commit=False, on_revoked=on_revoked)
+    with first, store.consumer_group("g", topic):
+        store.topic("unrelated")  # after a change of the catalog, the member checks its whole assignment
+
+        list(first.records(until="end"))
+
+        assert len(revoked) == 1
