@@ -18,6 +18,7 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 from kafkalite import errors
+from kafkalite.api import habits as _habits
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.connect import connect
@@ -53,6 +54,7 @@ from kafkalite.model import (
 from kafkalite.version import __version__
 
 if TYPE_CHECKING:
+    from kafkalite import aio as aio
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.dead_letters import DeadLetter, dead_letters, resend
     from kafkalite.api.retries import Defer, DoNotRetry, RetryAfter
@@ -146,13 +148,18 @@ _ALIASES = {"check": "check_store"}
 """The names in their own modules, where these differ."""
 
 
-def __getattr__(name: str) -> Any:
+def _load(name: str) -> Any:
     if name == "aio":
         return importlib.import_module("kafkalite.aio")
     if name in _LAZY:
         return getattr(importlib.import_module(_LAZY[name]), _ALIASES.get(name, name))
-    hint = f": it is kafkalite.errors.{name}" if name in errors.__all__ else ""
-    raise AttributeError(f"module 'kafkalite' has no attribute {name!r}{hint}")
+    if name in errors.__all__:
+        raise AttributeError(f"module 'kafkalite' has no attribute {name!r}: it is kafkalite.errors.{name}")
+    raise _habits.missing_from_package(__name__, name)
+
+
+if not TYPE_CHECKING:  # a type checker would accept any name, including typos
+    __getattr__ = _load
 
 
 def __dir__() -> list[str]:

@@ -4,7 +4,7 @@ These are plain data with Kafka's names. Offsets number the records of a partiti
 since the Unix epoch. A topic's serdes convert keys and values to and from bytes; `None` is Kafka's null.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final, Generic, Literal, NamedTuple, TypeVar
 
@@ -14,8 +14,11 @@ V_co = TypeVar("V_co", covariant=True)
 Raw = bytes | None
 """What the default serde carries: bytes, or null."""
 
-Headers = Iterable[tuple[str, bytes | None]] | Mapping[str, bytes | None]
-"""A record's headers: pairs in order, in which names may repeat; or a mapping."""
+_Header = tuple[str, bytes | str | None]
+
+# Not `Iterable[_Header]`: a dict is iterable too, so mypy would reject one that has both `str` and `bytes` values.
+Headers = Mapping[str, bytes | str | None] | Sequence[_Header] | Iterator[_Header] | ItemsView[str, bytes | str | None]
+"""A record's headers: pairs in order, in which names may repeat; or a mapping. A `str` value is stored as UTF-8."""
 
 Position = Literal["earliest", "latest"] | int | Mapping[int, int] | datetime | timedelta
 """Where reading starts: an end, an offset (of one partition), offsets by partition, a time, or a time before now."""

@@ -15,6 +15,8 @@ record that it was reading, and aborts its open transaction. Records and serdes 
 errors from `kafkalite.errors`.
 """
 
+from typing import TYPE_CHECKING
+
 from kafkalite.aio.admin import Admin
 from kafkalite.aio.connecting import Connecting, connect
 from kafkalite.aio.consumer_group import ConsumerGroup
@@ -25,6 +27,7 @@ from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.store import Store
 from kafkalite.aio.topic import Topic
 from kafkalite.aio.transaction import Transaction
+from kafkalite.api import habits as _habits
 
 __all__ = [
     "Admin",
@@ -40,3 +43,8 @@ __all__ = [
     "Transaction",
     "connect",
 ]
+
+if not TYPE_CHECKING:  # a type checker would accept any name, including typos
+
+    def __getattr__(name: str) -> object:
+        raise _habits.missing_from_package(__name__, name)

@@ -17,6 +17,7 @@ from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.groups.closer import Closer
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.backend import Subscription
 from kafkalite.errors import noted_on
 from kafkalite.model import Record, TopicPartition
@@ -37,7 +38,7 @@ _Ends = Callable[[], sync.Ends]
 
 
 @accepts_numpy
-class ConsumerGroup(Generic[K, V]):
+class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     """A member of a consumer group, created by `Store.consumer_group`.
 
     Use it in an `async with` block, and read from one task at a time. Iterating over it with `async for` yields records

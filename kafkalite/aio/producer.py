@@ -19,6 +19,7 @@ from kafkalite.aio.context import Context
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import Delivery, PendingBatch
@@ -175,7 +176,7 @@ class _CommitScheduler:
         return should_continue
 
 
-class Producer:
+class Producer(metaclass=AnswersHabits, built_from=Context):
     """Sends records to a store's topics in batches. Created by `Store.producer`.
 
     The tasks of one event loop at a time may share it.
@@ -265,7 +266,7 @@ class Producer:
             key: The record's key. Required in a compacted topic.
             partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
                 key are spread over the partitions.
-            headers: Pairs of name and value, or a mapping.
+            headers: Pairs of name and value, or a mapping. A `str` value is stored as UTF-8, and read as `bytes`.
             timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
             delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. The
                 timestamp defaults to the due time.

@@ -15,6 +15,7 @@ from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.api import share_group as sync
 from kafkalite.api.groups.closer import Closer
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.common import calls
 from kafkalite.errors import ClosedError, noted_on
 from kafkalite.model import Record, ShareRecord
@@ -29,7 +30,7 @@ T = TypeVar("T")
 
 
 @accepts_numpy
-class ShareGroup(Generic[K, V]):
+class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     """A member of a share group: a job queue over topics (KIP-932).
 
     Create one with `Store.share_group`, and use it in a single `async with` block. Requesting the next record

@@ -28,6 +28,7 @@ from kafkalite.aio.transaction import Transaction
 from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
 from kafkalite.api.groups.subscription import given_group_settings, subscription
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.backend import Commit, Writer
@@ -54,7 +55,7 @@ T = TypeVar("T")
 
 
 @accepts_numpy
-class Store:
+class Store(metaclass=AnswersHabits):
     """An open store, returned by `kafkalite.aio.connect`. The tasks of one event loop at a time may share it.
 
     Closing it closes the producers, transactions and groups created from it, and waiting iterators raise `ClosedError`.

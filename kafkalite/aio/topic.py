@@ -16,6 +16,7 @@ from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.display import plural
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.writing.delays import scheduled_records
 from kafkalite.backend import Commit
 from kafkalite.common.topic_state import TopicState
@@ -38,7 +39,7 @@ _try_get = lifecycle.call(sync.Topic._try_get)
 
 
 @accepts_numpy
-class Topic(Generic[K, V]):
+class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
     """A handle to a topic, returned by `await Store.topic(...)`. Tasks may share it.
 
     Methods raise `UnknownTopicError` once the topic is deleted, and `ClosedError` once the store is closed. Over
@@ -121,7 +122,7 @@ class Topic(Generic[K, V]):
             key: The record's key. Required in a compacted topic.
             partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
                 key are spread over the partitions.
-            headers: Pairs of name and value, or a mapping.
+            headers: Pairs of name and value, or a mapping. A `str` value is stored as UTF-8, and read as `bytes`.
             timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
             expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
             expected_key_offset: Append only if the latest record of `key` has this offset, or with -1 if there is none.

@@ -162,7 +162,7 @@ class Transaction:
             key: The record's key. Required in a compacted topic.
             partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
                 key are spread over the partitions.
-            headers: Pairs of name and value, or a mapping.
+            headers: Pairs of name and value, or a mapping. A `str` value is stored as UTF-8, and read as `bytes`.
             timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
             expected_end_offset: Fail the commit with `OffsetConflictError` unless the record gets this offset. Earlier
                 records in this transaction count toward it.

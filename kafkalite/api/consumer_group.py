@@ -30,6 +30,7 @@ from kafkalite.api.batches import RecordBatch, decode_batch, runs
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
 from kafkalite.api.groups.subscription import CHOICES, check_topics
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
@@ -88,7 +89,7 @@ _ACTIONS: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter to
 
 
 @lifecycle.guarded(exempt=("member_id", "assignment", "run"))
-class ConsumerGroup(Generic[K, V]):
+class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscription):
     """A member of a consumer group, created by `Store.consumer_group`.
 
     Use it in a `with` block, from one thread at a time; any thread may call `stop` or `close`. Iterating over it yields

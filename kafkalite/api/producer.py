@@ -21,6 +21,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, Unpack, overload
 
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.topic import Topic, encoder_of
@@ -140,7 +141,7 @@ class _SendTarget:
 
 
 @lifecycle.guarded(exempt=("send", "send_many"))  # too hot, and unbounded: only their steps are calls
-class Producer:
+class Producer(metaclass=AnswersHabits, built_from=Handle):
     """Sends records to a store's topics in batches. Created by `Store.producer`; thread-safe.
 
     No group of this process stores its progress before the earlier sends are stored, unless `acks` is 0. So a loop that
@@ -244,7 +245,7 @@ class Producer:
             key: The record's key. Required in a compacted topic.
             partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
                 key are spread over the partitions.
-            headers: Pairs of name and value, or a mapping.
+            headers: Pairs of name and value, or a mapping. A `str` value is stored as UTF-8, and read as `bytes`.
             timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
             delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. The
                 timestamp defaults to the due time.

@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.subscription import check_dead_letter
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import Owner
 from kafkalite.api.retries import EXPIRES, MIN_DEFERRAL, expires_within
 from kafkalite.api.topic import Topic
@@ -44,7 +45,7 @@ MAX_DELAY: Final = MAX_DELAY_MS // 1000
 
 
 @lifecycle.guarded(exempt=("archived_count", "run"))
-class ShareGroup(Generic[K, V]):
+class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig):
     """A member of a share group: a job queue over topics (KIP-932).
 
     Create one with `Store.share_group`, and use it in a single `with` block. Requesting the next record

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 from kafkalite import config as config_table
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.producer import Producer
@@ -60,7 +61,7 @@ def given_store_settings(
 
 
 @lifecycle.guarded(exempt=("location", "admin"))
-class Store:
+class Store(metaclass=AnswersHabits):
     """An open store, returned by `kafkalite.connect`. It is a context manager, and is thread-safe.
 
     Stores that a process opens at the same path share one engine. A store keeps working in a forked child, and can be

@@ -17,6 +17,7 @@ from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserialized
 from kafkalite.api.display import Tail, plural
 from kafkalite.api.following import Follower
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.history import KeyReader
 from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
@@ -66,7 +67,7 @@ SHOWN_RECORDS = 5
 
 
 @lifecycle.guarded()
-class Topic(Generic[K, V]):
+class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
     """A handle to a topic, returned by `Store.topic`. It is thread-safe, and can be pickled.
 
     Methods raise `UnknownTopicError` once the topic is deleted, and `ClosedError` once the store is closed. Over
@@ -205,7 +206,7 @@ class Topic(Generic[K, V]):
             key: The record's key. Required in a compacted topic.
             partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
                 key are spread over the partitions.
-            headers: Pairs of name and value, or a mapping.
+            headers: Pairs of name and value, or a mapping. A `str` value is stored as UTF-8, and read as `bytes`.
             timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
             expected_end_offset: Append only if the partition ends at this offset (optimistic concurrency control).
             expected_key_offset: Append only if the latest record of `key` has this offset, or with -1 if there is none.

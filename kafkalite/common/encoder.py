@@ -48,20 +48,39 @@ _Plan = tuple[dict[str, Any], int, int, int | None]
 
 
 def header_tuple(headers: Headers) -> HeaderTuple:
-    """Return headers as stored; raises `SerializationError` unless they are pairs of str and bytes or None."""
+    """Return headers as stored; raises `SerializationError` unless they are pairs of str and bytes, str or None."""
     if not headers:
         return NO_HEADERS
     pairs = headers.items() if isinstance(headers, Mapping) else headers
+
+    stored = []
     try:
-        result = tuple([(name, value) for name, value in pairs])
+        for pair in pairs:
+            name, value = pair
+            if type(name) is not str or _has_lone_surrogate(name):
+                raise _invalid_header(pair)
+            if value is None or type(value) is bytes:
+                stored.append((name, value))
+            else:
+                stored.append((name, _encode_header_value(value, pair)))
+    except SerializationError:
+        raise
     except (TypeError, ValueError) as error:
         raise SerializationError(
-            f"headers={headers!r} are not pairs: pass (str, bytes | None) tuples, or a mapping"
+            f"headers={headers!r} are not pairs: pass (str, bytes | str | None) tuples, or a mapping"
         ) from error
-    for name, value in result:
-        if type(name) is not str or not (value is None or type(value) is bytes) or _has_lone_surrogate(name):
-            raise SerializationError(f"the header ({name!r}, {value!r}) is not valid: pass (str, bytes | None)")
-    return result
+    return tuple(stored)
+
+
+def _encode_header_value(value: object, pair: object) -> bytes:
+    # "id" and {"key": ..., "value": ...} unpack into two strings too, but are not a name and a value.
+    if not isinstance(pair, (tuple, list)) or not isinstance(value, str) or _has_lone_surrogate(value):
+        raise _invalid_header(pair)
+    return value.encode()
+
+
+def _invalid_header(pair: object) -> SerializationError:
+    return SerializationError(f"the header {pair!r} is not valid: pass (str, bytes | str | None)")
 
 
 def _has_lone_surrogate(text: str) -> bool:

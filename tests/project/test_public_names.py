@@ -50,6 +50,7 @@ def described(name: str) -> str:
     if inspect.isclass(value):
         ours = [base for base in value.__mro__ if base.__module__.startswith("kafkalite")]
         members = {member for base in ours for member in vars(base) if not member.startswith("_")}
+        members &= set(dir(value))  # without the names of other libraries, which only raise an error
         return " ".join([name, *(f".{member}" for member in sorted(members))])
     if inspect.isfunction(value):
         return f"{name}({', '.join(inspect.signature(value).parameters)})"

@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from functools import cached_property, partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast, final
 
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.backend import Backend, Commit
 from kafkalite.common.encoder import RawColumns, TopicEncoder
 from kafkalite.common.operation import Append
@@ -45,7 +46,7 @@ class Pending(Protocol):
 
 
 @final
-class Delivery(Generic[T]):
+class Delivery(Generic[T], metaclass=AnswersHabits):
     """A future for the outcome of `send` (`RecordMetadata`) or `send_many` (`OffsetRanges`)."""
 
     __slots__ = ("_pending", "_token")

@@ -75,8 +75,10 @@ class BytesSerde(Immutable, Generic[B]):
 
 def _bytes_fix(value: object) -> str:
     if isinstance(value, str):
-        return "Encode it, or declare the topic's type: key=str or value=str."
-    return "Declare the topic's type (key= or value=): str, int, a dataclass, kafkalite.JSON, kafkalite.MSGPACK."
+        declare = "Encode it, or declare the topic's type: key=str or value=str."
+    else:
+        declare = "Declare the topic's type (key= or value=): str, int, a dataclass, kafkalite.JSON, kafkalite.MSGPACK."
+    return f"{declare} To send, pass the typed topic that store.topic() returns, not its name: a name takes only bytes."
 
 
 class StrSerde(Immutable):

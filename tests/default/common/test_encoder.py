@@ -338,7 +338,7 @@ def test_only_the_records_that_have_headers_have_them(store: Store) -> None:
 @each_way
 @pytest.mark.parametrize(
     "headers",
-    [5, "ab", b"ab", [("a",)], [("a", b"1", b"2")], [(b"a", b"1")], [("a", "1")], [("a", 1)], {"a": "1"}, {1: b"1"},
+    [5, "ab", b"ab", [("a",)], [("a", b"1", b"2")], [(b"a", b"1")], ["ab"], [("a", 1)], {"a": "\ud83d"}, {1: b"1"},
      [("a", bytearray(b"1"))], [None], {"a": [b"1"]}],
     ids=repr,
 )  # fmt: skip

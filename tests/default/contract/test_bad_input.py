@@ -104,7 +104,7 @@ TOPIC: list[Case] = [
     ("topic.append(b'x', key=7)", SerializationError),
     ("topic.append(b'x', partition=2)", UnknownPartitionError),
     ("topic.append(b'x', partition=-1)", UnknownPartitionError),
-    ("topic.append(b'x', headers={'h': 'text'})", SerializationError),
+    ("topic.append(b'x', headers={'h': 7})", SerializationError),
     ("topic.append(b'x', timestamp_ms=-1)", ConfigError),
     ("topic.append(b'x', timestamp_ms=1.5)", ConfigError),
     ("topic.append(b'x' * 2_000_000)", RecordTooLargeError),

@@ -162,3 +162,12 @@ def pass_on(
     names.get(raw.key)  # type: ignore[arg-type]  # error
     names.delete_key(raw.key)  # type: ignore[arg-type]  # error
     names.read(key=raw.key)  # type: ignore[arg-type]  # error
+
+
+def habits(producer: kafkalite.Producer) -> None:
+    """The errors that answer other libraries' names hide neither those names nor typos."""
+    producer.send("orders", b"", headers={"source": "web", "trace": b"1"})
+    producer.produce("orders", b"")  # type: ignore[attr-defined]  # error
+    producer.sned("orders", b"")  # type: ignore[attr-defined]  # error
+    kafkalite.KafkaProducer()  # type: ignore[attr-defined]  # error
+    kafkalite.conect("shop.klite")  # type: ignore[attr-defined]  # error

@@ -115,3 +115,12 @@ async def pass_on(
 
 
 asyncio.run(main())
+
+
+async def habits(producer: aio.Producer) -> None:
+    """The errors that answer other libraries' names hide neither those names nor typos."""
+    await producer.send("orders", b"", headers={"source": "web", "trace": b"1"})
+    producer.produce("orders", b"")  # type: ignore[attr-defined]  # error
+    producer.sned("orders", b"")  # type: ignore[attr-defined]  # error
+    aio.KafkaProducer()  # type: ignore[attr-defined]  # error
+    aio.conect("shop.klite")  # type: ignore[attr-defined]  # error

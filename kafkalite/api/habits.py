@@ -1,0 +1,113 @@
+"""Answers to habits from confluent-kafka, kafka-python, aiokafka and sqlite3: errors that name what to use here.
+
+None of these names exists for `hasattr`, tab completion or a type checker. Each is a descriptor that raises, because a
+`__getattr__` would turn off CPython's specialized attribute lookups for the whole class, and slow down `send`.
+"""
+
+import functools
+import sys
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
+
+FACTORIES: Final = {
+    "Topic": "store.topic(name)",
+    "Producer": "store.producer()",
+    "ConsumerGroup": "store.consumer_group(group_id, topics)",
+    "ShareGroup": "store.share_group(group_id, topics)",
+}
+
+ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
+    "module": {
+        ("Consumer", "KafkaConsumer", "AIOKafkaConsumer"): f"call connect(), and then {FACTORIES['ConsumerGroup']}",
+        ("KafkaProducer", "AIOKafkaProducer"): f"call connect(), and then {FACTORIES['Producer']}",
+        ("AdminClient", "KafkaAdminClient"): "call connect(), and then store.topic(name) or store.admin",
+    },
+    "Store": {
+        ("execute", "cursor"): "use store.sql(query) to query, and topic.append(value) to write",
+        ("commit", "rollback"): "each append commits by itself; use store.transaction() to commit several, or none",
+        ("create_topic", "create_topics"): "use store.topic(name), which creates a missing topic",
+        ("list_topics",): "use store.topics()",
+        ("consumer",): f"use {FACTORIES['ConsumerGroup']}",
+    },
+    "Topic": {
+        ("send", "produce"): "use topic.append(value), or producer.send(topic, value)",
+    },
+    "Producer": {
+        ("produce", "send_and_wait"): "use producer.send(topic, value, key=key)",
+        ("poll",): "records are delivered in the background; use producer.flush() to wait for them",
+        ("init_transactions", "begin_transaction"): "use producer.transaction() as a context manager",
+    },
+    "Delivery": {
+        ("get",): "use delivery.result(timeout)",
+    },
+    "ConsumerGroup": {
+        ("subscribe",): f"pass the topics to {FACTORIES['ConsumerGroup']}",
+        ("assign",): "use topic.read(partition, start=offset), which needs no group",
+        ("consume", "getmany"): "use group.poll(), or iterate over the group",
+    },
+    "ShareGroup": {
+        ("subscribe",): f"pass the topics to {FACTORIES['ShareGroup']}",
+        ("consume", "getmany"): "use group.poll(), or iterate over the group",
+    },
+}
+"""What to do instead, by our class and the names that other libraries have. It serves the blocking and asyncio APIs."""
+
+
+def missing_from_package(package: str, name: str) -> AttributeError | ImportError:
+    """Return the error for a package's `__getattr__` to raise. Only that function may call this."""
+    message = f"module {package!r} has no attribute {name!r}"
+    for names, advice in ADVICE["module"].items():
+        if name in names:
+            # `from kafkalite import Consumer` would discard the text of an AttributeError, but `hasattr` needs one.
+            if sys._getframe(2).f_code.co_name == "_handle_fromlist":
+                return ImportError(f"cannot import name {name!r} from {package!r}: {advice}")
+            return AttributeError(f"{message}: {advice}")
+    return AttributeError(message)
+
+
+class AnswersHabits(type):
+    """The metaclass of the classes in `ADVICE`. Only a metaclass can hide the foreign names from `help`.
+
+    A class in `FACTORIES` also passes `built_from`: the type of a constructor argument that only its factory supplies.
+    """
+
+    def __new__(
+        cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any], built_from: type | None = None
+    ) -> "AnswersHabits":
+        """Create the class with its foreign names."""
+        for foreign_names, advice in ADVICE.get(name, {}).items():
+            for foreign_name in foreign_names:
+                error_message = f"{name!r} object has no attribute {foreign_name!r}: {advice}"
+                namespace.setdefault(foreign_name, _ForeignName(error_message))
+        namespace.setdefault("__dir__", _instance_dir)
+
+        if built_from is not None:
+            namespace["__init__"] = _refuse_direct_calls(namespace["__init__"], name, built_from)
+        return super().__new__(cls, name, bases, namespace)
+
+    def __dir__(cls) -> list[str]:
+        return [name for name in super().__dir__() if hasattr(cls, name)]
+
+
+def _instance_dir(instance: object) -> set[str]:
+    return {*dir(type(instance)), *getattr(instance, "__dict__", ())}
+
+
+class _ForeignName:
+    def __init__(self, error_message: str) -> None:
+        self._error_message = error_message
+
+    def __get__(self, instance: object, owner: type | None = None) -> NoReturn:
+        raise AttributeError(self._error_message)
+
+
+def _refuse_direct_calls(initialize: Callable[..., None], class_name: str, built_from: type) -> Callable[..., None]:
+    @functools.wraps(initialize)
+    def checked(self: object, /, *args: object, **kwargs: object) -> None:
+        if built_from not in map(type, args):
+            raise TypeError(
+                f"a {class_name} cannot be created directly: call connect(), and then {FACTORIES[class_name]}"
+            )
+        initialize(self, *args, **kwargs)
+
+    return checked
