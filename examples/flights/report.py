@@ -24,6 +24,7 @@ from examples.flights.client import Consumed
 from examples.flights.events import Departed, History, Recorded
 from examples.flights.flights import Flights
 from examples.flights.jobs import WORKERS, Worked
+from examples.flights.pipeline import MEMBERS, PARTITIONS, Processed
 from examples.flights.summary import Summary, Tally
 
 CARRIERS: Final = {
@@ -82,9 +83,23 @@ class Report:
         """Show a spinner labeled `what` on a terminal."""
         return self.console.status(what) if self.console.is_terminal else nullcontext()
 
+    def processed(self, result: Processed) -> None:
+        """Print chapter 1: what the consumer group made of the flights."""
+        self._heading(1, "A topic, a producer and a consumer group")
+        self._say(
+            f"A producer sent {result.produced:,} flights to a topic with {PARTITIONS} partitions. A group of "
+            f"{MEMBERS} processes consumed them, and sent each flight's airport to a second topic. With one process "
+            f"killed halfway, that took {result.seconds:.1f} s."
+        )
+        for airport, count in result.by_airport.most_common():
+            self._say(f"  {airport}  {count:>7,} flights")
+
+        lost = result.produced - result.by_airport.total()
+        self._say(f"Lost: {lost:,}. Processed twice, as at-least-once delivery allows: {result.repeated:,}.")
+
     def recorded(self, result: Recorded, history: History) -> None:
-        """Print chapter 1: the appends, and the last events of one aircraft."""
-        self._heading(1, "Event store: a history for each aircraft")
+        """Print chapter 2: the appends, and the last events of one aircraft."""
+        self._heading(2, "Event store: a history for each aircraft")
         rest = f" The other {result.count - result.singly:,} were imported in batches."
         self._say(
             f"{result.singly:,} events were appended one at a time, each checked for conflicts and flushed to disk: "
@@ -100,15 +115,15 @@ class Report:
             self._say(f"  {record.timestamp:%Y-%m-%d}  {event.origin} to {event.dest}  {outcome}")
 
     def worked(self, result: Worked) -> None:
-        """Print chapter 2: what became of the tasks."""
-        self._heading(2, "Tasks: a notice for each canceled flight, and a killed worker")
+        """Print chapter 3: what became of the tasks."""
+        self._heading(3, "Tasks: a notice for each canceled flight, and a killed worker")
         self._say(f"{WORKERS} worker processes started and ran {result.tasks:,} tasks in {result.seconds:.1f} s.")
         self._say(f"Run again after a simulated error: {result.retried:,}.")
         self._say(f"Run again after the worker was killed in the middle of the task: {result.killed:,}.")
 
     def following(self, airport: str) -> None:
-        """Print the start of chapter 3."""
-        self._heading(3, f"Live stream: the departure board of {airport}")
+        """Print the start of chapter 4."""
+        self._heading(4, f"Live stream: the departure board of {airport}")
         self._say("Another process appends the departures of all airports. This one follows one key, without polling:")
 
     def arrived(self, text: str, seconds: float) -> None:
@@ -116,8 +131,8 @@ class Report:
         self._say(f"  {text}   flushed and received in {seconds * 1000:.1f} ms")
 
     def summarized(self, summary: Summary) -> None:
-        """Print chapter 4: the result of the query."""
-        self._heading(4, "SQL over the events: delays by carrier")
+        """Print chapter 5: the result of the query."""
+        self._heading(5, "SQL over the events: delays by carrier")
         wide = self.console.width >= NAMES_FROM_WIDTH
         names = {code: f"{code} {CARRIERS.get(code, '')}".rstrip() if wide else code for code in summary.by_carrier}
         longest = max(len("carrier"), *map(len, names.values()))
@@ -125,8 +140,8 @@ class Report:
         self._say(f"The query read {summary.count:,} events in {summary.seconds:.2f} s. Delay: the mean, in minutes.")
 
     def consumed(self, result: Consumed) -> None:
-        """Print chapter 5: what the Kafka client read."""
-        self._heading(5, "A Kafka client reads the same file")
+        """Print chapter 6: what the Kafka client read."""
+        self._heading(6, "A Kafka client reads the same file")
         self._say(
             f"The store was served at {result.address}. Confluent's unmodified consumer joined a group and read "
             f"{len(result.values):,} events in {result.seconds:.1f} s. The first:"

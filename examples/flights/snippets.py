@@ -9,8 +9,19 @@ from typing import Final
 
 from examples.flights.summary import QUERY
 
-EVENTS: Final = Template("""\
+PIPELINE: Final = Template("""\
 import kafkalite
+
+with kafkalite.connect("$store") as store:
+    routes = store.topic("routes", partitions=6, key=str, value=str)
+    with store.producer() as producer:
+        producer.send(routes, "EWR to IAH", key="N14228")
+    with store.consumer_group("printers", routes) as group:
+        for record in group.records(until="end"):  # in each process
+            print(record.key, record.value)
+""")
+
+EVENTS: Final = Template("""\
 from examples.flights.events import Canceled, Departed
 
 with kafkalite.connect("$store") as store:
@@ -62,5 +73,5 @@ with (kafkalite.connect("$store") as store,
     consumer.close()
 """)
 
-ALL: Final = (EVENTS, TASKS, STREAM, SQL, CLIENT)
+ALL: Final = (PIPELINE, EVENTS, TASKS, STREAM, SQL, CLIENT)
 """In the order of the demo."""

@@ -6,6 +6,7 @@ The demo always creates a new store, by default in a temporary directory that is
 import json
 import shutil
 import tempfile
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from examples.flights.client import consume
 from examples.flights.events import Canceled, aircraft_of, event_of, events_topic, history, record
 from examples.flights.flights import Flight, read_flights
 from examples.flights.jobs import work
+from examples.flights.pipeline import origin_of, process
 from examples.flights.report import Report
 from examples.flights.stream import ANNOUNCED, departure_of, follow
 from examples.flights.summary import summarize
@@ -47,12 +49,24 @@ def run(report: Report, options: Options) -> None:
         path = _new_store_path(options.store or directory / STORE_NAME)
         report.opening(kafkalite.__version__, path, flights)
         with kafkalite.connect(path) as store:
+            _process(report, store, flights.rows)
             _record(report, store, flights.rows)
             _work(report, path, flights.rows)
             _follow(report, store, flights.rows)
             _summarize(report, store, len(flights.rows))
             _consume(report, store, flights.rows)
         report.closing(perf_counter() - started, path if options.store or options.keep else None)
+
+
+def _process(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+    with report.working("a consumer group is reading the flights"):
+        result = process(store, rows)
+    report.processed(result)
+
+    expected = Counter(origin_of(row.line) for row in rows)
+    _verify(report, "one process was killed, and the others took over its partitions", result.killed == 1)
+    _verify(report, "the counts of distinct flights match the file", result.by_airport == expected)
+    report.code(snippets.PIPELINE)
 
 
 def _record(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:

@@ -50,18 +50,22 @@ def test_demo_shows_all_its_parts_and_leaves_nothing(temporary: Path) -> None:
     done = demo(temporary, *SMALL)
     assert (done.returncode, done.stderr) == (0, "")
     for expected in (
-        "1. Event store",
+        "1. A topic, a producer and a consumer group",
+        "Lost: 0.",
+        "ok  one process was killed",
+        "ok  the counts of distinct flights match the file",
+        "2. Event store",
         "ok  a writer that missed the last event is refused",
-        "2. Tasks",
+        "3. Tasks",
         "after a simulated error: 1.",
         "killed in the middle of the task: 1.",
         "ok  each canceled flight has exactly one notice",
-        "3. Live stream",
+        "4. Live stream",
         "05:15  UA 1545 to IAH",
-        "4. SQL",
+        "5. SQL",
         "The query read 1,500 events",
         "UA United Air Lines",
-        "5. A Kafka client",
+        "6. A Kafka client",
         "ok  the client's records match the file",
         "the store was removed",
     ):
@@ -144,7 +148,7 @@ def test_data_without_lines_is_refused(temporary: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("after", ["UA 1545 to IAH", "expected_key_offset=last"])
+@pytest.mark.parametrize("after", ["UA 1545 to IAH", "expected_key_offset=last", "27,004 departures"])
 def test_ctrl_c_exits_with_130_and_leaves_no_output_files_or_children(temporary: Path, after: str) -> None:
     process = subprocess.Popen(
         [sys.executable, "-P", "-m", "examples.flights"],

@@ -1,6 +1,7 @@
 """What the demo prints: in a wide terminal, a narrow one, a pipe, and without block characters."""
 
 import io
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from examples.flights.client import Consumed
 from examples.flights.events import Canceled, Departed, History, Recorded, events_topic, record
 from examples.flights.flights import Flights
 from examples.flights.jobs import Worked
+from examples.flights.pipeline import Processed
 from examples.flights.report import Report, bar
 from examples.flights.summary import Summary, Tally
 from kafkalite import Record, Store
@@ -28,6 +30,7 @@ def printed(flights: Flights, width: int, encoding: str = "utf-8") -> str:
     file = io.TextIOWrapper(buffer, encoding=encoding, errors="strict")
     report = Report(Console(file=file, width=width, highlight=False))
     report.opening("1.2.3", Path("/tmp/kafkalite-demo-abcdefgh/flights.klite"), flights)
+    report.processed(Processed(9900, killed=1, by_airport=Counter(EWR=9893), repeated=12, seconds=1.0))
     with report.progress(10) as advance:
         advance(10)
     report.recorded(Recorded(27_004, 1000, 0.5), History("N14228", EVENTS, 0.001, is_conflict_detected=True))
@@ -53,6 +56,8 @@ def test_piped_output_is_plain_and_fits_80_columns(january: Flights) -> None:
         "27,004 departures, 2.5 MB",
         "to IAH   flushed and received in 1.2 ms",
         "UA United Air Lines          4,605  \u2588",
+        "EWR    9,893 flights",
+        "Lost: 7.",
         "0.50 ms each",
         "2013-01-01  EWR to IAH  departed, delay +2 min",
         "2013-01-01  EWR to MIA  canceled",

@@ -19,6 +19,7 @@ def test_printed_lines_run_in_the_demos_order(tmp_path: Path) -> None:
     environment = os.environ | {"PYTHONPATH": str(Path(snippets.__file__).parents[2])}
     output = subprocess.check_output([sys.executable, "printed.py"], cwd=tmp_path, env=environment, text=True)
     assert output.splitlines() == [
+        "N14228 EWR to IAH",
         "1 b'mine'",
         "Row(carrier='UA', departures=1, delay=2.0, canceled=0)",
         str(b'{"type":"Departed","carrier":"UA","origin":"EWR","dest":"IAH","delay":2}'),
