@@ -591,6 +591,13 @@ class Topics(Protocol):
         """Return the first offset of each partition with this timestamp or a later one, or else its end."""
 
     @idempotent
+    def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
+        """Return how far to read from these offsets to get a replacement for each record that compaction has removed.
+
+        A backend that does not know omits the partition.
+        """
+
+    @idempotent
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
         """Return the next rows of scheduled records after a key, as `storage.delayed` defines them; none at the end."""
 

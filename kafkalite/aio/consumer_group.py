@@ -154,7 +154,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
         Args:
             until: "end" stops after the records that are visible at the time of the call, according to
-                `isolation_level`. `None` keeps waiting for new records.
+                `isolation_level`, or after their replacements if compaction removes them first. `None` keeps waiting
+                for new records.
             max_records: Stop after this many records. `None` means no limit.
             timeout: Stop after this many seconds without a record. `None` waits forever.
 
@@ -180,7 +181,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
         Args:
             until: "end" stops after the records that are visible at the time of the call, according to
-                `isolation_level`. `None` keeps waiting for new records.
+                `isolation_level`, or after their replacements if compaction removes them first. `None` keeps waiting
+                for new records.
             timeout: Stop after this many seconds without a record. `None` waits forever.
 
         Returns:

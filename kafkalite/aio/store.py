@@ -206,7 +206,8 @@ class Store(metaclass=AnswersHabits):
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
-                select records by their timestamps, use `Store.sql`.
+                select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
+                past their replacements, so that no key is missed.
 
         Returns:
             An asynchronous iterator of records, ordered within each partition. It behaves like the one from

@@ -311,7 +311,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
-                select records by their timestamps, use `Store.sql`.
+                select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
+                past their replacements, so that no key is missed.
             timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
                 afterward. `None` waits forever.
 
@@ -321,7 +322,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
 
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
-                iteration.
+                iteration, or the read cannot catch up with compaction.
             ConfigError: A position or the partition is invalid.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
@@ -352,7 +353,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
-                select records by their timestamps, use `Store.sql`.
+                select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
+                past their replacements, so that no key is missed.
             timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
                 afterward. `None` waits forever.
 
@@ -361,7 +363,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
 
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
-                iteration.
+                iteration, or the read cannot catch up with compaction.
             ConfigError: A position or the partition is invalid.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.

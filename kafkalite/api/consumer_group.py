@@ -34,6 +34,7 @@ from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
+from kafkalite.catch_up import MovingEnds, has_gaps
 from kafkalite.common import calls
 from kafkalite.common.backoff import Backoff
 from kafkalite.common.dead_letter import dead_letter as dead_letter_append
@@ -74,7 +75,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], object]
-Ends = dict[Any, int] | None
+Ends = MovingEnds[Any] | None
 """The offsets at which an iteration ends, by the member's keys of partitions."""
 CLOSE_TIMEOUT: Final = 5.0
 POLL: Final = "poll"
@@ -292,7 +293,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         Args:
             until: "end" stops after the records that are visible at the time of the call, according to
-                `isolation_level`. `None` keeps waiting for new records.
+                `isolation_level`, or after their replacements if compaction removes them first. `None` keeps waiting
+                for new records.
             max_records: Stop after this many records. `None` means no limit.
             timeout: Stop after this many seconds without a record. `None` waits forever.
 
@@ -328,7 +330,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         Args:
             until: "end" stops after the records that are visible at the time of the call, according to
-                `isolation_level`. `None` keeps waiting for new records.
+                `isolation_level`, or after their replacements if compaction removes them first. `None` keeps waiting
+                for new records.
             timeout: Stop after this many seconds without a record. `None` waits forever.
 
         Returns:
@@ -418,7 +421,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._refuse_forked()
         self._backend.check_open()
         self._closer.check_open()
-        return None if until is None else calls.patiently(timeout, self._checked_member().end_offsets)
+        if until is None:
+            return None
+        return MovingEnds(self._backend.topics, calls.patiently(timeout, self._checked_member().end_offsets))
 
     def _next_partition(self, ends: Ends, deadline: Deadline) -> Hashable:
         """Wait for a partition that has records. Returns None at the end, or when the deadline passes."""
@@ -439,8 +444,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             partition: Hashable = member.ready(ends)
             if partition is not None:
                 return partition
-            if not member.wait(ends, deadline):
-                self._sends.check()  # at the end, the member has flushed the last sends
+            if member.wait(ends, deadline):
+                continue
+            self._sends.check()  # at the end, the member has flushed the last sends
+            if ends is None or deadline.passed() or not ends.extend(member.positions, member.owned):
                 return None
 
     def _take(
@@ -448,12 +455,15 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
     ) -> tuple[Fetched, RecordBatch[K, V]] | None:
         """Take a partition's next records, up to the first that cannot be decoded. None if there are none."""
         member = self._checked_member()
+        position = member.positions[partition]
         self._taking = partition
         try:
             fetched = member.take(partition, limit, ends)
         except CorruptRecordError:  # the reader has moved past the damage
             self._taking = None
             raise
+        if ends is not None and (fetched is None or has_gaps(position, fetched.columns.offsets)):
+            ends.extend({partition: position}, member.owned)
         if fetched is None:
             self._taking = None
             return None

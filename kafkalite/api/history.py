@@ -17,7 +17,7 @@ class KeyReader:
     def __init__(self, backend: Backend, source: Source, wanted: KeyRange, page: KeyPage | None = None) -> None:
         self._backend = backend
         self._source = source
-        self._key = wanted.key
+        self.key = wanted.key
         self._forks = lifecycle.forks
         self._set(page or backend.history(source, wanted))
 
@@ -35,7 +35,7 @@ class KeyReader:
                 raise CorruptRecordError(damage)
             if start >= end:
                 raise StopIteration
-            self._set(self._backend.history(self._source, KeyRange(self._key, lambda _: partition, start, end)))  # noqa: B023
+            self._set(self._backend.history(self._source, KeyRange(self.key, lambda _: partition, start, end)))  # noqa: B023
         try:
             decoded = decode(self._pending[0])
         except KafkaliteError:

@@ -4,17 +4,34 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Final
 
-from kafkalite.backend import Backend, Range, Source, Topics
+from kafkalite.backend import Backend, Range, Reader, Source, Topics
+from kafkalite.catch_up import CatchUpReader
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
 from kafkalite.model import EPOCH, Position, Until
 from kafkalite.system import clock
+from kafkalite.system.wakeup import Wait
 
 MAX_OFFSET: Final = 2**63 - 1
 MIN_TAIL_STEP: Final = 64
 """The fewest offsets by which `tail_offsets` steps back when it has not found enough records."""
+
+
+def open_reader(backend: Backend, sources: Sequence[Source], until: Until, wait: Wait | None) -> Reader:
+    """Return a reader of sources whose ranges were resolved from `until`."""
+    reader = backend.reader(sources, follow=until is None, wait=wait)
+    return catching_up(backend, reader, sources, wait) if until == "end" else reader
+
+
+def catching_up(backend: Backend, reader: Reader, sources: Sequence[Source], wait: Wait | None) -> Reader:
+    """Make a reader of these sources pass their ends if compaction overtakes it."""
+    compacted = [source for source in sources if source.topic.is_compacted]
+    if not compacted:
+        return reader
+    return CatchUpReader(backend.topics, reader, compacted, partial(backend.reader, follow=False, wait=wait))
 
 
 def tail_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> dict[int, Range]:

@@ -24,8 +24,9 @@ from kafkalite.backend import (
     AcknowledgeType,
     Backend,
     ShareConfig,
-    ShareEnds,
+    ShareMember,
 )
+from kafkalite.catch_up import GroupLaps
 from kafkalite.common import calls
 from kafkalite.common.backoff import Backoff
 from kafkalite.config import MAX_DELAY_MS
@@ -192,8 +193,20 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         return iter(partial(self._next, reading, timeout), None)  # survives an error
 
     def _reading(self, until: Literal["end"] | None, max_records: int | None) -> "IterationState":
-        ends = self._checked_acquisitions().member.end_offsets() if until == "end" else None
-        return IterationState(ends, max_records)
+        laps = self._laps(self._checked_acquisitions().member) if until == "end" else None
+        return IterationState(laps, max_records)
+
+    def _laps(self, member: ShareMember) -> GroupLaps:
+        """Return the current ends of the group's partitions, and watch those that compaction may move."""
+        topics = self._backend.topics
+        laps = GroupLaps(topics, member.end_offsets())
+        states = [topics.recent(source.topic) for source in self._config.sources]
+        compacted = {topic.name: topic for topic in states if topic.is_compacted}
+        if compacted:
+            for partition in member.describe():
+                if topic := compacted.get(partition["topic"]):
+                    laps.watch(topic, partition["partition"], partition["start offset"])
+        return laps
 
     @lifecycle.resumable
     def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
@@ -280,6 +293,8 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         if item.error is not None:
             raise item.error
         record: ShareRecord[K, V] = item.record
+        if reading.laps is not None:
+            reading.laps.record_delivery(record.topic, record.partition, record.offset)
         return record
 
     def _fetch(self, reading: "IterationState", deadline: Deadline) -> bool:
@@ -288,7 +303,13 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         if acquisitions.is_stopped or not reading.left:
             return False
         count = acquisitions.next_count() if reading.left < 0 else min(acquisitions.next_count(), reading.left)
-        return acquisitions.fetch(count, reading.ends, deadline)
+        if reading.laps is None:
+            return acquisitions.fetch(count, None, deadline)
+        if acquisitions.fetch(count, reading.laps.ends, deadline):
+            return True
+        if deadline.passed() and self._backend.is_remote:  # the server may be down
+            return False
+        return reading.laps.begin_next()
 
     def _exclusive(self) -> threading.Lock:
         """Return the lock to hold while requesting records. Raises `ConcurrentUseError` if another thread holds it.
@@ -491,10 +512,10 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
 class IterationState:
     """One iterator's progress. `left` is how many more records it may return, or negative for no limit."""
 
-    __slots__ = ("ends", "in_flight", "is_over", "left")
+    __slots__ = ("in_flight", "is_over", "laps", "left")
 
-    def __init__(self, ends: ShareEnds, max_records: int | None) -> None:
-        self.ends = ends
+    def __init__(self, laps: GroupLaps | None, max_records: int | None) -> None:
+        self.laps = laps
         self.left = -1 if max_records is None else max_records
         self.in_flight = Unacknowledged()
         self.is_over = False

@@ -19,6 +19,7 @@ from kafkalite.api.batches import Batches
 from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
+from kafkalite.api.positions import open_reader
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
@@ -227,7 +228,8 @@ class Store(metaclass=AnswersHabits):
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
-                select records by their timestamps, use `Store.sql`.
+                select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
+                past their replacements, so that no key is missed.
 
         Returns:
             An iterator of records, ordered within each partition. It behaves like the one from `Topic.read`.
@@ -246,7 +248,7 @@ class Store(metaclass=AnswersHabits):
         if isinstance(topics, str | bytes | Topic):
             raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
         sources = [self._own_topic(one)._source(None, None, start, until) for one in topics]
-        return self._backend.reader(sources, follow=until is None, wait=wait)
+        return open_reader(self._backend, sources, until, wait)
 
     def _own_topic(self, topic: str | Topic[Any, Any]) -> Topic[Any, Any]:
         """Return an existing topic of this store, given its name or a handle."""

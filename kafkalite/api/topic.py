@@ -20,10 +20,10 @@ from kafkalite.api.following import Follower
 from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.history import KeyReader
-from kafkalite.api.positions import resolve_range, tail_offsets, timestamp_of
+from kafkalite.api.positions import catching_up, open_reader, resolve_range, tail_offsets, timestamp_of
 from kafkalite.api.writing.delays import cancellation, due_time, scheduled_records
 from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
-from kafkalite.backend import Backend, Commit, KeyRange, Reader, Source
+from kafkalite.backend import Backend, Commit, KeyRange, Range, Reader, Source
 from kafkalite.common import calls
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append, Priority
@@ -574,7 +574,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
-                select records by their timestamps, use `Store.sql`.
+                select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
+                past their replacements, so that no key is missed.
             timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
                 afterward. `None` waits forever.
 
@@ -583,7 +584,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
-                iteration.
+                iteration, or the read cannot catch up with compaction.
             ConfigError: A position or the partition is invalid.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
@@ -610,7 +611,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
-                select records by their timestamps, use `Store.sql`.
+                select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
+                past their replacements, so that no key is missed.
             timeout: With `until=None`, stop after this many seconds without a record; the iterator can be resumed
                 afterward. `None` waits forever.
 
@@ -619,7 +621,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
-                iteration.
+                iteration, or the read cannot catch up with compaction.
             ConfigError: A position or the partition is invalid.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
@@ -635,20 +637,33 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             return calls.patiently(timeout, self._reader, partition, key, start, until, None, wait)
         if key is not None and partition is None and until == "end":
             first = start if type(start) is int and start >= 0 else None
-            if (first is not None or start == "earliest") and (found := self._history(key, first)):
-                return found
+            if (first is not None or start == "earliest") and (history := self._history(key, first)):
+                return self._history_to_end(history, wait)
         source = self._source(partition, key, start, until)
         if source.only_key is None or not source.ranges or not (until is None or source.topic.settings["key_index"]):
-            return self._backend.reader([source], follow=until is None, wait=wait)
+            return open_reader(self._backend, [source], until, wait)
         if not source.topic.settings["key_index"]:
             return Follower(self._handle, source, wait)
         ((number, first, end),) = source.ranges
+        if until == "end":
+            end = None  # the first page finds it, in the same snapshot as its records
         wanted = KeyRange(source.only_key, lambda _: number, None if start == "earliest" else first, end)
         history = KeyReader(self._backend, source, wanted)
+        if until == "end":
+            return self._history_to_end(history, wait)
         route = self._encoder.partition_of if partition is None else None
         return Follower(self._handle, source, wait, history, route) if until is None else history
 
-    def _history(self, key: K, start: int | None, last: int | None = None) -> Reader | None:
+    def _history_to_end(self, history: KeyReader, wait: Wait | None) -> Reader:
+        """Return a reader of a key's history that compaction cannot cut short between two pages."""
+        page = history.page
+        if page.start >= page.end:
+            return history
+        start = page.records[0].columns.offsets[0] if page.records else page.start
+        source = self._topic_source._replace(ranges=[Range(page.partition, start, page.end)], only_key=history.key)
+        return catching_up(self._backend, history, [source], wait)
+
+    def _history(self, key: K, start: int | None, last: int | None = None) -> KeyReader | None:
         """Return a reader of a key's records, after a single lookup; None unless the topic is known to be indexed."""
         self._handle.check_open()
         if self._state.settings["key_index"]:
@@ -680,7 +695,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
-                select records by their timestamps, use `Store.sql`.
+                select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
+                past their replacements, so that no key is missed.
 
         Returns:
             A reader of Arrow record batches.

@@ -108,7 +108,8 @@ class SchemaOperations:
         if topic.topic_id != self._topic_id or not start <= self._end <= end:
             self._reset(topic.topic_id)
         if max(start, self._end) < end:
-            for record in topic.read(0, start=max(start, self._end), until=end):
+            for record in topic.read(0, start=max(start, self._end)):
+                end = max(end, record.offset + 1)
                 with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
                     self._apply(json.loads(record.key or b""), json.loads(record.value) if record.value else None)
         self._end = end

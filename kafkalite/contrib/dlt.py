@@ -26,7 +26,13 @@ import msgspec
 
 from kafkalite import JSON, MSGPACK, Record, Store, Topic, Transaction, optional
 from kafkalite.config import MAX_RECORD_BYTES, MIB
-from kafkalite.errors import OffsetConflictError, OffsetOutOfRangeError, UnsupportedError, UsageError
+from kafkalite.errors import (
+    OffsetConflictError,
+    OffsetOutOfRangeError,
+    StorePermissionError,
+    UnsupportedError,
+    UsageError,
+)
 from kafkalite.extras import Extra
 
 with Extra(__name__, "dlt", error=ModuleNotFoundError):
@@ -94,10 +100,17 @@ def source(
                     "removed before they were loaded: raise its retention, and pass skip_removed=True for one run"
                 )
         hints = _prepare_table(delete_incomplete)  # only now: the files that it deletes may have removed records
+        is_compacted = _may_be_compacted(raw)
+        reads = []
         for partition, end in ends.items():
+            start = max(positions[str(partition)]["next"], starts[partition])
+            # Only "end" moves if compaction overtakes the read. It refers to this call, so all reads begin now.
+            unread = typed.read(partition, start=start, until="end" if is_compacted else max(start, end))
+            reads.append((partition, start, end, islice(unread, max_records)))
+
+        while reads:
+            partition, start, end, records = reads.pop(0)  # which frees the previous reader's connection
             position = positions[str(partition)]
-            start = max(position["next"], starts[partition])
-            records = islice(typed.read(partition, start=start, until=max(start, end)), max_records)
             count, last = 0, start - 1
             while batch := list(islice(records, BATCH_ROWS)):
                 count, last = count + len(batch), batch[-1].offset
@@ -106,9 +119,15 @@ def source(
                 position |= {"last": last, "digest": _digest(raw, partition, last)}
                 if isinstance(table := dlt.current.resource().table_name, str):
                     _last_loads()[_naming().normalize_tables_path(table)] = dlt.current.load_package_state()["load_id"]
-            position["next"] = last + 1 if count == max_records else max(start, end)
+            position["next"] = last + 1 if count == max_records else max(last + 1, end)
 
     return dlt.resource(rows, name=topic, section="kafkalite", max_table_nesting=0)
+
+
+def _may_be_compacted(topic: Topic[Any, Any]) -> bool:
+    with suppress(StorePermissionError):
+        return "compact" in topic.settings["cleanup_policy"]
+    return True
 
 
 def _naming() -> Any:

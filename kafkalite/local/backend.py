@@ -223,6 +223,9 @@ class LocalTopics:
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
         return {number: log_reader.offset_at(self._engine, topic, number, timestamp_ms) for number in partitions}
 
+    def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
+        return log_reader.replacement_ends(self._engine, topic, starts)
+
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:
         return delayed.page(self._engine, delayed.queue_of(self.current(topic)), after)
 

@@ -276,7 +276,7 @@ class MirrorSession:
             if groups_due <= now and not self._plan.name:
                 committed = self._groups.committed()  # before the records that these groups have read are copied
                 groups_due = now + GROUP_SECONDS
-            is_idle = not self._copy(stop)
+            is_idle = not self._copy(stop, is_final=until == "end")
             for topic in self._topics.values():
                 topic.finish_creation()
             if committed and (changed := self._groups.changed(committed)):
@@ -377,11 +377,11 @@ class MirrorSession:
         """Add the progress of a partition to a transaction."""
         transaction.send(self._progress_topic, topic.partitions[partition].encode(), key=topic.route.key(partition))
 
-    def _copy(self, stop: threading.Event) -> int:
+    def _copy(self, stop: threading.Event, *, is_final: bool) -> int:
         """Copy the records that are visible now, and return their number."""
         count = 0
         commit = MirrorCommit()
-        for topic, batch, copied in self._new_batches():
+        for topic, batch, copied in self._new_batches(is_final=is_final):
             start = copied
             while (start := commit.add(topic, batch, start, self._commit_bytes)) < len(batch):
                 count += self._commit(commit)
@@ -390,10 +390,10 @@ class MirrorSession:
                     return count
         return count + self._commit(commit)
 
-    def _new_batches(self) -> Iterator[tuple[MirroredTopic, RawBatch, int]]:
+    def _new_batches(self, *, is_final: bool) -> Iterator[tuple[MirroredTopic, RawBatch, int]]:
         for topic in list(self._topics.values()):
             try:
-                for batch, copied in topic.new_batches():
+                for batch, copied in topic.new_batches(is_final=is_final):
                     yield topic, batch, copied
             except UnknownTopicError:
                 _ = topic.target.partition_count  # raises if it is the copy that was deleted

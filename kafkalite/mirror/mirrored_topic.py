@@ -33,6 +33,7 @@ from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicS
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
 from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
 from kafkalite.mirror.progress import PartitionProgress, RawTopic, Route, StoredProgress, checksum, rarely
+from kafkalite.model import Until
 
 RawBatch = RecordBatch[bytes, bytes | None]
 
@@ -295,10 +296,12 @@ class MirroredTopic:
     def _reached(self, number: int) -> int:
         return max(self.partitions[number].next_offset, self._read_ends.get(number, 0))
 
-    def new_batches(self) -> Iterator[tuple[RawBatch, int]]:
+    def new_batches(self, *, is_final: bool) -> Iterator[tuple[RawBatch, int]]:
         """Yield the visible batches that have uncopied records, each with the number of records already copied.
 
         The caller advances the progress. Raises `OffsetConflictError`, and `UnknownTopicError` for a deleted topic.
+        If the read `is_final`, no later one finds the replacements of compacted records. It then includes them, or
+        raises `OffsetOutOfRangeError`.
         """
         high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
         if len(high_watermarks) > len(self.partitions):
@@ -307,11 +310,16 @@ class MirroredTopic:
         if high_watermarks == self._read_ends:
             return
         ends = self.source.end_offsets()
+        catches_up = is_final and "compact" in self.source.settings["cleanup_policy"]
         while True:
-            starts = self._starts(self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted")), ends)
+            log_starts = self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
+            starts = self._starts(log_starts, ends)
             try:
-                yield from self._read(starts, {number: ends[number] for number in starts})
+                yield from self._read(starts, "end" if catches_up else {number: ends[number] for number in starts})
             except OffsetOutOfRangeError:
+                high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
+                if catches_up and self._check_bounds(high_watermarks) == log_starts:
+                    raise  # retention has removed nothing, so the read could not catch up
                 continue  # removed while they were read, unless the next check raises
             self._read_ends = {number: ends[number] for number in range(len(self.partitions))}
             return
@@ -335,7 +343,7 @@ class MirroredTopic:
             place + ": offsets %d to %d were removed from the source before they were copied", start, end - 1
         )
 
-    def _read(self, starts: Mapping[int, int], ends: Mapping[int, int]) -> Iterator[tuple[RawBatch, int]]:
+    def _read(self, starts: Mapping[int, int], ends: Until) -> Iterator[tuple[RawBatch, int]]:
         """As `new_batches`, between these offsets. A read that starts at a copied record verifies that record."""
         unchecked = {number for number, offset in starts.items() if offset < self.partitions[number].next_offset}
         for batch in self.source.batches(start=starts, until=ends) if starts else ():

@@ -157,7 +157,7 @@ def read_progress(
 ) -> StoredProgress:
     """Read the latest record of each partition, or only those `after` an earlier read. Malformed ones are logged."""
     known = StoredProgress({}, {}, ends or topic.end_offsets())
-    records = topic.read(start=after.ends if after else "earliest", until=known.ends)
+    records = topic.read(start=after.ends if after else "earliest")
     latest = {record.key or b"": record for record in records if record.key != BARRIER}
     for key in sorted(latest, key=len):  # a key of an earlier version is superseded
         record = latest[key]

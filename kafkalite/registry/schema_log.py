@@ -76,10 +76,11 @@ class SchemaLog:
         if end == self._subjects.end:
             return
         try:
-            records = self._topic.read(0, start=self._subjects.end, until=end)
+            records = self._topic.read(0, start=self._subjects.end)
         except OffsetOutOfRangeError:  # records or the entire topic were deleted
             self._subjects = RegistryState()
-            records = self._topic.read(0, until=end)
+            records = self._topic.read(0)
         for record in records:
             self._subjects.apply(record.key, record.value)
+            end = max(end, record.offset + 1)
         self._subjects.end = end

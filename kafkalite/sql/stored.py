@@ -49,9 +49,7 @@ class StoredRecords:
         raw = self._topic.raw
         if self._topic.has_key_index:
             return from_records(raw.items())
-        # Read past the original end: compaction may remove a record as soon as its key has a later one.
-        unbounded = {number: range(offsets.start, MAX_OFFSET) for number, offsets in self._ranges.items() if offsets}
-        return latest(from_batches(read_ranges(raw, unbounded)))
+        return latest(from_batches(raw.batches()))
 
 
 def _history(topic: RawTopic, ranges: dict[int, range], key: bytes) -> Iterator[RawBatch]:

@@ -16,7 +16,6 @@ from kafkalite.formats.tables.chunk import Chunk, from_batches
 from kafkalite.formats.tables.declared import TOPIC, read_declaration
 from kafkalite.formats.tables.layout import Layout, sample
 from kafkalite.formats.tables.loading import Loader
-from kafkalite.formats.tables.readers import offset_ranges, read_ranges
 from kafkalite.formats.tables.registered import Schemas
 from kafkalite.sql.ksql import spelling_hint
 
@@ -55,7 +54,7 @@ class SourceTopic:
 
     def has_values(self) -> bool:
         """Return whether there is a record from which to infer columns."""
-        batches = read_ranges(self.raw, offset_ranges(self.raw))
+        batches = self.raw.batches()
         return any(value is not None for batch in batches for value in batch.values)
 
     def initial_layout(self, words: Collection[str], known: Mapping[str, str] | None = None) -> Layout:
@@ -76,7 +75,7 @@ class SourceTopic:
             layout.learn(chunk, names)
 
     def _chunks(self) -> Iterator[Chunk]:
-        yield from from_batches(read_ranges(self.raw, offset_ranges(self.raw)))
+        yield from from_batches(self.raw.batches())
 
 
 def infer(layout: Layout, sampled: Iterable[Chunk], chunks: Iterable[Chunk]) -> None:

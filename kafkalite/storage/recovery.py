@@ -44,7 +44,7 @@ from kafkalite.formats.records.envelope import HEADER_SIZE, Envelope, SealedBatc
 from kafkalite.storage import internal_logs, validation
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import segment_row
-from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
+from kafkalite.storage.index import checkpoint, index, key_index, ledger, replacements, secondary
 from kafkalite.storage.index.index import BatchRow, Index, Positions, ProducerState
 from kafkalite.storage.index.producers import next_state, state_with_copy
 from kafkalite.storage.index.stale_rows import StaleRows
@@ -353,6 +353,7 @@ class Derivation:
             next_key = self._target.write(self._delete_old_states, starts, next_key)
         secondary.rebuild(self._target)
         self._target.write(ledger.mark_all)
+        self._target.write(replacements.rebuild)
 
     def _apply_removals(self, transaction: lmdb.Transaction) -> Mapping[int, int]:
         """Correct the rows for what was removed; return the log start offsets."""

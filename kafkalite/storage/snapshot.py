@@ -14,7 +14,7 @@ from kafkalite import accelerator
 from kafkalite.common.operation import Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog, internal_logs
-from kafkalite.storage.index import index, key_index, ledger, secondary
+from kafkalite.storage.index import index, key_index, ledger, replacements, secondary
 from kafkalite.storage.index.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
 
 Change = Callable[[lmdb.Transaction], object]
@@ -91,6 +91,10 @@ class Snapshot:
     def high_watermark(self, log_id: int) -> int:
         """Return the end offset of the published records."""
         return index.published_end(self.lmdb_transaction, log_id, self.positions.published)
+
+    def replacement_end(self, log_id: int, start: int) -> int:
+        """Return the offset after the replacements of the records that compaction has removed from `start` on."""
+        return min(replacements.end_from(self.lmdb_transaction, log_id, start), self.high_watermark(log_id))
 
     def bounds(self, log_ids: Iterable[int]) -> Iterator[tuple[int, int]]:
         """Yield the log start offset and the high watermark of each log; efficient for thousands of logs."""

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kafkalite.api.batches import decode_batch
-from kafkalite.api.consumer_group import Callback, ConsumerGroup, Ends
+from kafkalite.api.consumer_group import Callback, ConsumerGroup
 from kafkalite.backend import Fetched, Subscription
 from kafkalite.common.backoff import Backoff
 from kafkalite.errors import DeserializationError, FencedMemberError, KafkaliteError, RecordTooLargeError
@@ -84,7 +84,7 @@ class ConsumerWork:
         )
         self.sends = self.group._sends
         self.has_dead_letter = settings["dead_letter"] is not None
-        self._ends: Ends = None
+        self._ends: dict[Any, int] | None = None
         """The member's own, which may be later than the pool's."""
         self._limits: dict[Any, int] = dict(job.ends or {})
         self._end_checks = 0

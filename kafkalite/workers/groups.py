@@ -20,10 +20,18 @@ from kafkalite.api.groups.subscription import check_dead_letter, check_topics, e
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement, AcknowledgeType, Backend, Exchange, ShareConfig
+from kafkalite.catch_up import GroupLaps
 from kafkalite.common.scheduled import due_of
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import SETTINGS
-from kafkalite.errors import ConcurrentUseError, ConfigError, KafkaliteError, UnknownTopicError, WorkerError
+from kafkalite.errors import (
+    ConcurrentUseError,
+    ConfigError,
+    GroupNotFoundError,
+    KafkaliteError,
+    UnknownTopicError,
+    WorkerError,
+)
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.noop import never
@@ -63,6 +71,7 @@ class PooledConsumerGroup:
             raise ConfigError("enable_auto_commit=False cannot be used with run(): workers commit their own progress")
         group._store._handle.check_writable()
         self.group, self._backend = group, group._backend
+        self.laps: GroupLaps | None = None
         settings = _error_settings(group, on_error, dead_letter) | {"pool_id": new_pool_id()}
         self.timeout_ms: int = group.settings["session_timeout_ms"]
         self.job = Job(
@@ -82,7 +91,7 @@ class PooledConsumerGroup:
         check_topics(backend, group._subscription, dead_letter)
         _warn_of_idle_workers(group, workers)
         if until == "end":
-            self.job = self.job._replace(ends=_ends(backend, group._subscription.names(backend.topics.names)))
+            self.laps = _laps(backend, group.group_id, group._subscription.names(backend.topics.names))
         return True
 
     def interrupted(self) -> set[tuple[int, int]]:
@@ -122,6 +131,7 @@ class PooledShareGroup:
         _refuse_entered(group, is_entered=group._is_entered)
         group._backend.check_open()
         self.group, self._backend = group, group._backend
+        self.laps: GroupLaps | None = None
         self._config = config = _share_config(group, retries, dead_letter)
         self.timeout_ms = config.acquire_timeout_ms
         group._acquisitions.member.renew((), DEFAULT_TIMEOUT)  # fails if the backend cannot renew locks
@@ -134,7 +144,7 @@ class PooledShareGroup:
         """Find the ends."""
         if until == "end":
             _wait_for_due_records(self._backend, [source.topic for source in self._config.sources])
-            self.job = self.job._replace(ends=self._member.end_offsets())
+            self.laps = self.group._laps(self._member)
         return True
 
     def _records(self, is_wanted: Callable[[dict[str, Any]], bool]) -> dict[tuple[int, int], TopicPartition]:
@@ -200,15 +210,28 @@ class PooledShareGroup:
         return ""
 
 
-def _ends(backend: Backend, names: Iterable[str]) -> dict[TopicPartition, int]:
+def _laps(backend: Backend, group_id: str, names: Iterable[str]) -> GroupLaps:
+    """Return the current ends of a consumer group's partitions, and watch those that compaction may move."""
     topics = list(map(backend.topics.get, names))
     _wait_for_due_records(backend, topics)
-    return {
+    ends = {
         TopicPartition(topic.name, number): end
         for topic in topics
         for number, (start, end) in backend.topics.bounds(topic, range(topic.partition_count)).items()
         if start < end
     }
+    laps = GroupLaps(backend.topics, ends)
+
+    compacted = {topic.name: topic for topic in topics if topic.is_compacted}
+    committed: dict[tuple[str, int], int | None] = {}
+    if compacted:
+        with suppress(GroupNotFoundError):
+            (group,) = backend.admin.groups([group_id])
+            committed = {(info.topic, info.partition): info.committed for info in group.partitions}
+    for name, number in ends:
+        if name in compacted:
+            laps.watch(compacted[name], number, committed.get((name, number)) or 0)
+    return laps
 
 
 def _wait_for_due_records(backend: Backend, topics: Iterable[TopicState]) -> None:

@@ -91,7 +91,7 @@ class Job(NamedTuple):
     max_attempts: int
     handling: Handling
     ends: dict[TopicPartition, int] | None = None
-    """With until="end": the end offsets, when the pool started, of the partitions that had records."""
+    """With until="end": the end offsets, when the pool's lap started, of the partitions that had records."""
 
     def attempt_text(self, number: int) -> str:
         """Name an attempt for the log. The highest limit stands for none: such a handler applies its own."""

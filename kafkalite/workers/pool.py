@@ -184,8 +184,10 @@ class _Pool:
         """Run until all workers have exited."""
         try:
             with recording_signals(self._signals):
-                while not all(slot.has_ended and slot.process is None for slot in self._slots):
-                    self._round()
+                self._run_lap()
+                while self._is_overtaken():
+                    _log.info("compaction has replaced records: restarting the workers to process the replacements")
+                    self._run_lap()
         finally:
             self._kill()
             self._reaper.close()
@@ -197,6 +199,20 @@ class _Pool:
             _log.warning("stopped before the end: records may be left")
             raise _interruption(self._signals[0])
         return self.status()
+
+    def _run_lap(self) -> None:
+        """Start the workers with the current ends, and supervise them until all have exited."""
+        if self._group.laps is not None:
+            self._job = self._job._replace(ends=dict(self._group.laps.ends))
+        self._has_reached_end = False
+        for slot in self._slots:
+            slot.has_ended = False
+        while not all(slot.has_ended and slot.process is None for slot in self._slots):
+            self._round()
+
+    def _is_overtaken(self) -> bool:
+        laps = self._group.laps
+        return laps is not None and not self._is_stopping and laps.begin_next()
 
     def status(self) -> PoolStatus:
         """Return the pool's current state."""

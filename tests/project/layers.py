@@ -29,6 +29,7 @@ LAYERS: Final = (
     "system",
     "common",
     "backend protocol",
+    "catch_up",
     "storage remote",
     "local",
     "api",

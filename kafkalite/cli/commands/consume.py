@@ -210,7 +210,7 @@ def _scans(
         is_whole = follow and not partitions and start.kind in ("earliest", "latest")
         resolve = partial(PositionSpec.resolve, topic=topic, bounds=bounds, key=key, is_chosen=bool(partitions))
         begin = start.kind if is_whole else resolve(start)  # a mapping would exclude partitions added later
-        finish = None if follow else "end" if until is None else resolve(until)
+        finish = None if follow else "end" if until is None or until.kind == "latest" else resolve(until)
         if partitions and (key is not None or not isinstance(begin, dict)):
             yield from (ReadRange(topic, number, begin, finish, key) for number in wanted)
         else:

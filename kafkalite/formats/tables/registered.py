@@ -24,7 +24,7 @@ from kafkalite.errors import (
 )
 from kafkalite.extras import Extra
 from kafkalite.formats import decoded
-from kafkalite.formats.tables.readers import StoreReader, offset_ranges, read_ranges
+from kafkalite.formats.tables.readers import StoreReader, offset_ranges
 
 TOPIC: Final = "_schemas"
 HEADER_SIZE: Final = 5
@@ -157,7 +157,9 @@ class Schemas:
         except UnknownTopicError:
             return
         offsets = offset_ranges(topic)[0]
-        for batch in read_ranges(topic, {0: range(max(offsets.start, self._end), offsets.stop)}):
+        start = max(offsets.start, self._end)
+        batches = topic.batches(start={0: start}, until="end") if start < offsets.stop else ()
+        for batch in batches:
             for key, value in zip(batch.keys, batch.values, strict=True):
                 is_schema = (decoded.entry(TOPIC, key, key, dict) or {}).get("keytype") == "SCHEMA"
                 if is_schema and value and decoded.entry(TOPIC, key, value, decoded.Registered):

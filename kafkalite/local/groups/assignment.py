@@ -212,7 +212,7 @@ class OwnedPartitions:
     def next_columns(self, log_id: int, max_records: int | None, end: int | None) -> Columns | None:
         """Return up to `max_records` records from a partition's next batch or run, or None if there are none.
 
-        They stop at the offset `end`, unless a batch with gaps spans it.
+        They stop at the offset `end`.
         """
         reader, position = self.readers[log_id], self.positions[log_id]
         if reader.has_rest and max_records is None:
@@ -232,6 +232,11 @@ class OwnedPartitions:
             reader.fetched = fetched
         assert reader.fetched is not None
         columns = self._part(reader, position, max_records)
+        if end is not None and columns.offsets and columns.offsets[-1] >= end:  # a batch with gaps spans the end
+            columns = self._part(reader, position, bisect_left(columns.offsets, end))
+            if not columns.values:
+                self.positions[log_id] = max(position, end)
+                return None
         if not columns.values:
             self.positions[log_id] = reader.log.offset
             return None

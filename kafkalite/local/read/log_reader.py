@@ -13,7 +13,7 @@ bit clear, which costs one test. If a damaged batch may have been its marker, a 
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import takewhile
 from operator import attrgetter, itemgetter
@@ -80,6 +80,16 @@ def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) 
             start, end = found[number]
             found[number] = start, max(start, min(end, begin))
     return found
+
+
+def replacement_ends(engine: Engine, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
+    """Return how far to read from these offsets to get a replacement for each record that compaction has removed."""
+
+    def find(snapshot: Snapshot) -> dict[int, int]:
+        snapshot.refresh(topic)
+        return {number: snapshot.replacement_end(topic.log_id(number), start) for number, start in starts.items()}
+
+    return engine.read(find)
 
 
 def ending_transactions(

@@ -432,6 +432,8 @@ class KafkaMember:
         try:
             if ends is not None and self._is_at(ends):
                 self._has_tried = False
+                if self._config.is_worker:
+                    self._skip_to(ends)
                 self.commit_confirmed()
                 return False
         except KafkaTimeoutError:
@@ -447,6 +449,12 @@ class KafkaMember:
         if self._config.wait is not None and self.ready(ends) is None and not deadline.passed():
             self._config.wait(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
         return True
+
+    def _skip_to(self, ends: Mapping[PartitionKey, int]) -> None:
+        """Pass the offsets without records before the ends. A pool waits until the group has committed its ends."""
+        for key in self.positions.keys() - self.paused:
+            if key[0] in self._end_ids:
+                self.positions[key] = max(self.positions[key], ends.get(key, 0))
 
     def _has_fetched_all(self) -> bool:
         """Return whether every partition that is not paused has sent records or its end."""

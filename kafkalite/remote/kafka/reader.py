@@ -12,6 +12,7 @@ again, and compares it: a restored backup has the same id, and reuses offsets.
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import groupby
 from operator import methodcaller
 from typing import Any, Final, TypeVar
@@ -19,6 +20,7 @@ from typing import Any, Final, TypeVar
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, TopicPartition
 
 from kafkalite.backend import Fetched, Range, Source, Topics
+from kafkalite.catch_up import CatchUpReader
 from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError, KafkaTimeoutError, OffsetOutOfRangeError
@@ -341,10 +343,13 @@ class TableReader:
         partitions = range(topics.current(source.topic).partition_count)
         starts: dict[int, int] = {}
         # Compaction may remove a record during the scan because a newer one was appended. A second pass finds that one.
-        for _ in range(2 if source.topic.is_compacted else 1):
+        # A kafkalite server needs none, because it tells `CatchUpReader` how far to read.
+        for _ in range(2 if source.topic.is_compacted and not cluster.is_kafkalite else 1):
             bounds = topics.stable_bounds(source.topic, partitions)
             ranges = [Range(number, max(first, starts.get(number, 0)), end) for number, (first, end) in bounds.items()]
-            reader = KafkaReader(cluster, topics, [source._replace(ranges=ranges)], follow=False)
+            sources = [source._replace(ranges=ranges)]
+            open_reader = partial(KafkaReader, cluster, topics, follow=False)
+            reader = CatchUpReader(topics, open_reader(sources), sources, open_reader)
             with suppress(StopIteration):
                 while True:
                     reader.take(self._add, None)

@@ -162,6 +162,9 @@ class KafkaTopics:
     def delete_key(self, topic: TopicState, key: bytes) -> int:
         raise unsupported("delete_key()", "append a tombstone to a compacted topic, or use a kafkalite store or server")
 
+    def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
+        return {}  # Kafka does not tell, but it never compacts the active segment
+
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
         return ()  # a cluster refuses delays
 

@@ -14,6 +14,7 @@ from kafkalite.common.shapes import require
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import StorePermissionError
 from kafkalite.model import CompactReport, GroupInfo
+from kafkalite.protocol.apis.admin import MAX_ITEMS
 from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
 from kafkalite.remote.connection import DEFAULT_TIMEOUT, ClusterConnection
 from kafkalite.remote.kafka.admin import KafkaAdmin
@@ -77,6 +78,14 @@ class ServerTopics:
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
         silence = MAX_CHANGE_SECONDS if settings.get("key_index") else None
         extensions.call(self._connection, Topics.alter, topic, settings, partitions, silence=silence)
+
+    def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
+        ends: dict[int, int] = {}
+        partitions = list(starts.items())
+        for first in range(0, len(partitions), MAX_ITEMS):
+            page = dict(partitions[first : first + MAX_ITEMS])
+            ends |= extensions.call(self._connection, Topics.replacement_ends, topic, page)
+        return ends
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:
         rows = extensions.call(self._connection, Topics.scheduled, topic, after)

@@ -18,6 +18,7 @@ from kafkalite.config import KIB
 from kafkalite.errors import UnknownTopicError, UnsupportedError
 from kafkalite.local.cleaning import delete_key
 from kafkalite.local.groups.admin import list_groups
+from kafkalite.local.read.log_reader import replacement_ends
 from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
 from kafkalite.protocol.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
 from kafkalite.protocol.extension import ErrorDetails
@@ -246,6 +247,8 @@ _ROWS: Final = (
     Method(Topics.delete_records, _needs("DELETE", "TOPIC"), MAINTENANCE, _delete_records),
     Method(Topics.delete_key, _needs("DELETE", "TOPIC"), MAINTENANCE,
            lambda call, topic, key: delete_key(call.broker.engine, topic, key, call.charge)),
+    Method(Topics.replacement_ends, _needs("DESCRIBE", "TOPIC"), READS,
+           lambda call, topic, starts: replacement_ends(call.broker.engine, topic, starts)),
     Method(Topics.scheduled, _needs("READ", "TOPIC"), READS, _scheduled),
     Method(Topics.scheduled_count, _needs("DESCRIBE", "TOPIC"), SCANS,
            lambda call, topic: delayed.count(call.broker.engine, topic)),

@@ -19,6 +19,7 @@ producers       The last batches of a Kafka client's producer stay separate batc
                 the index knows what the producer sent last.
 sizes           Batches are joined up to a size that counts their records uncompressed, and that the topic's
                 `max_message_bytes` limits. Retention looks inside them, so no record outlives it (`retention.expired`).
+readers         Before records are removed, the index notes where their replacements are (`index.replacements`).
 null keys       Records without a key, from before the topic was compacted, stay.
 undecodable     A batch stays as it is if its bytes are those that were appended, but not records.
 
@@ -31,7 +32,8 @@ says only when it expires. Because of copies, positions in a log do not always i
 import contextlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import chain, compress, takewhile
+from itertools import chain, compress, repeat, takewhile
+from operator import le
 from typing import Any, Final, NamedTuple
 
 import lmdb
@@ -60,7 +62,7 @@ from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.timestamps import of_records
 from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index, ledger
+from kafkalite.storage.index import index, ledger, replacements
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import clock
 
@@ -167,6 +169,8 @@ class RetainedBatch(NamedTuple):
     """Whether it is not joined to others: one of a producer's last batches, or one that cannot be decoded."""
     size: int = 0
     """An upper bound of the bytes of its records, uncompressed."""
+    steps: Sequence[replacements.Step] = ()
+    """Where the replacements of its removed records are."""
 
     @property
     def append_time_ms(self) -> int | None:
@@ -187,7 +191,10 @@ def filter_batch(
     except CorruptRecordError:
         return RetainedBatch(row, envelope, NO_COLUMNS, is_changed=False, horizon_ms=None, is_separate=True)
     has_horizon = bool(envelope.attributes & DELETE_HORIZON)
-    kept = [latest.offsets.get(key, -1) <= offset for key, offset in _keyed(columns)]
+    latest_offsets = list(map(latest.offsets.get, columns.keys, repeat(-1)))
+    kept = list(map(le, latest_offsets, columns.offsets))
+    steps = replacements.of_batch(columns.offsets, latest_offsets)
+
     if None in columns.values:
         tombstones = [
             value is None and key is not None for key, value in zip(columns.keys, columns.values, strict=True)
@@ -199,7 +206,7 @@ def filter_batch(
             horizon_ms = None
     left = _picked(columns, kept)
     is_changed = left is not columns or envelope.is_transactional or (horizon_ms is not None and not has_horizon)
-    return RetainedBatch(row, envelope, left, is_changed, horizon_ms, is_separate, size_of(left))
+    return RetainedBatch(row, envelope, left, is_changed, horizon_ms, is_separate, size_of(left), steps)
 
 
 def size_of(columns: Columns) -> int:
@@ -403,6 +410,8 @@ class _Log:
         self._settings = settings
         self._now_ms = clock.now_ms()
         self.removed = 0
+        self._steps: list[replacements.Step] = []
+        """The steps that the index does not have yet."""
         self._unreadable: KafkaliteError | None = None
         """The error that stopped the first pass, if a batch cannot be read."""
         self._clean_end, self._horizon_ms = engine.read_index(index.cleaned, log_id)
@@ -477,6 +486,7 @@ class _Log:
             rest = filter_batch(found, latest, remembered, self._now_ms, self._settings["delete_retention_ms"])
             if rest.is_changed:
                 self.removed += rest.envelope.count - len(rest.columns.values)
+            self._steps += rest.steps
             if rest.horizon_ms is not None:
                 horizons.add(rest.horizon_ms)
             yield rest
@@ -485,6 +495,9 @@ class _Log:
             self._horizon_ms = max((one for one in horizons if one <= latest_ms), default=min(horizons))
 
     def _replace(self, group: Sequence[Copy]) -> None:
+        if steps := replacements.reduced(self._steps):
+            self._engine.write_index(lambda transaction: replacements.add(transaction, self._id, steps))
+            self._steps.clear()
         self._engine.commit(Relocation(group, Priority.BOOKKEEPING), waits=False)
 
     def _save_progress(self) -> None:

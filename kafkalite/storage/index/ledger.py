@@ -79,6 +79,8 @@ class LogTotals(NamedTuple):
     """How many small batches were counted since the last merging."""
     rewrites: int = 0
     """How often batches were replaced by copies."""
+    replacements: Sequence[Sequence[int]] = ()
+    """Where the replacements of compacted records are (`replacements`)."""
 
 
 def key_of(table: bytes, number: int) -> bytes:

@@ -28,7 +28,7 @@ from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, only_trims, read_topic
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
+from kafkalite.storage.index import checkpoint, index, key_index, ledger, replacements, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.index.producers import next_state
 from kafkalite.storage.journal import frame, segment
@@ -276,6 +276,7 @@ class FollowerJournal:
             whole = envelope.sealed(batch, found.batch)
             key_index.remove_dropped(transaction, self._journal, found.log_id, whole, batch.base_offset)
             ledger.replace_batches(transaction, found.log_id, [(batch.base_offset, copy)])
+            replacements.add_unknown(transaction, found.log_id)
             return now
         self._add_batch(transaction, found, batch, now.catalog)
         is_change = found.log_id == CATALOG_LOG and not only_trims(internal_logs.rows(CATALOG_LOG, found.batch))

@@ -385,6 +385,7 @@ def valid_calls(topic: TopicState) -> list[tuple[Callable[..., object], tuple[An
         (Topics.delete_records, (topic, {0: 0})),
         (Topics.delete_key, (topic, b"k")),
         (Topics.scheduled, (topic, b"")),
+        (Topics.replacement_ends, (topic, {0: 0})),
         (Topics.scheduled_count, (topic,)),
         (Admin.groups, (["g"],)),
         (Admin.alter_offsets, ("g", {T0: 0})),
@@ -512,7 +513,13 @@ def test_each_method_needs_its_permission(
     hidden = {"delete_retention_ms": 86_400_000}
     assert extensions.refresh(connection, topic).settings == dict(store.topic("t").settings) | hidden
     assert extensions.call(connection, Admin.groups, ()) == []
-    allowed = {"Topics.names", "Topics.current", "Topics.choose_partitions", "Topics.scheduled_count"}
+    allowed = {
+        "Topics.names",
+        "Topics.current",
+        "Topics.choose_partitions",
+        "Topics.scheduled_count",
+        "Topics.replacement_ends",
+    }
     calls = valid_calls(topic)
     assert {method.__qualname__ for method, _ in calls} == METHODS.keys()
     for method, arguments in calls:

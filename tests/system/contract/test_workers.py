@@ -8,7 +8,8 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import WorkerError
-from tests.default.contract.kit import blocking_only
+from kafkalite.workers.pool import _Pool
+from tests.default.contract.kit import blocking_only, over
 from tests.default.workers.test_pool import fill
 from tests.kit.manual_clock import until
 from tests.system.workers import worker_handlers as handlers
@@ -91,3 +92,25 @@ def test_each_record_that_kills_workers_is_discarded(store: kafkalite.Store, nam
     store.consumer_group(name, jobs, group_instance_id="here").run(handlers.die_of_bad, on_error="skip", until="end")
     assert values("began").count("bad") == 6
     assert set(values("handled")) == {"a", "c", "e"}
+
+
+@over(clusters="a broker never compacts its active segment")
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_an_overtaken_pool_handles_all_keys(
+    store: kafkalite.Store, name: str, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = [b"%02d" % number for number in range(40)]
+    topic = store.topic("prices", partitions=2, cleanup_policy="compact")
+    topic.append_many(keys, keys=keys)
+    run = _Pool.run
+
+    def run_overtaken(pool: _Pool) -> object:
+        topic.append_many(keys[10:], keys=keys[10:])
+        topic.append(b"later", key=b"later")
+        store.compact()
+        return run(pool)
+
+    monkeypatch.setattr(_Pool, "run", run_overtaken)
+    getattr(store, kind)(name, topic).run(handlers.handle, workers=2, until="end")
+
+    assert handled() == keys

@@ -336,6 +336,22 @@ def test_compaction_and_tombstones(store: Store) -> None:
     assert rows == [(0, "a", 1, None), (2, "a", 3, None), (3, "b", None, True)]
 
 
+def test_an_export_that_compaction_overtakes_has_all_keys(store: Store) -> None:
+    keys = list("abcdefgh")
+    topic = store.topic("t", key=str, value=JSON, partitions=2, cleanup_policy="compact")
+    topic.append_many([1] * len(keys), keys=keys)
+
+    def overtake(row: Any) -> Any:
+        if sum(topic.end_offsets().values()) == len(keys):
+            topic.append_many([2] * len(keys), keys=keys)
+            store.compact()
+        return row
+
+    rows = export(source(store, "t").add_map(overtake), "_key")
+
+    assert {key for (key,) in rows} == set(keys)
+
+
 @pytest.mark.full
 def test_only_committed_transactions_are_loaded(open_store: Any, tmp_path: Path) -> None:
     store = open_store(tmp_path / "store.klite")

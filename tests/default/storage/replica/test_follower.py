@@ -394,3 +394,17 @@ def test_the_next_leader_decides_an_unconfirmed_deletion(copies: list[Store], is
     for store in copies:
         assert [one.offset for one in store.topic("keyed").read(key=b"a")] == ([] if is_shipped else [0, 2])
     assert contents(first) == contents(second)
+
+
+def test_a_reader_of_a_follower_notices_that_compaction_has_overtaken_it(copies: list[Store]) -> None:
+    leader, follower = copies
+    engine_of(follower).follow()
+    Leader(engine_of(leader), 1, FollowerJournal(engine_of(follower)))
+    topic = leader.topic("prices", cleanup_policy="compact")
+    topic.append(b"old", key=b"k")
+    records = follower.topic("prices").read()
+
+    topic.append(b"new", key=b"k")
+    leader.compact()
+
+    assert [record.value for record in records] == [b"new"]

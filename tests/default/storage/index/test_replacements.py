@@ -1,0 +1,39 @@
+"""The steps that tell an overtaken reader how far to read."""
+
+import random
+from collections.abc import Callable
+from pathlib import Path
+
+from kafkalite import Store
+from kafkalite.storage.index.replacements import MAX_STEPS, Step, reduced
+
+
+def ends_by_start(steps: list[Step]) -> list[int]:
+    return [max((end for offset, end in steps if offset >= start), default=0) for start in range(101)]
+
+
+def test_a_few_steps_are_exact(seed: int) -> None:
+    choices = random.Random(seed)
+    steps = [(choices.randrange(100), choices.randrange(101, 200)) for _ in range(MAX_STEPS)]
+
+    assert ends_by_start(reduced(steps)) == ends_by_start(steps)
+
+
+def test_many_steps_are_merged_without_lowering_an_end() -> None:
+    steps = [(offset, 300 - offset) for offset in range(99)]
+
+    merged = reduced(steps)
+
+    assert len(merged) <= MAX_STEPS
+    assert all(end >= exact for end, exact in zip(ends_by_start(merged), ends_by_start(steps), strict=True))
+
+
+def test_a_rebuilt_index_still_knows_how_far_to_read(open_store: Callable[..., Store], tmp_path: Path) -> None:
+    with open_store(tmp_path / "store") as store:
+        store.topic("prices", cleanup_policy="compact").append_many([b"old", b"new"], keys=[b"k", b"k"])
+        store.compact()
+    (tmp_path / "store" / "index").unlink()
+
+    topics = open_store(tmp_path / "store")._backend.topics
+
+    assert topics.replacement_ends(topics.get("prices"), {0: 0}) == {0: 2}
