@@ -19,11 +19,13 @@ from itertools import chain, takewhile
 from typing import Final
 
 from kafkalite.errors import CorruptRecordError, RecordTooLargeError
-from kafkalite.formats.records import kafka_v2, native, runs
+from kafkalite.formats.records import control, kafka_v2, native, runs
+from kafkalite.formats.records.batch import columns as columns_of
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.formats.records.compression import GZIP, GZIP_FORMAT, NONE, decompress
 from kafkalite.formats.records.envelope import (
     CODEC_BITS,
+    CONTROL,
     FIELDS,
     HEADER,
     HEADER_SIZE,
@@ -35,6 +37,7 @@ from kafkalite.formats.records.envelope import (
     OWN_ATTRIBUTES,
     PREFIX,
     PREFIX_SIZE,
+    TRANSACTIONAL,
     Envelope,
     parse,
 )
@@ -81,6 +84,44 @@ def run_to_v2(first: memoryview, later: Iterable[bytes | memoryview], max_bytes:
         return (_packed(envelope._replace(max_timestamp=max(columns.timestamps_ms)), columns), added) if added else None
     except CorruptRecordError:  # converted one by one, the batches before the malformed one stay readable
         return None
+
+
+def with_end_marker(batch: bytes | memoryview, start: int) -> list[bytes | memoryview]:
+    """Return the v2 batches that take a client at the offset `start` to the end of this one.
+
+    librdkafka's position passes records and transaction markers, but not offsets whose records were removed.
+    Applications wait for it to reach the high watermark. So if a log's last batch has lost its last record, a marker
+    of no producer takes that offset. Raises `CorruptRecordError`.
+    """
+    envelope = parse(batch)
+    if envelope.count > envelope.last_offset_delta:
+        return [batch]
+    payload = memoryview(batch)[HEADER_SIZE:]
+    last_record = columns_of(envelope, payload, with_headers=False).offsets[-1] if envelope.count else -1
+    if last_record == envelope.last_offset:
+        return [batch]
+
+    marker = _marker_at_end(envelope)
+    if last_record < start:
+        return [marker]
+    shortened = envelope._replace(last_offset_delta=last_record - envelope.base_offset)
+    return [_joined(shortened, envelope.codec, payload), marker]
+
+
+def _marker_at_end(envelope: Envelope) -> bytes:
+    header = envelope._replace(
+        base_offset=envelope.last_offset,
+        attributes=CONTROL | TRANSACTIONAL,
+        last_offset_delta=0,
+        base_timestamp=envelope.max_timestamp,
+        producer_id=NO_PRODUCER,
+        producer_epoch=-1,
+        base_sequence=-1,
+        count=1,
+    )
+    key = control.KEY.pack(control.VERSION, control.COMMIT)
+    value = control.VALUE.pack(control.VERSION, 0)
+    return _packed(header, native.Columns([header.base_offset], [header.base_timestamp], [key], [value], [()]))
 
 
 def _packed(envelope: Envelope, columns: native.Columns) -> bytes:

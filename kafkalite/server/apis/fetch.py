@@ -56,6 +56,8 @@ PAUSE_SECONDS: Final = 0.005
 """Seconds between two reads when there are records, but fewer than the client wants."""
 PAUSE_PER_BATCH_SECONDS: Final = 50e-6
 """A further pause for each partition and batch that the next read visits again."""
+END_MARKER_VERSION: Final = 11
+"""Older clients get no marker for a removed last record. kafka-go, at version 10, would deliver it as a record."""
 
 
 class _ReadResult(NamedTuple):
@@ -133,8 +135,9 @@ def _fetch_ranges(call: Call, topic: FetchTopic) -> list[FetchRange | int]:
         found = call.topic(topic.topic, topic.topic_id)
     except KafkaliteError as error:
         return [code or code_of(error) for code in codes]
+    marks_end = call.version >= END_MARKER_VERSION
     return [
-        code or FetchRange(found, one.partition, one.fetch_offset, one.partition_max_bytes)
+        code or FetchRange(found, one.partition, one.fetch_offset, one.partition_max_bytes, marks_end=marks_end)
         for code, one in zip(codes, topic.partitions, strict=True)
     ]
 

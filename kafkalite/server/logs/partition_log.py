@@ -125,6 +125,8 @@ class FetchRange(NamedTuple):
     offset: int
     max_bytes: int
     end: int = MAX_OFFSET
+    marks_end: bool = False
+    """Whether a marker stands in for the partition's last record if that was removed (`conversion.with_end_marker`)."""
 
 
 class AbortedRange(NamedTuple):
@@ -346,6 +348,12 @@ class PartitionLogs:
                 break
             batches.append(converted)
             joined += added
+
+        visible_end = found.last_stable_offset if reads_committed else found.high_watermark
+        if wanted.marks_end and batches and rows[len(batches) + joined - 1].last_offset + 1 == visible_end:
+            batches[-1:] = conversion.with_end_marker(batches[-1], wanted.offset)
+            if len(batches) > 1 and sum(map(len, batches)) > room.max_bytes:
+                batches.pop()  # the next fetch gets the marker
         return found._replace(batches=batches, joined=joined)
 
     def _convert(
