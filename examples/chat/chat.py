@@ -75,6 +75,7 @@ async def follow(
     resumes = (await streams.beginning_offsets())[0] <= last_event_id <= last_id
     if not resumes:  # "…" stays if the stream's beginning has expired
         yield ServerSentEvent(data=Event("reset", "…"), id="-1", retry=500)
+    assert latest.key is not None  # it was looked up by its key
     records = streams.read(key=latest.key, start=last_event_id + 1 if resumes else "earliest", until=None, timeout=2)
     try:
         while True:

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from kafkalite import accelerator
@@ -294,7 +295,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         self,
         partition: int | None = None,
         *,
-        key: K | None = None,
+        key: K | EllipsisType = ...,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -306,7 +307,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. `None` reads all records.
+                only in the key's partition. Otherwise it scans the topic. Omit it to read all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -323,12 +324,13 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration, or the read cannot catch up with compaction.
-            ConfigError: A position or the partition is invalid.
+            ConfigError: A position or the partition is invalid, or `key` is `None`.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
-        reader = partial(self._checked_sync()._reader, partition, key, start, until, timeout, nothing_yet)
+        only_key = sync._key_filter(key)
+        reader = partial(self._checked_sync()._reader, partition, only_key, start, until, timeout, nothing_yet)
         check_timeout(timeout)
         return RecordIterator(self, reader, timeout)
 
@@ -336,7 +338,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         self,
         partition: int | None = None,
         *,
-        key: K | None = None,
+        key: K | EllipsisType = ...,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -348,7 +350,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. `None` reads all records.
+                only in the key's partition. Otherwise it scans the topic. Omit it to read all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -364,16 +366,17 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration, or the read cannot catch up with compaction.
-            ConfigError: A position or the partition is invalid.
+            ConfigError: A position or the partition is invalid, or `key` is `None`.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
-        reader = partial(self._checked_sync()._reader, partition, key, start, until, timeout, nothing_yet)
+        only_key = sync._key_filter(key)
+        reader = partial(self._checked_sync()._reader, partition, only_key, start, until, timeout, nothing_yet)
         check_timeout(timeout)
         return BatchIterator(self, reader, timeout)
 
-    def tail(self, n: int = 10, *, key: K | None = None) -> AsyncIterator[Record[K, V]]:
+    def tail(self, n: int = 10, *, key: K | EllipsisType = ...) -> AsyncIterator[Record[K, V]]:
         """Read the last records of each partition, or of one key.
 
         Canceling a task that is waiting on the iterator does not skip any record.
@@ -381,17 +384,18 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Args:
             n: The maximum number of records per partition.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
-                partitions backward until it has found them. `None` means any key.
+                partitions backward until it has found them. Omit it for any key.
 
         Returns:
             An asynchronous iterator of records, oldest first within each partition.
 
         Raises:
-            ConfigError: `n` is negative or not an integer.
+            ConfigError: `n` is negative or not an integer, or `key` is `None`.
         """
         self._context.check_open()
         sync._check_tail(n)
-        return RecordIterator(self, partial(self._sync._tail_reader, n, key), in_thread=True)
+        reader = partial(self._sync._tail_reader, n, sync._key_filter(key))
+        return RecordIterator(self, reader, in_thread=True)
 
     async def delete_key(self, key: K | None) -> int:
         """Delete all records of a key, in all partitions, including scheduled ones. This is one commit.

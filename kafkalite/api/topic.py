@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import accelerator
@@ -559,7 +560,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         self,
         partition: int | None = None,
         *,
-        key: K | None = None,
+        key: K | EllipsisType = ...,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -569,7 +570,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. `None` reads all records.
+                only in the key's partition. Otherwise it scans the topic. Omit it to read all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -585,18 +586,18 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration, or the read cannot catch up with compaction.
-            ConfigError: A position or the partition is invalid.
+            ConfigError: A position or the partition is invalid, or `key` is `None`.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, key, start, until, timeout), self, timeout).records()
+        return Batches(self._reader(partition, _key_filter(key), start, until, timeout), self, timeout).records()
 
     def batches(
         self,
         partition: int | None = None,
         *,
-        key: K | None = None,
+        key: K | EllipsisType = ...,
         start: Position = "earliest",
         until: Until = "end",
         timeout: float | None = None,
@@ -606,7 +607,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. `None` reads all records.
+                only in the key's partition. Otherwise it scans the topic. Omit it to read all records.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -622,12 +623,12 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Raises:
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration, or the read cannot catch up with compaction.
-            ConfigError: A position or the partition is invalid.
+            ConfigError: A position or the partition is invalid, or `key` is `None`.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, key, start, until, timeout), self, timeout)
+        return Batches(self._reader(partition, _key_filter(key), start, until, timeout), self, timeout)
 
     def _reader(
         self, partition: int | None, key: K | None, start: Position, until: Until, timeout: float | None,
@@ -710,22 +711,22 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             from kafkalite.api.export.arrow import to_arrow  # noqa: PLC0415  (it needs the extra)
         return to_arrow(cast("StoreReader", self._store), self, start, until)
 
-    def tail(self, n: int = 10, *, key: K | None = None) -> Iterator[Record[K, V]]:
+    def tail(self, n: int = 10, *, key: K | EllipsisType = ...) -> Iterator[Record[K, V]]:
         """Read the last records of each partition, or of one key.
 
         Args:
             n: The maximum number of records per partition.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
-                partitions backward until it has found them. `None` means any key.
+                partitions backward until it has found them. Omit it for any key.
 
         Returns:
             An iterator of records, oldest first within each partition. Printing it shows them without consuming them.
 
         Raises:
-            ConfigError: `n` is negative or not an integer.
+            ConfigError: `n` is negative or not an integer, or `key` is `None`.
         """
         _check_tail(n)
-        return Tail(Batches(self._tail_reader(n, key), self).records())
+        return Tail(Batches(self._tail_reader(n, _key_filter(key)), self).records())
 
     def _tail_reader(self, n: int, key: K | None) -> Reader:
         if key is not None and not self._state.settings["key_index"]:
@@ -852,6 +853,13 @@ def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
         hint = "so open it again (also inside `Tasks.testing()`)" if isinstance(topic, Topic) else "or the name of one"
         raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, {hint}")
     return topic._encoder
+
+
+def _key_filter(key: K | EllipsisType) -> K | None:
+    """Return the key to read, or None if it was omitted. A key that is missing by accident must not match all keys."""
+    if key is None:
+        raise ConfigError("key=None is not valid: pass a key, or omit the argument to read the records of all keys")
+    return None if isinstance(key, EllipsisType) else key
 
 
 def _check_tail(n: int) -> None:

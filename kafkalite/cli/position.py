@@ -15,6 +15,7 @@ import re
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from types import EllipsisType
 from typing import Any, Final, Literal, NamedTuple
 
 import rich_click as click
@@ -60,6 +61,11 @@ class PositionSpec(NamedTuple):
         return {number: min(max(start, self.value), end) for number, (start, end) in bounds.items()}
 
 
+def key_argument(key: bytes | None) -> bytes | EllipsisType:
+    """Return the `key` of a read: the value of `--key`, or without that option the parameter's default."""
+    return ... if key is None else key
+
+
 def _before_last(
     topic: kafkalite.Topic[Any, Any], bounds: Bounds, count: int, key: bytes | None, *, is_chosen: bool
 ) -> dict[int, int]:
@@ -71,7 +77,7 @@ def _before_last(
     if key is not None and is_chosen and topic.settings.get("key_index"):
         records = [one for number in bounds for one in deque(topic.read(number, key=key), count)]
     else:
-        records = topic.tail(count, key=key) if count else ()
+        records = topic.tail(count, key=key_argument(key)) if count else ()
     for record in records:
         if record.offset < offsets.get(record.partition, 0):
             offsets[record.partition] = record.offset
@@ -83,7 +89,7 @@ def _after_first(
 ) -> int:
     """Return the offset of the record that follows the first `count` records, or else the end."""
     if count < end - start:
-        for batch in topic.batches(partition, key=key, start=start, until=end):
+        for batch in topic.batches(partition, key=key_argument(key), start=start, until=end):
             if count < len(batch):
                 return batch[count].offset
             count -= len(batch)

@@ -364,7 +364,7 @@ def test_deleting_a_key_is_atomic_among_its_appends(open_store: OpenStore, path:
             before = max(acknowledged)
             deleted += topic.delete_key(b"k")
             assert deleted > before
-            for found in ([one.offset for one in topic.read(key=key)] for key in (b"k", None)):
+            for found in ([one.offset for one in topic.read(key=key)] for key in (b"k", ...)):
                 assert found == list(range(deleted, deleted + len(found)))
     finally:
         is_done = True

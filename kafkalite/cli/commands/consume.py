@@ -32,7 +32,7 @@ from kafkalite.cli.options import (
     store_or_url_argument,
     until_option,
 )
-from kafkalite.cli.position import PositionSpec, bounds_of
+from kafkalite.cli.position import PositionSpec, bounds_of, key_argument
 from kafkalite.cli.record_format import FormatError, Printer, RawRecord, printer
 from kafkalite.errors import StorePermissionError, UnknownPartitionError
 from kafkalite.system.signals import WAIT_SECONDS
@@ -183,7 +183,7 @@ class ReadRange(NamedTuple):
 
     def batches(self) -> Iterator[Batch]:
         """Read the batches; raises the errors of `Topic.batches`."""
-        return self.topic.batches(self.partition, key=self.key, start=self.start, until=self.until)
+        return self.topic.batches(self.partition, key=key_argument(self.key), start=self.start, until=self.until)
 
 
 def _scans(

@@ -83,7 +83,7 @@ async def test_positions_are_those_of_the_call_although_the_index_is_busy(path: 
                     consumer.records(until="end"),
                     worker.records(until="end"),
                 ]
-                following = [topic.read(key=key, start="latest", until=None) for key in (None, b"k")]
+                following = [topic.read(key=key, start="latest", until=None) for key in (..., b"k")]
                 following.append(store.read(["t"], start="latest", until=None))
                 batches = topic.batches(start="latest", until=None)
             await topic.append(b"after", key=b"k")

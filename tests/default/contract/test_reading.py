@@ -127,3 +127,12 @@ def test_an_iterator_says_what_it_reads_without_reading(store: kafkalite.Store) 
         assert next(records).value == "tea"
     assert repr(topic.batches()).endswith(f"iterator of record batches from {topic!r}>")
     assert repr(store.read([topic])).endswith(f"iterator of records from {store!r}>")
+
+
+def test_a_missing_key_does_not_read_all_keys(store: kafkalite.Store) -> None:
+    events = store.topic("events", key=str)
+    events.append(b"private", key="alice")
+
+    for read in events.read, events.batches, events.tail:
+        with pytest.raises(ConfigError, match=r"key=None.*omit the argument"):
+            read(key=None)

@@ -108,7 +108,7 @@ def wait_for_fetch(group: Any) -> None:
             threading.Event().wait(0.01)
 
 
-async def topic_reads(method: str, key: bytes | None, scene: Scene) -> None:
+async def topic_reads(method: str, key: object, scene: Scene) -> None:
     read = partial(getattr(scene.topic, method), key=key, until=None, timeout=TIMEOUT)
     started, unstarted = read(), read()
     while not (values := await first(started)):
@@ -185,7 +185,7 @@ async def result_waits(method: str, scene: Scene) -> None:
 ROWS: list[tuple[str, Row]] = [
     *((f"ConsumerGroup.{one}", partial(member_reads, "consumer_group", one)) for one in ("poll", "records", "batches")),
     *((f"ShareGroup.{one}", partial(member_reads, "share_group", one)) for one in ("poll", "records")),
-    *((f"Topic.{one}", partial(topic_reads, one, key)) for one in ("read", "batches") for key in (None, b"k")),
+    *((f"Topic.{one}", partial(topic_reads, one, key)) for one in ("read", "batches") for key in (..., b"k")),
     *((f"Delivery.{one}", partial(producer_waits, one)) for one in ("result", "exception")),
     *((f"TaskResult.{one}", partial(result_waits, one)) for one in ("get", "aget")),
     ("Producer.flush", partial(producer_waits, "flush")),

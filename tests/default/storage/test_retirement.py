@@ -122,7 +122,7 @@ def test_a_reader_in_progress_raises(store: Store, path: Path, is_idle: bool) ->
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("key", [None, b"tea"])
+@pytest.mark.parametrize("key", [..., b"tea"])
 def test_a_waiting_reader_is_woken(store: Store, path: Path, monkeypatch: pytest.MonkeyPatch, key: Any) -> None:
     monkeypatch.setattr(wakeup, "MAX_SLEEP", 2 * PATIENCE_S)
     with ThreadPoolExecutor() as pool:
@@ -134,7 +134,7 @@ def test_a_waiting_reader_is_woken(store: Store, path: Path, monkeypatch: pytest
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize("key", [None, b"tea"])
+@pytest.mark.parametrize("key", [..., b"tea"])
 def test_reads_with_asyncio_raise(path: Path, key: Any) -> None:
     async def run() -> None:
         async with aio.connect(path, read_only=True) as store:

@@ -151,9 +151,6 @@ def pass_on(
     assert_type(tx.get(names, record.key), Record[str, str] | None)
     assert_type(tx.get("names", raw.key), Record[bytes, bytes | None] | None)
     assert_type(names.get(record.key), Record[str, str] | None)
-    names.read(key=record.key)
-    names.batches(key=record.key)
-    names.tail(key=record.key)
     names.delete_key(record.key)
     appended, sent = names.append("a", delay=1), tx.send(names, "a", delay=1)
     names.cancel(appended.schedule_id)
@@ -161,7 +158,11 @@ def pass_on(
     tx.get(names, raw.key)  # type: ignore[misc]  # error
     names.get(raw.key)  # type: ignore[arg-type]  # error
     names.delete_key(raw.key)  # type: ignore[arg-type]  # error
-    names.read(key=raw.key)  # type: ignore[arg-type]  # error
+    names.read(key=b"raw")  # type: ignore[arg-type]  # error
+    names.read(key=None)  # type: ignore[arg-type]  # error
+    names.read(key=record.key)  # type: ignore[arg-type]  # error
+    names.batches(key=record.key)  # type: ignore[arg-type]  # error
+    names.tail(key=record.key)  # type: ignore[arg-type]  # error
 
 
 def habits(producer: kafkalite.Producer) -> None:

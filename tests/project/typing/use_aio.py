@@ -101,9 +101,6 @@ async def pass_on(
     assert_type(await tx.get(names, record.key), Record[str, str] | None)
     assert_type(await tx.get("names", raw.key), Record[bytes, bytes | None] | None)
     assert_type(await names.get(record.key), Record[str, str] | None)
-    names.read(key=record.key)
-    names.batches(key=record.key)
-    names.tail(key=record.key)
     await names.delete_key(record.key)
     appended, sent = await names.append("a", delay=1), await tx.send(names, "a", delay=1)
     await names.cancel(appended.schedule_id)
@@ -111,7 +108,11 @@ async def pass_on(
     await tx.get(names, raw.key)  # type: ignore[misc]  # error
     await names.get(raw.key)  # type: ignore[arg-type]  # error
     await names.delete_key(raw.key)  # type: ignore[arg-type]  # error
-    names.read(key=raw.key)  # type: ignore[arg-type]  # error
+    names.read(key=b"raw")  # type: ignore[arg-type]  # error
+    names.read(key=None)  # type: ignore[arg-type]  # error
+    names.read(key=record.key)  # type: ignore[arg-type]  # error
+    names.batches(key=record.key)  # type: ignore[arg-type]  # error
+    names.tail(key=record.key)  # type: ignore[arg-type]  # error
 
 
 asyncio.run(main())

@@ -20,7 +20,7 @@ Steps = Iterator[object]
 
 
 def follows(key: bytes | None, store: kafkalite.Store) -> Steps:
-    records = store.topic("t").read(key=key, until=None)
+    records = store.topic("t").read(key=... if key is None else key, until=None)
     yield next(records)
     assert next(records).value == b"b"
 
