@@ -18,6 +18,7 @@ from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, de
 from kafkalite.api.following import Follower
 from kafkalite.backend import Fetched, Reader
 from kafkalite.model import Record
+from kafkalite.noop import always
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, outcome
 from kafkalite.system.loop.waiting import NothingYet
@@ -73,7 +74,10 @@ class _Feed(Generic[S]):
                 except NothingYet as nothing:
                     self._context.spent = 0
                     interest, has_more = nothing.interest, nothing.ready
-                if follower := self._follower():
+                if has_more is always:  # a scan has skipped a batch
+                    await asyncio.sleep(0)
+                    self._context.check_open()
+                elif follower := self._follower():
                     await _until_due(follower, deadline)
                 elif not await self._context.until(interest, has_more, deadline):
                     raise StopAsyncIteration

@@ -394,7 +394,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         """
         self._context.check_open()
         sync._check_tail(n)
-        reader = partial(self._sync._tail_reader, n, sync._key_filter(key))
+        reader = partial(self._sync._tail_reader, n, sync._key_filter(key), nothing_yet)
         return RecordIterator(self, reader, in_thread=True)
 
     async def delete_key(self, key: K | None) -> int:

@@ -247,7 +247,7 @@ class Follower:
             has_start = found and start >= max(found[0].columns.offsets[0], self._first_ends[partition])
             if not has_start or found[-1].columns.offsets[-1] + 1 < end:
                 source = self.source._replace(ranges=[Range(*one) for one in self._ranges], grows=False)
-                return self._backend.reader([source], follow=False, wait=None)
+                return self._backend.reader([source], follow=False, wait=self._wait)
             for one in found:
                 part = one.part(bisect_left(one.columns.offsets, start), bisect_left(one.columns.offsets, end))
                 if (columns := with_key(part.columns, self._key)).values:

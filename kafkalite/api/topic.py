@@ -728,14 +728,14 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         _check_tail(n)
         return Tail(Batches(self._tail_reader(n, _key_filter(key)), self).records())
 
-    def _tail_reader(self, n: int, key: K | None) -> Reader:
+    def _tail_reader(self, n: int, key: K | None, wait: Wait | None = None) -> Reader:
         if key is not None and not self._state.settings["key_index"]:
             self._current_state()
         if key is not None and (found := self._history(key, None, n)):
             return found
         source = self._topic_source._replace(only_key=None if key is None else self._encoder.raw_key(key))
         ranges = tail_offsets(self._backend, source, dict.fromkeys(range(self.partition_count), n))
-        return self._backend.reader([source._replace(ranges=list(ranges.values()))], follow=False, wait=None)
+        return self._backend.reader([source._replace(ranges=list(ranges.values()))], follow=False, wait=wait)
 
     def beginning_offsets(self) -> dict[int, int]:
         """Look up where each partition starts.

@@ -15,11 +15,12 @@ from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.formats.records.native import Columns, with_key
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import FetchedBatch, LogReader
+from kafkalite.noop import always
 from kafkalite.storage.changes import PendingLogs
 from kafkalite.storage.engine import Engine
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.wakeup import Interest, Wait
+from kafkalite.system.wakeup import NO_LOGS, Interest, Wait
 
 T = TypeVar("T")
 
@@ -126,6 +127,9 @@ class LocalReader:
             reader.fetched = None  # with thousands of partitions, their last batches would take much memory
             if columns.values:
                 return found
+            if self._wait is not None and reader.source.only_key is not None:
+                self._taken = None  # this batch is finished, even if `wait` raises
+                self._wait(NO_LOGS, always, Deadline(0))  # lets asyncio run other tasks during a scan
 
     def _next_reader(self, deadline: Deadline | None) -> PartitionReader:
         """Return the next partition that has a batch. Raises StopIteration at the end, or at the deadline."""

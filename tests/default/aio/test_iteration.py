@@ -313,3 +313,30 @@ def test_a_loop_of_short_reads_lets_other_tasks_run() -> None:
             assert other.done()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("method", ["read", "batches", "follow", "tail"])
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_a_scan_for_a_key_yields_and_can_be_canceled(method: str, policy: str) -> None:
+    batch_count = 20
+
+    async def scan() -> None:
+        async with aio.connect(":memory:") as store:
+            topic = await store.topic("t", cleanup_policy=policy)
+            await topic.append(b"first", key=b"rare")
+            for _ in range(batch_count):
+                await topic.append_many([b""] * 600, keys=[b"common"] * 600)
+            await topic.append(b"last", key=b"rare")
+            matches = topic.read(key=b"rare", until=None) if method == "follow" else getattr(topic, method)(key=b"rare")
+            await anext(matches)
+
+            scanning = asyncio.ensure_future(anext(matches))
+            for _ in range(batch_count // 2):
+                await asyncio.sleep(0)
+            assert scanning.cancel()
+            await asyncio.wait([scanning])
+
+            match = await anext(matches)
+            assert (match[0] if method == "batches" else match).value == b"last"
+
+    asyncio.run(scan())
