@@ -256,6 +256,9 @@ class LocalShareMember:
             exchange.is_acknowledged = True
             if step.taken:
                 self._read(step, exchange, max_bytes)
+                if not exchange.acquired:
+                    key, acquired = step.taken[-1]
+                    self._skip_gap(key, acquired.last + 1, exchange)
             if step.archiving:
                 self._send_dead_letters(step, exchange)
         finally:
@@ -340,6 +343,22 @@ class LocalShareMember:
             self._commit(ShareStep(undelivered), exchange, waits=False)
         if failure is not None:
             raise failure
+
+    def _skip_gap(self, key: SharePartitionKey, start: int, exchange: Exchange) -> None:
+        """Finish the rest of a gap at once. A member that acquires one offset at a time would never catch up."""
+        gap = self._readers[key].gap_at(start)
+        if len(gap) <= exchange.max_records:
+            return
+        step = ShareStep(candidates=[key], max_records=len(gap), ends={key: gap.stop})
+        self._commit(step, exchange, waits=False)
+
+        acknowledgements = []
+        for _, acquired in step.taken:
+            # Another member may just have released records before the gap.
+            kind = AcknowledgeType.SKIP if acquired.first in gap else AcknowledgeType.RETURN
+            acknowledgements.append(Acknowledgement(acquired.first, acquired.last, kind))
+        if acknowledgements:
+            self._commit(ShareStep({key: acknowledgements}), exchange, waits=False)
 
     # Dead letters
 

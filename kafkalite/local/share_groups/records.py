@@ -159,6 +159,15 @@ class SharePartitionReader:
             self.clear()  # all of it was acquired, and there may be thousands of readers
         return ReadResult(batches, gaps, size)
 
+    def gap_at(self, offset: int) -> range:
+        """Return the offsets from this one on that have no record, as far as the cached batch shows."""
+        batch = self._batch
+        if batch is None or offset < batch.envelope.base_offset:
+            return range(0)
+        offsets = batch.columns.offsets
+        following = bisect_left(offsets, offset)
+        return range(offset, offsets[following] if following < len(offsets) else batch.envelope.last_offset + 1)
+
     def clear(self) -> None:
         """Free the cached batch."""
         self._batch = None

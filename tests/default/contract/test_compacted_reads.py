@@ -1,6 +1,7 @@
 """A read to the end of a compacted topic returns each key that existed throughout, whenever the cleaner runs."""
 
 import random
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from pathlib import Path
@@ -11,8 +12,10 @@ import pytest
 import kafkalite
 from kafkalite import Record, Store, Topic, catch_up
 from kafkalite.errors import OffsetOutOfRangeError
+from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.mirror import Mirror
 from tests.default.contract.kit import LOCAL, blocking_only, only, over
+from tests.kit.following import count_calls
 
 KEYS = range(60)
 NO_CLEANER = "a broker compacts when it chooses, and never its active segment"
@@ -229,3 +232,18 @@ def test_an_overtaken_mirror_copies_all_keys_or_raises(
     monkeypatch.setattr(catch_up, "MAX_LAPS", 0)
     with pytest.raises(OffsetOutOfRangeError, match="cannot catch up"):
         Mirror(target, tmp_path / "second").run(until="end")
+
+
+@over(clusters=NO_CLEANER)
+def test_a_share_group_passes_a_long_gap_in_a_few_commits(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    topic = store.topic("prices", key=int, cleanup_policy="compact")
+    topic.append_many([b""] * 1000, keys=[1] * 500 + [2] * 500)
+    store.compact()
+    calls = Counter[str]()
+    count_calls(monkeypatch, calls, LocalShareMember, "_commit")
+
+    with store.share_group("jobs", topic) as group:
+        offsets = [record.offset for record in group.records(until="end")]
+
+    assert offsets == [499, 999]
+    assert calls["_commit"] < 30
