@@ -3,6 +3,7 @@
 - `base`: `Serde` (implemented by users), `BatchSerde` (called by the engine), and the shared errors.
 - `plain`: bytes, str, int and UUID.
 - `typed`: JSON and MessagePack. On first use it imports `codecs` (msgspec, Pydantic, unions) and `validation`.
+- `evolution`: reading a topic whose type has grown from one class to a union.
 - `hints`: what kind of type an annotation is.
 - `spec`: `resolve`, which turns the user's argument into a serde; optional values; the wrapper for custom serdes.
 

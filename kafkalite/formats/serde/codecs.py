@@ -57,7 +57,9 @@ def make_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
 
 
 def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
-    if (union := tagged_union(tp)) is not None:
+    union = tagged_union(tp)
+    _check_stored_names(tp, union)
+    if union is not None:
         _refuse(filter(is_constraint, _union_metadata(tp)), "move it from the union to its classes")
         return _union_codec(union, is_sorted)
     if needs_pydantic(tp):
@@ -252,16 +254,54 @@ def tagged_union(tp: Any) -> TaggedUnion | None:
         if (fields := json_fields(part)) is None:
             raise TypeError(f"{type_name(part)} is not written as a JSON object, so it cannot have a `type` field")
         described.append(fields)
-    for name in sorted(described[0], key=lambda name: (name != TYPE_FIELD, name)):
-        found = [
-            UnionMember(part, _tags(fields.get(name)), True) for part, fields in zip(parts, described, strict=True)
-        ]
-        if all(member.tags for member in found) and _clash(found) is None:
-            return TaggedUnion(name, found)
+    if (union := declared_union(parts)) is not None:
+        return union
     found = list(map(_named_member, parts, described))
     if (clash := _clash(found)) is not None:
         raise TypeError(f"{clash}: rename one, or give each class a Literal field with its own value")
     return TaggedUnion(TYPE_FIELD, found)
+
+
+def declared_union(classes: list[Any]) -> TaggedUnion | None:
+    """Find a Literal field or a Struct's tag that all classes have, each with its own values."""
+    described = [json_fields(tp) or {} for tp in classes]
+    for name in sorted(described[0], key=lambda name: (name != TYPE_FIELD, name)):
+        candidates = [
+            UnionMember(tp, _tags(fields.get(name)), True) for tp, fields in zip(classes, described, strict=True)
+        ]
+        if all(member.tags for member in candidates) and _clash(candidates) is None:
+            return TaggedUnion(name, candidates)
+    return None
+
+
+def stored_name(tp: Any) -> str:
+    """Return the tag of a class that has no discriminator."""
+    return _chosen_name(tp) or str(class_of(tp).__name__)
+
+
+def _chosen_name(tp: Any) -> str | None:
+    """Return the `__stored_name__` of a class. A subclass is another kind of event, so it does not inherit it."""
+    name = vars(generic_of(class_of(tp))).get("__stored_name__")
+    if name is None or (isinstance(name, str) and name):
+        return name
+    raise TypeError(f"{type_name(tp)}.__stored_name__ is {name!r}: assign a name to it, without an annotation")
+
+
+def _check_stored_names(tp: Any, union: TaggedUnion | None) -> None:
+    """Raise `TypeError` for a `__stored_name__` that is invalid, or that a union would ignore."""
+    classes = list(filter(is_typed_class, members(tp)))
+    tagged_by_name = [member.tp for member in union.members if not member.is_declared] if union else []
+    for cls in classes:
+        if _chosen_name(cls) and len(classes) > 1 and cls not in tagged_by_name:
+            raise TypeError(
+                f"{type_name(cls)} has its own discriminator, so __stored_name__ would be ignored: remove it, and keep "
+                "the old name in the Literal field or the Struct's tag"
+            )
+
+
+def unknown_class_fix(tag: Any) -> str:
+    """Return the advice for a record whose tag is the name of no class."""
+    return f"Read the topic as a union with that class, or if it was renamed, give it __stored_name__ = {tag!r:.100}"
 
 
 def _union_metadata(tp: Any) -> list[Any]:
@@ -286,7 +326,7 @@ def _named_member(tp: Any, fields: Mapping[str, Any]) -> UnionMember:
         )
     if is_typed_dict(class_of(tp)):
         raise TypeError(f"a {type_name(tp)} is a plain dict at run time: give it a Literal field named `type`")
-    return UnionMember(tp, (class_of(tp).__name__,), False)
+    return UnionMember(tp, (stored_name(tp),), False)
 
 
 def _clash(found: list[UnionMember]) -> str | None:
@@ -318,7 +358,10 @@ def _union_codec(union: TaggedUnion, is_sorted: bool) -> Codec:
 
     def tagged(tag: Any) -> tuple[Codec, bytes]:
         if tag not in by_tag:
-            raise ValueError(f"Invalid value {tag!r}, expected one of {list(by_tag)} - at `$.{field}`")
+            problem = f"Invalid value {tag!r}, expected one of {list(by_tag)} - at `$.{field}`"
+            if all(member.is_declared for member in union.members):
+                raise ValueError(problem)
+            raise ValueError(f"{problem}. {unknown_class_fix(tag)}")
         return by_tag[tag]
 
     def inherited(value: Any) -> tuple[Codec, bytes]:

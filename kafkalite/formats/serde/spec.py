@@ -93,7 +93,7 @@ def _adapted(serde: BatchSerde[Any], *, is_key: bool, validate: bool) -> BatchSe
     if not isinstance(serde, TypedSerde):
         return serde
     adapted: TypedSerde[Any] = TypedSerde(
-        serde.tp, serde.format, serde.is_sorted or is_key, serde.validates and validate
+        serde.tp, serde.format, serde.is_sorted or is_key, serde.validates and validate, serde.untagged
     )
     if serde.tp is not Any:
         adapted.codec()  # not every type can be a key

@@ -16,7 +16,7 @@ Guarantees of a write:
 import math
 import re
 import typing
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from operator import eq
 from types import NoneType
@@ -48,6 +48,8 @@ from kafkalite.scalars import plain
 if TYPE_CHECKING:  # type checkers bundle typing_extensions
     from typing_extensions import TypeForm
 
+    from kafkalite.formats.serde.evolution import TaggedReader, UntaggedReader
+
 T = TypeVar("T")
 Format = Literal["json", "msgpack"]
 
@@ -72,6 +74,10 @@ class Converter(NamedTuple):
     explain: Callable[[Exception], str]
     finds_nan: bool
     """Whether msgspec can search the values for NaN."""
+    tagged_reader: "TaggedReader | None"
+    """For a single class."""
+    untagged_reader: "UntaggedReader | None"
+    """For a union of classes."""
 
 
 class TypedSerde(Immutable, Generic[T]):
@@ -81,11 +87,19 @@ class TypedSerde(Immutable, Generic[T]):
     a record is found by the bytes of its key. Values keep their order, which costs less.
     """
 
-    __slots__ = ("_codecs", "format", "is_sorted", "tp", "validates")
+    __slots__ = ("_codecs", "format", "is_sorted", "tp", "untagged", "validates")
     is_identity = False
 
-    def __init__(self, tp: Any, format: Format = "json", is_sorted: bool = False, validates: bool = True) -> None:  # noqa: A002
+    def __init__(
+        self,
+        tp: Any,
+        format: Format = "json",  # noqa: A002
+        is_sorted: bool = False,
+        validates: bool = True,
+        untagged: type | None = None,
+    ) -> None:
         self.tp = tp
+        self.untagged = untagged
         self.format = format
         self.is_sorted = is_sorted
         self.validates = validates and tp is not Any and tp is not object
@@ -93,7 +107,7 @@ class TypedSerde(Immutable, Generic[T]):
         self._codecs: list[Converter] = []
 
     def _fields(self) -> tuple[Any, ...]:
-        return self.tp, self.format, self.is_sorted, self.validates
+        return self.tp, self.format, self.is_sorted, self.validates, self.untagged
 
     def __repr__(self) -> str:
         return f"Serde[{self.name}]" if is_json_spec(self.tp) else self.name
@@ -143,14 +157,24 @@ class TypedSerde(Immutable, Generic[T]):
             raise failed_read(None, self.name, "")
         codec = self.codec()
         try:
-            value: T = codec.decode(data)
-        except Exception as error:  # __post_init__ may raise anything
-            raise failed_read(data, self.name, codec.explain(error)) from error
+            value: T = codec.decode(data if codec.tagged_reader is None else codec.tagged_reader.without_tag(data))
+        except Exception as error:  # noqa: BLE001  (__post_init__ may raise anything)
+            value = self._decode_untagged(codec, data, error)
         if value is None:
             raise failed_read(
                 data, self.name, "a JSON or MessagePack null is not a valid value; None represents only a null record"
             )
         return value
+
+    def _decode_untagged(self, codec: Converter, data: bytes, cause: Exception) -> Any:
+        """Decode a record from before the type was a union. For any other, report why decoding has failed."""
+        reader = codec.untagged_reader
+        if reader is None or (fields := reader.untagged_fields(data)) is None:
+            raise failed_read(data, self.name, codec.explain(cause)) from cause
+        try:
+            return reader.decode(data, fields)
+        except Exception as error:
+            raise failed_read(data, self.name, codec.explain(error)) from error
 
     def serialize_many(self, values: Sequence[T], /) -> list[bytes | None]:
         """Encode each value."""
@@ -179,8 +203,11 @@ class TypedSerde(Immutable, Generic[T]):
     def deserialize_many(self, datas: Sequence[bytes | None], /) -> list[T]:
         """Decode and validate each element."""
         codec = self.codec()
+        texts: Iterable[Any] = datas  # a null raises TypeError
         try:
-            values = list(map(codec.decode, datas))  # type: ignore[arg-type]  # a null raises TypeError
+            if codec.tagged_reader is not None and codec.tagged_reader.may_have_tags(datas):
+                texts = map(codec.tagged_reader.without_tag, texts)
+            values = list(map(codec.decode, texts))
         except Exception:  # noqa: BLE001  (as above)
             return [self.deserialize(data) for data in datas]
         if codec.classes is None and NoneType in set(map(type, values)):
@@ -212,7 +239,7 @@ class TypedSerde(Immutable, Generic[T]):
             ) from error
 
 
-def json(tp: "TypeForm[T]", /) -> Serde[T]:
+def json(tp: "TypeForm[T]", /, *, untagged: type | None = None) -> Serde[T]:
     """Create a JSON serde for any type that msgspec or Pydantic supports, such as `json(int)` or `json(set[str])`.
 
     Classes, their unions, `dict` and `list` can be passed as `key=` or `value=` without it. Values are validated when
@@ -221,14 +248,20 @@ def json(tp: "TypeForm[T]", /) -> Serde[T]:
 
     Args:
         tp: The type of the keys or values.
+        untagged: For a union, the class of the records that were written while the topic had only one class, and that
+            therefore have no `type` field. By default, such a record is read as the only class that it fits, and
+            raises `DeserializationError` if it fits several.
 
     Returns:
         A serde to pass as `key=` or `value=`.
 
     Raises:
-        ConfigError: `tp` is not supported, or includes `None`. Use `kafkalite.optional` for nulls.
+        ConfigError: `tp` is not supported, or includes `None`: use `kafkalite.optional` for nulls. Or `untagged` is not
+            one of its classes.
     """
-    serde: TypedSerde[T] = TypedSerde(tp)
+    if untagged is not None and class_of(untagged) not in _typed_classes(tp):
+        raise ConfigError(f"untagged={type_name(untagged)} is not valid: pass one of the classes of {type_name(tp)}")
+    serde: TypedSerde[T] = TypedSerde(tp, untagged=class_of(untagged))
     if tp is not Any:
         serde.codec()
     return serde
@@ -249,8 +282,12 @@ def is_json_spec(tp: Any) -> bool:
     return class_of(tp) in (dict, list) or all(map(is_typed_class, members(tp)))
 
 
+def _typed_classes(tp: Any) -> list[type]:
+    return [class_of(member) for member in members(tp) if is_typed_class(member)]
+
+
 def _make_codec(serde: TypedSerde[Any]) -> Converter:
-    from kafkalite.formats.serde import codecs, validation  # noqa: PLC0415  (they import msgspec, see above)
+    from kafkalite.formats.serde import codecs, evolution, validation  # noqa: PLC0415  (they import msgspec, see above)
 
     classes = _classes(serde.tp)
     if classes is not None and NoneType in classes:
@@ -263,6 +300,8 @@ def _make_codec(serde: TypedSerde[Any]) -> Converter:
             "Pydantic supports, defined at the top level of a module, or pass an object with serialize() and "
             "deserialize()."
         ) from error
+
+    has_several_classes = len(_typed_classes(serde.tp)) > 1
     return Converter(
         codec.encode,
         codec.decode,
@@ -272,6 +311,8 @@ def _make_codec(serde: TypedSerde[Any]) -> Converter:
         partial(validation.check_key, codec),
         codecs.explain,
         finds_nan=not all(map(needs_pydantic, members(serde.tp))),
+        tagged_reader=evolution.TaggedReader(serde.tp) if is_typed_class(serde.tp) else None,
+        untagged_reader=evolution.UntaggedReader(serde.tp, serde.untagged) if has_several_classes else None,
     )
 
 

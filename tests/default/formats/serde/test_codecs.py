@@ -73,7 +73,7 @@ def test_values_have_these_bytes_and_read_back_equal():
 def test_union_reads_the_type_field_anywhere():
     serde = resolve(m.Closed | m.Open)
     assert serde.deserialize(b'{ "id": 1, "type": "Closed" }') == m.Closed(1)
-    for data, words in [(b'{"id":1}', "missing required field `type`"), (b'{"type":"Lost"}', "'Lost'.*'Closed'")]:
+    for data, words in [(b'{"id":1}', "no field `type`, and is ambiguous"), (b'{"type":"Lost"}', "'Lost'.*'Closed'")]:
         with pytest.raises(DeserializationError, match=words):
             serde.deserialize(data)
 
