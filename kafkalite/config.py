@@ -14,6 +14,7 @@ from kafkalite.model import SettingInfo
 from kafkalite.scalars import plain
 
 Scope = Literal["store", "topic", "producer", "group", "group_config", "server", "cluster"]
+RecordedFormat = Literal["bytes", "str", "int", "uuid", "json", "msgpack"]
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
@@ -242,6 +243,13 @@ _ROWS: Final = (
     Setting("topic", "key_index", bool, False, (),
             "Whether to index the records of each key, for get(), read(key=), delete_key() and expected_key_offset=.",
             is_public=True, is_mirrored=True, is_extension=True),
+    Setting("topic", "key_format", str, "bytes", get_args(RecordedFormat),
+            "The format of keys, from `key=` when the topic is created. The commands, SQL and the console decode by "
+            "it, and writing another format is refused. `bytes` allows all.",
+            is_public=True, is_extension=True),
+    Setting("topic", "value_format", str, "bytes", get_args(RecordedFormat),
+            "The format of values, from `value=` when the topic is created. It works like key_format.",
+            is_public=True, is_extension=True),
     Setting("topic", "merge_batches", bool, True, (),
             "Whether the cleaner merges small record batches into larger ones, and compresses them with zstd.",
             is_extension=True),
@@ -428,6 +436,7 @@ SETTINGS: Final[Mapping[Scope, Mapping[str, Setting]]] = MappingProxyType(
 )
 TOPIC_EXTENSIONS: Final = frozenset(name for name, row in SETTINGS["topic"].items() if row.is_extension)
 """The topic settings that Kafka does not have."""
+FORMAT_SETTINGS: Final = ("key_format", "value_format")
 
 
 class StoreSettings(TypedDict, total=False):
@@ -459,6 +468,8 @@ class TopicSettings(TypedDict, total=False):
     message_timestamp_type: Literal["CreateTime", "LogAppendTime"]
     compression_type: Literal["producer", "none", "uncompressed", "gzip", "snappy", "lz4", "zstd"]
     key_index: bool
+    key_format: RecordedFormat
+    value_format: RecordedFormat
     merge_batches: bool
     delete_finished: bool | Sequence[str]
     max_decompressed_message_bytes: int

@@ -100,7 +100,7 @@ class InvalidRecordError(UsageError, ValueError):
 
 
 class TopicSettingsError(ConfigError):
-    """The topic already exists with different settings."""
+    """The topic's settings differ from those that were passed, or do not allow the call."""
 
     code = 36
     fix = "Omit the setting to use the topic's value, or change it with topic.alter()."

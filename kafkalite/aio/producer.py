@@ -277,6 +277,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
         Raises:
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
@@ -429,6 +430,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
         Raises:
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).

@@ -151,9 +151,10 @@ class Store(metaclass=AnswersHabits):
 
         Args:
             name: The topic name: 1 to 249 of the characters `a-z A-Z 0-9 . _ -`.
-            key: The type or serde of keys; `bytes` by default. It applies to the returned handle only, and is not
-                stored.
-            value: The type or serde of values; `bytes` by default. It is not stored either.
+            key: The type or serde of keys; `bytes` by default. It applies to the returned handle. A topic that this
+                call creates records its format, such as "str" or "json", as `key_format` (except on Apache Kafka).
+                Writing keys of another format then raises `TopicSettingsError`. Bytes and custom serdes have no format.
+            value: The type or serde of values; `bytes` by default. Its format is recorded as `value_format`.
             partitions: The number of partitions. `None` accepts an existing topic's count, and creates a new topic with
                 one. While such a topic is empty, the first call that passes a number sets the count, so it does not
                 matter which process starts first (except on Apache Kafka).
@@ -251,7 +252,8 @@ class Store(metaclass=AnswersHabits):
         Args:
             query: The SQL statement.
             parameters: A sequence of values for `?` placeholders, or a mapping for `$name` placeholders.
-            topics: Handles whose types determine how their records are decoded. Other topics are read as JSON.
+            topics: Handles whose types determine how their records are decoded. Other topics are decoded by their
+                `key_format` and `value_format`, or else as JSON.
 
         Returns:
             The result. Iterate over it with `async for`, or await `arrow()`, `df()` (pandas) or `pl()` (Polars).
@@ -260,7 +262,8 @@ class Store(metaclass=AnswersHabits):
             QueryError: The statement is invalid, or conflicts with an existing query.
             UnknownTopicError: A streaming query names a topic that does not exist.
             ConfigError: An option is invalid, or a persistent query would read its own results.
-            TopicSettingsError: `WITH (…)` has a setting that differs from the existing topic's.
+            TopicSettingsError: `WITH (…)` has a setting that differs from the existing topic's, or the query would
+                write another format than its target records.
             UnsupportedError: The `sql` extra is missing, or the statement is not supported.
         """
         self._context.check_open()

@@ -96,6 +96,14 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         """
         return dict(self._state().settings)
 
+    @property
+    def formats(self) -> tuple[str, str]:
+        """The settings `key_format` and `value_format`, such as `("str", "json")`. "bytes" means that none is recorded.
+
+        Over `kafka://`, these are the most recently fetched values. They do not require DESCRIBE_CONFIGS.
+        """
+        return self._state().formats
+
     describe_settings = as_lookup(sync.Topic.describe_settings)
     alter = in_thread(sync.Topic.alter)
 
@@ -138,6 +146,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
@@ -198,6 +207,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             OffsetConflictError: An expected offset did not match. Nothing was stored.
             ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`, or `values` is a table.
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).

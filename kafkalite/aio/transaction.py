@@ -178,6 +178,7 @@ class Transaction:
         Raises:
             TransactionStateError: The transaction is not open.
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
                 `max_commit_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
@@ -262,6 +263,7 @@ class Transaction:
         Raises:
             TransactionStateError: The transaction is not open.
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
                 `max_commit_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.

@@ -112,6 +112,7 @@ class _SendTarget:
     __slots__ = (
         "buffer",
         "encoder",
+        "has_formats",
         "key_is_plain",
         "max_bytes",
         "open",
@@ -128,6 +129,7 @@ class _SendTarget:
         self.partitions = encoder.key_partitions()
         self.serialize_key = encoder.serialize_key
         self.serialize_value = encoder.serialize_value
+        self.has_formats = encoder.has_formats
         self.key_is_plain = encoder.takes_bytes_as_key
         self.value_is_plain = encoder.takes_bytes
         self.max_bytes: int = encoder.state.max_record_bytes
@@ -257,6 +259,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
         Raises:
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
@@ -278,6 +281,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             if key.__class__ is not bytes or not target.key_is_plain:
                 key = target.serialize_key(key)
             size += len(key) if key is not None else 0
+        if target.has_formats and target.encoder.accepting_settings is not target.buffer.topic.settings:
+            target.encoder.check_formats((key,), (value,), self._max_block)
         if key is None and target.buffer.topic.is_compacted:
             target.encoder.refuse_missing_key(self._max_block)
         token: object = next(tokens)
@@ -307,6 +312,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
                 try:
                     if self._has_new_partitions(target):
                         continue
+                    target.encoder.check_formats((key,), (value,), self._max_block)  # the topic was just refreshed
                     batch = self._open(target.buffer, batches, chosen)
                 except UnknownTopicError:
                     is_scheduled, target = batches is not target.open, self._refresh_target(topic)
@@ -494,6 +500,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
         Raises:
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).

@@ -27,7 +27,7 @@ from kafkalite.backend import Backend, Reader, RemoteAccess, ShareConfig
 from kafkalite.common.topic_state import TopicState, check_name, check_partitions
 from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
-from kafkalite.formats.serde import Serde, resolve, resolve_key
+from kafkalite.formats.serde import BatchSerde, Serde, recorded, resolve, resolve_key
 from kafkalite.local.files import local_engine
 from kafkalite.model import CompactReport, Durability, Position, Raw, Record, Until
 from kafkalite.scalars import plain_parts
@@ -146,9 +146,10 @@ class Store(metaclass=AnswersHabits):
 
         Args:
             name: The topic name: 1 to 249 of the characters `a-z A-Z 0-9 . _ -`.
-            key: The type or serde of keys; `bytes` by default. It applies to the returned handle only, and is not
-                stored.
-            value: The type or serde of values; `bytes` by default. It is not stored either.
+            key: The type or serde of keys; `bytes` by default. It applies to the returned handle. A topic that this
+                call creates records its format, such as "str" or "json", as `key_format` (except on Apache Kafka).
+                Writing keys of another format then raises `TopicSettingsError`. Bytes and custom serdes have no format.
+            value: The type or serde of values; `bytes` by default. Its format is recorded as `value_format`.
             partitions: The number of partitions. `None` accepts an existing topic's count, and creates a new topic with
                 one. While such a topic is empty, the first call that passes a number sets the count, so it does not
                 matter which process starts first (except on Apache Kafka).
@@ -185,7 +186,7 @@ class Store(metaclass=AnswersHabits):
                 raise
             self._handle.check_writable()
             config_table.check_topic(wanted)
-            state = topics.create(name, partitions, wanted)
+            state = topics.create(name, partitions, _format_settings(key_serde, value_serde) | wanted)
         wanted = config_table.normalized(wanted)
         if any(state.settings[name] != value for name, value in wanted.items()):
             _compare_settings(name, topics.settings(state), wanted)
@@ -284,7 +285,8 @@ class Store(metaclass=AnswersHabits):
         Args:
             query: The SQL statement.
             parameters: A sequence of values for `?` placeholders, or a mapping for `$name` placeholders.
-            topics: Handles whose types determine how their records are decoded. Other topics are read as JSON.
+            topics: Handles whose types determine how their records are decoded. Other topics are decoded by their
+                `key_format` and `value_format`, or else as JSON.
 
         Returns:
             The result. Iterate over it, or convert it with `arrow()`, `df()` (pandas) or `pl()` (Polars).
@@ -293,7 +295,8 @@ class Store(metaclass=AnswersHabits):
             QueryError: The statement is invalid, or conflicts with an existing query.
             UnknownTopicError: A streaming query names a topic that does not exist.
             ConfigError: An option is invalid, or a persistent query would read its own results.
-            TopicSettingsError: `WITH (…)` has a setting that differs from the existing topic's.
+            TopicSettingsError: `WITH (…)` has a setting that differs from the existing topic's, or the query would
+                write another format than its target records.
             UnsupportedError: The `sql` extra is missing, or the statement is not supported.
         """
         self._handle.check_open()
@@ -666,6 +669,12 @@ def _compare_partitions(state: TopicState, partitions: int) -> None:
             f"topic {state.name!r} has {state.partition_count} partitions, not {partitions}: omit partitions="
             + (f", or add some with topic.alter({partitions=})" if partitions > state.partition_count else "")
         )
+
+
+def _format_settings(key: BatchSerde[Any], value: BatchSerde[Any]) -> dict[str, str]:
+    """Return the settings that record the formats of a new topic."""
+    settings = {"key_format": recorded.format_of(key), "value_format": recorded.format_of(value)}
+    return {name: format_name for name, format_name in settings.items() if format_name != recorded.RAW}
 
 
 def _compare_settings(topic: str, actual: Mapping[str, Any], wanted: Mapping[str, Any]) -> None:

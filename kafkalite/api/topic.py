@@ -1,7 +1,7 @@
 """Topic: appending to and reading from one topic of a store.
 
-A handle has the topic's name, its state in the catalog, and serdes. Serdes belong to the handle: they are neither
-stored nor compared. A handle is cheap to create, works in a forked child, and can be pickled for a spawned one. Threads
+A handle has the topic's name, its state in the catalog, and serdes. Serdes belong to the handle: the topic records
+only their formats. A handle is cheap to create, works in a forked child, and can be pickled for a spawned one. Threads
 may share it.
 """
 
@@ -40,6 +40,7 @@ from kafkalite.errors import (
 )
 from kafkalite.extras import Extra
 from kafkalite.formats.serde import BatchSerde
+from kafkalite.local.files import local_engine
 from kafkalite.model import (
     Headers,
     OffsetRanges,
@@ -135,6 +136,15 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         self._handle.check_open()
         return self._backend.topics.settings(self._state)
 
+    @property
+    def formats(self) -> tuple[str, str]:
+        """The settings `key_format` and `value_format`, such as `("str", "json")`. "bytes" means that none is recorded.
+
+        Over `kafka://`, they can be a few seconds old. Unlike `settings`, they do not require DESCRIBE_CONFIGS.
+        """
+        self._handle.check_open()
+        return self._backend.topics.recent(self._state).formats
+
     def describe_settings(self) -> list[SettingInfo]:
         """Describe the topic's settings, with their defaults and valid values (KIP-569).
 
@@ -169,7 +179,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Raises:
             InvalidPartitionsError: `partitions` is not greater than the current count.
             ConfigError: Nothing was passed, or a setting is invalid.
-            UnsupportedError: `key_index=True` was passed for Apache Kafka.
+            UnsupportedError: `key_index=True` or a format was passed for Apache Kafka.
             OutcomeUnknownError: A server's response was lost. The change may have been made, or may be made later.
         """
         self._handle.check_writable()
@@ -222,6 +232,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Raises:
             OffsetConflictError: An expected offset did not match. Nothing was stored.
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
@@ -260,8 +271,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
     ) -> tuple[Commit, int]:
         """Validate the arguments of `append`, after the serdes. Return its commit, and the record's partition."""
         state = self._state
-        if self._backend.is_remote:
-            self._backend.topics.recent(state)
+        if self._backend.is_remote or self._encoder.has_formats:
+            self._refresh_before_append()
         due_ms = None if delay is None and deliver_at is None else due_time(delay, deliver_at, self._handle.writer)
         if due_ms and timestamp_ms is None:
             timestamp_ms = due_ms
@@ -273,6 +284,11 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         if expected_key_offset is not None:
             commit.expectations = (self._encoder.raw_expectation(log_id, key, expected_key_offset),)
         return commit, partition
+
+    def _refresh_before_append(self) -> None:
+        """Notice that another process has altered the topic. An event loop calls this, so it skips a busy index."""
+        if self._backend.is_remote or local_engine(self._backend, "append").can_read_now():
+            self._backend.topics.recent(self._state)
 
     def _metadata(self, commit: Commit, partition: int) -> RecordMetadata:
         """Return the outcome of an `append`, or raise its error."""
@@ -320,6 +336,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             OffsetConflictError: An expected offset did not match. Nothing was stored.
             ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`, or `values` is a table.
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
@@ -353,8 +370,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         """Validate the arguments of `append_many`, and return its commit."""
         keys = keys if expected_key_offset is None or keys is None else list(keys)
         state = self._state
-        if self._backend.is_remote:
-            self._backend.topics.recent(state)
+        if self._backend.is_remote or self._encoder.has_formats:
+            self._refresh_before_append()
         appends, schedule_ids = [], list[bytes]()
         expected, due_ms = expected_end_offset, due_time(delay, deliver_at, self._handle.writer)
         for number, batch, ids in self._encoder.many(values, keys, partition, headers, timestamps_ms, expected, due_ms):
@@ -388,8 +405,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
     def append_table(self, table: Any, *, key: str | None = None, timestamp: str | None = None) -> int:
         """Append one record for each row of a table, with all of its columns as the value's fields.
 
-        Unless the handle has another value type, values are JSON objects, in which NaN becomes null. The columns' types
-        are stored in the topic `_sql`, so that SQL returns timestamps, dates and decimals as such.
+        Unless the handle has another value type, or the topic has `value_format="msgpack"`, values are JSON objects, in
+        which NaN becomes null. The columns' types are stored in the topic `_sql`, so that SQL returns timestamps, dates
+        and decimals as such.
 
         Each commit has up to 10,000 rows, so this is not atomic. A table in memory is checked before the first commit,
         and a stream as it is read. If rows were stored before an error, a note on the error has their number.
@@ -397,7 +415,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Args:
             table: A pandas or Polars DataFrame, a `QueryResult`, or any object with `__arrow_c_stream__`. A pandas
                 index is stored as columns, unless it is unnamed and has integers.
-            key: The column of the keys. Without a key type, they are stored as text.
+            key: The column of the keys. Without a key type or a `key_format`, they are stored as text.
             timestamp: The column of the timestamps: times, dates, ISO 8601 text, or integers, which are milliseconds
                 since the Unix epoch. Times without a zone are UTC. Defaults to now.
 
@@ -413,7 +431,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         with Extra("append_table()", "sql", "pyarrow"):
             from kafkalite.api.writing.tables import TableRows  # noqa: PLC0415  (it needs the extra)
         self._handle.check_writable()
-        rows, stored, sent = TableRows(table, key, timestamp, (self.key_serde, self.value_serde)), 0, 0
+        serdes = (self.key_serde, self.value_serde)
+        rows, stored, sent = TableRows(table, key, timestamp, serdes, self._current_state()), 0, 0
         commits: Iterable[Commit] = (
             self._prepare_append_many(values, keys, None, times, None, None, None, None, None)
             for values, keys, times in rows

@@ -429,6 +429,7 @@ class Transaction:
         Raises:
             TransactionStateError: The transaction is not open.
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
                 `max_commit_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.
@@ -445,6 +446,8 @@ class Transaction:
             if expected_end_offset is not None:
                 encoder.check_expected(expected_end_offset, partition)
             raw, raw_key = encoder.serialize_value(value), None if key is None else encoder.serialize_key(key)
+            if encoder.accepting_settings is not state.settings:
+                encoder.check_formats((raw_key,), (raw,), self._max_block)
             if raw_key is None and state.is_compacted:
                 raise missing_key(state)
             pairs = header_tuple(headers) if headers else None
@@ -534,6 +537,7 @@ class Transaction:
         Raises:
             TransactionStateError: The transaction is not open.
             SerializationError: A key or value does not match the topic's type.
+            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
             RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
                 `max_commit_bytes`.
             InvalidRecordError: A record for a compacted topic has no key.

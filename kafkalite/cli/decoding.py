@@ -1,28 +1,55 @@
-"""Decodes keys and values that have a registered schema, for `kafkalite consume`."""
+"""Converts between stored keys and values and their text, by a topic's formats or a registered schema."""
 
 import re
 from collections.abc import Sequence
 from typing import Any, Final
 
 import kafkalite
+from kafkalite.cli.options import get_topic
 from kafkalite.cli.output import print_message
 from kafkalite.cli.record_format import RawRecord
+from kafkalite.errors import DeserializationError
+from kafkalite.formats.serde import recorded
 from kafkalite.formats.tables.registered import Schemas
 
 _ASKS_FOR_BYTES: Final = {"key": r"%K|%k\{(hex|base64|int)", "value": r"%V|%v\{(hex|base64|int)"}
 
 
+def stored_key(topic: kafkalite.Topic[Any, Any], text: str) -> bytes:
+    """Return the key that `--key` names. Raises `SerializationError`."""
+    key_format, _ = topic.formats
+    return recorded.from_text(topic.name, "key", key_format, text.encode())
+
+
+def readable(format_name: str, data: bytes | None) -> bytes | None:
+    """Return the text of a key or value, or its bytes if it does not have this format."""
+    try:
+        return None if data is None else recorded.to_text(format_name, data)
+    except DeserializationError:
+        return data
+
+
 class Decoder:
     """Converts keys and values to JSON. What cannot be decoded stays as it is, with one warning."""
 
-    def __init__(self, store: kafkalite.Store, template: str) -> None:
+    def __init__(self, store: kafkalite.Store, topics: Sequence[str], template: str) -> None:
+        self._topics = {name: get_topic(store, name) for name in topics}
+        self._formats: dict[str, str] = {}
         self._schemas = Schemas(store)
         self._parts = [part for part, pattern in _ASKS_FOR_BYTES.items() if not re.search(pattern, template)]
         self._has_warned = False
 
     def start_batch(self, records: Sequence[RawRecord]) -> bool:
-        """Return whether any key or value of a batch may have a schema id, which follows a zero byte."""
+        """Return whether any key or value of a batch has a binary format, or may have a schema id."""
+        if not records:
+            return False
         self._schemas.expire()
+        key_format, value_format = self._topics[records[0].topic].formats
+        self._formats = {"key": key_format, "value": value_format}
+        if key_format in recorded.BINARY_FORMATS or value_format in recorded.BINARY_FORMATS:
+            return True
+
+        # A schema id follows a zero byte.
         if isinstance(records, kafkalite.RecordBatch):
             items = [*records.keys, *records.values]
         else:
@@ -30,10 +57,18 @@ class Decoder:
         return min(filter(None, items), default=b"\1")[0] == 0
 
     def decode(self, record: RawRecord) -> dict[str, Any]:
-        """Return the JSON of the record's `key` and `value`, for those that have a schema."""
-        decoded = {}
+        """Return the JSON of the record's `key` and `value`, for those that have a binary format or a schema."""
+        decoded: dict[str, Any] = {}
         for part in self._parts:
             data = getattr(record, part)
+            format_error = None
+            if data is not None and self._formats[part] in recorded.BINARY_FORMATS:
+                try:
+                    decoded[part] = recorded.to_text(self._formats[part], data)
+                    continue
+                except DeserializationError as error:
+                    format_error = error
+
             try:
                 text = self._schemas.to_json(data, record.topic if part == "key" else None)
             except kafkalite.KafkaliteError as error:
@@ -42,6 +77,8 @@ class Decoder:
             else:
                 if text is not data:
                     decoded[part] = text
+            if format_error is not None and part not in decoded:
+                self._warn(record, part, format_error)
         return decoded
 
     def _warn(self, record: RawRecord, part: str, error: Exception) -> None:

@@ -180,6 +180,10 @@ def _headers(part: FormatField, nulls: bytes, escapes: bool) -> Printer:
 # Reading
 
 
+class ExactBytes(bytes):
+    """A key or value that is sent unchanged. Any other is text, which is converted to the topic's format."""
+
+
 class Line(NamedTuple):
     """The parts of a record that a line has; the others are None."""
 
@@ -252,7 +256,7 @@ def _converted(convert: Callable[[bytes], Any], expected: str, text: bytes) -> A
         raise FormatError(f"{text[:40].decode('utf-8', 'backslashreplace')!r} is not {expected}") from None
 
 
-_unhex = partial(_converted, lambda text: bytes.fromhex(text.decode("ascii")), "hexadecimal")
+_unhex = partial(_converted, lambda text: ExactBytes.fromhex(text.decode("ascii")), "hexadecimal")
 _whole_number = partial(_converted, int, "an integer")
 _utf8 = partial(_converted, bytes.decode, "UTF-8")
 
@@ -260,7 +264,7 @@ _utf8 = partial(_converted, bytes.decode, "UTF-8")
 def unbase64(text: bytes | str) -> bytes:
     """Decode base64; raises `FormatError`."""
     try:
-        return base64.b64decode(text, validate=True)
+        return ExactBytes(base64.b64decode(text, validate=True))
     except (TypeError, ValueError):  # binascii's is a ValueError
         raise FormatError(f"{str(text)[:40]!r} is not base64") from None
 
@@ -317,8 +321,13 @@ def _json_bytes(members: dict[str, Any], name: str) -> bytes | None:
     if coded is not None:
         return unbase64(coded)
     value = members.get(name)
-    if value is None or isinstance(value, str):
-        return None if value is None else value.encode("utf-8", "surrogatepass")
+    if value is None:
+        return None
+    if isinstance(value, str):
+        data = value.encode("utf-8", "surrogatepass")
+        # `consume --json` prints the stored bytes as a string if they are UTF-8, as those of many integers are.
+        is_copy = "offset" in members or f"{name}_decoded" in members
+        return ExactBytes(data) if is_copy else data
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
 
 
@@ -332,7 +341,8 @@ def _json_is(members: dict[str, Any], name: str, kind: type) -> Any:
 def _json_header(member: Any) -> tuple[str, bytes | None]:
     if not isinstance(member, dict) or not isinstance(member.get("key"), str):
         raise FormatError('a header is written {"key": "name", "value": …}')
-    return member["key"], _json_bytes(member, "value")
+    value = _json_bytes(member, "value")
+    return member["key"], None if value is None else bytes(value)
 
 
 def delimited(text: str) -> bytes:

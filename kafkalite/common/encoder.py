@@ -30,7 +30,7 @@ from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORD
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.formats.serde import BatchSerde, serialize_column
+from kafkalite.formats.serde import BatchSerde, recorded, serialize_column
 from kafkalite.model import Headers, Raw
 from kafkalite.scalars import plain
 from kafkalite.system import clock
@@ -43,8 +43,8 @@ JOINED_VALUES: Final = 4096
 """Up to this many values, joining them counts their bytes in half the time, at the price of a copy."""
 INT64_LIMIT: Final = 2**63
 
-_Plan = tuple[dict[str, Any], int, int, int | None]
-"""The settings that the plan is for, `max_message_bytes`, a batch's attributes, and its codec if the topic has one."""
+_Plan = tuple[dict[str, Any] | None, int, int, int | None]
+"""The encoder's `accepting_settings`, `max_message_bytes`, a batch's attributes, and its codec if the topic has one."""
 
 
 def header_tuple(headers: Headers) -> HeaderTuple:
@@ -165,6 +165,11 @@ class TopicEncoder(Generic[K, V]):
         self.takes_bytes = value.is_identity
         self.key_serde = key
         self.value_serde = value
+        self._key_format = recorded.format_of(key)
+        self._value_format = recorded.format_of(value)
+        self.has_formats = self._key_format != recorded.RAW or self._value_format != recorded.RAW
+        self.accepting_settings: dict[str, Any] | None = None
+        """The topic's settings, if they accept both formats. While they are current, no record needs a check."""
         self.partitions = KeyPartitions(state.partition_count)
         self._keyless_partition = 0
         self._is_unused = True
@@ -175,8 +180,28 @@ class TopicEncoder(Generic[K, V]):
         settings = self.state.settings
         attributes = LOG_APPEND_TIME if settings["message_timestamp_type"] == "LogAppendTime" else 0
         codec = {"producer": None, "none": compression.NONE}.get(settings["compression_type"], compression.ZSTD)
-        self._plan = (settings, self.state.max_record_bytes, attributes, codec)
+
+        # A plan without settings is never current, so the C module leaves each record to `one`, which checks it.
+        accepts_keys = recorded.accepts(settings["key_format"], self._key_format)
+        accepts_values = recorded.accepts(settings["value_format"], self._value_format)
+        accepting_settings = settings if accepts_keys and accepts_values else None
+        self.accepting_settings = accepting_settings
+        self._plan = (accepting_settings, self.state.max_record_bytes, attributes, codec)
         return self._plan
+
+    def check_formats(self, keys: Sequence[Raw], values: Sequence[Raw], max_block: float | None = None) -> None:
+        """Raise `TopicSettingsError` unless the topic accepts the formats of these serialized keys and values now."""
+        if self.accepting_settings is not self.state.settings:
+            self._planned()
+            self._check_format("key", self._key_format, keys, max_block)
+            self._check_format("value", self._value_format, values, max_block)
+
+    def _check_format(self, part: recorded.Part, written: str, column: Sequence[Raw], max_block: float | None) -> None:
+        setting = f"{part}_format"
+        if recorded.accepts(self.state.settings[setting], written):
+            return
+        if any(data is not None for data in column):  # a null is the same in every format
+            recorded.check_format(self.state.name, part, self._refreshed(max_block).settings[setting], written)
 
     def check_partition(self, partition: int, max_block: float | None = None) -> None:
         """Raise `UnknownPartitionError` unless the topic has this partition now."""
@@ -258,6 +283,7 @@ class TopicEncoder(Generic[K, V]):
         state = self.state
         settings, max_bytes, attributes, codec = self._plan
         if settings is not state.settings:
+            self.check_formats((raw_key,), (raw,))
             settings, max_bytes, attributes, codec = self._planned()
         if expected is not None:
             self.check_expected(expected, partition)
@@ -423,6 +449,7 @@ class TopicEncoder(Generic[K, V]):
         raw_keys = None
         if keys is not None:
             raw_keys = serialize_column(self.key_serde, _column_of_length(keys, count, "keys"), "keys", first)
+        self.check_formats(raw_keys or (), raw, max_block)
         if validate and count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
             self.refuse_missing_key(max_block)
         pairs = None if headers is None else [header_tuple(one) for one in _column_of_length(headers, count, "headers")]

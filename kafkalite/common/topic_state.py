@@ -104,6 +104,11 @@ class TopicState:
         return self.is_compacted and not _COMPACTION_TUNING.isdisjoint(self.overrides)
 
     @property
+    def formats(self) -> tuple[str, str]:
+        """The recorded formats of keys and of values."""
+        return self.settings["key_format"], self.settings["value_format"]
+
+    @property
     def partition_count(self) -> int:
         return len(self.log_ids)
 

@@ -1,4 +1,4 @@
-"""Renders keys and values as text, by the type that the user chose or by detection.
+"""Renders keys and values as text, by the type that the user chose, the topic's format, or detection.
 
 Nothing here is markup: the page inserts every string as text. JSON is never parsed and written again, which would
 change numbers such as 1.10 and drop repeated names.
@@ -34,6 +34,15 @@ MAX_FIELD_DEPTH: Final = 4
 MAX_INDENTED_BYTES: Final = 32 << 20
 
 Kind = Literal["auto", "text", "json", "int", "msgpack", "hex"]
+FORMAT_KINDS: Final = {
+    "bytes": "auto",
+    "str": "text",
+    "uuid": "text",
+    "int": "int",
+    "json": "json",
+    "msgpack": "msgpack",
+}
+"""How each format that a topic can record is displayed."""
 
 _ESCAPES: Final = re.compile(r"\\[\\/]|(?:\\u[0-9a-fA-F]{4})+")
 _DECODING_ERRORS: Final = (DeserializationError, msgspec.DecodeError, TypeError, ValueError, RecursionError)

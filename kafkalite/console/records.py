@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Sequence
+from functools import cache
 from itertools import islice
 from typing import Annotated, Final, Literal
 
@@ -11,9 +12,10 @@ import kafkalite
 from kafkalite.console import search
 from kafkalite.console.display import MAX_PREVIEW_CHARACTERS, Kind, field_paths, field_texts, full_text, render
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
-from kafkalite.console.search import Cursor, RawRecord, RecordFilter, open_topic
-from kafkalite.errors import OffsetOutOfRangeError
+from kafkalite.console.search import Cursor, Raw, RawRecord, RecordFilter, open_topic
+from kafkalite.errors import InvalidTopicError, OffsetOutOfRangeError, StorePermissionError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import HEADER_PREFIX
+from kafkalite.formats.serde import recorded
 from kafkalite.formats.tables.registered import Schemas
 
 MAX_RECORDS: Final = 100
@@ -54,8 +56,8 @@ class RecordOperations:
     def __init__(self, store: kafkalite.Store) -> None:
         self._store = store
 
-    def _filter(self, selection: Selection) -> RecordFilter:
-        return RecordFilter(selection.key, selection.text, selection.type, Schemas(self._store))
+    def _filter(self, handle: Raw, selection: Selection) -> RecordFilter:
+        return RecordFilter(selection.key, selection.text, selection.type, Schemas(self._store), handle.formats)
 
     def search(
         self, topic: str, selection: Selection, cursor: Cursor | None = None, topic_id: str | None = None,
@@ -65,7 +67,8 @@ class RecordOperations:
 
         With `skip`, the search jumps to the last records of each partition.
         """
-        handle, wanted = open_topic(self._store, topic, topic_id), self._filter(selection)
+        handle = open_topic(self._store, topic, topic_id)
+        wanted = self._filter(handle, selection)
         if cursor is None:
             cursor = search.start(handle, "newest" if follow else selection.start, selection.at, selection.partition)
         elif follow and selection.partition is None and len(cursor) < handle.partition_count:
@@ -83,7 +86,7 @@ class RecordOperations:
             if next(sampled, None) is not None:
                 fields.update(dict.fromkeys(islice(field_paths(value), MAX_FIELDS)))
             cells = field_texts(value, selection.columns)
-            return _row(record, key, value, wanted.type) | {"fields": cells, "hit": wanted.hit(record)}
+            return _row(record, key, value, wanted) | {"fields": cells, "hit": wanted.hit(record)}
 
         backward = selection.start == "newest" and not follow
         keys = wanted.raw_keys() if selection.key and handle.settings.get("key_index") else ()
@@ -92,7 +95,9 @@ class RecordOperations:
 
     def record(self, topic: str, partition: int, offset: int, selection: Selection) -> Row:
         """Return one record with its headers. Of a long key or value, return the part around the search hit."""
-        record, wanted = self._read(topic, partition, offset), self._filter(selection)
+        handle = open_topic(self._store, topic)
+        record = self._read(handle, partition, offset)
+        wanted = self._filter(handle, selection)
         key, value = wanted.decode(topic, record.key, record.value)
         headers, room = [], MAX_NON_ASCII_CHARACTERS
         for name, data in record.headers[:MAX_HEADERS]:
@@ -101,7 +106,7 @@ class RecordOperations:
             room -= len(shown["text"] or "")
         return {
             "time": record.timestamp_ms,
-            "key": _excerpt(key, "auto", wanted),
+            "key": _excerpt(key, wanted.key_type, wanted),
             "value": _excerpt(value, wanted.type, wanted),
             "schema_id": int.from_bytes((record.value or b"")[1:5]) if value != record.value else None,
             "hit": wanted.hit(record),
@@ -114,15 +119,21 @@ class RecordOperations:
         self, topic: str, partition: int, offset: int, part: Literal["key", "value"], type: Kind | None = None  # noqa: A002
     ) -> bytes:  # fmt: skip
         """Return an entire key or value: as text of this type, or else as it is stored."""
-        record = self._read(topic, partition, offset)
-        key, value = record.key, record.value
-        if type is not None:
-            key, value = self._filter(Selection(type=type)).decode(topic, key, value)
-        data = key if part == "key" else value
-        return data or b"" if type is None else (full_text(data, type)["text"] or "").encode(errors="replace")
-
-    def _read(self, topic: str, partition: int, offset: int) -> RawRecord:
         handle = open_topic(self._store, topic)
+        record = self._read(handle, partition, offset)
+        if type is None:
+            data = record.key if part == "key" else record.value
+            return data or b""
+
+        decoder = self._filter(handle, Selection(type=type))
+        key, value = decoder.decode(topic, record.key, record.value)
+        if part == "key":
+            shown = full_text(key, decoder.key_type if type == "auto" else type)
+        else:
+            shown = full_text(value, decoder.type)
+        return (shown["text"] or "").encode(errors="replace")
+
+    def _read(self, handle: Raw, partition: int, offset: int) -> RawRecord:
         with contextlib.suppress(OffsetOutOfRangeError):
             for record in handle.read(partition, start=offset, until=offset + 1):
                 return record
@@ -132,10 +143,12 @@ class RecordOperations:
         self, topic: str, key: tuple[Encoding, str], value: tuple[Encoding, str], headers: Sequence[tuple[str, str]],
         partition: int | None = None,
     ) -> Row:  # fmt: skip
-        """Append a record. The key and the value each come with their encoding."""
-        metadata = open_topic(self._store, topic).append(
-            _encode("value", *value),
-            key=_encode("key", *key),
+        """Append a record. The key and the value each come with their encoding. Text gets the topic's format."""
+        handle = open_topic(self._store, topic)
+        key_format, value_format = handle.formats
+        metadata = handle.append(
+            _stored(topic, "value", value_format, *value),
+            key=_stored(topic, "key", key_format, *key),
             partition=partition,
             headers=[(name, text.encode()) for name, text in headers],
         )
@@ -145,13 +158,24 @@ class RecordOperations:
 
     def dead_letters(self, topic: str, listing: Listing = FIRST_PAGE) -> Row:
         """List the dead letters that have not been resent. `matching` identifies those of all pages."""
-        handle, wanted = open_topic(self._store, topic), self._filter(Selection(text=listing.search))
+        handle = open_topic(self._store, topic)
+        schemas = Schemas(self._store)
+
+        @cache
+        def filter_of(source: str) -> RecordFilter:
+            """A dead letter has the formats of its source, which may be gone."""
+            formats = handle.formats
+            with contextlib.suppress(UnknownTopicError, InvalidTopicError, StorePermissionError):
+                formats = open_topic(self._store, source).formats
+            return RecordFilter(text=listing.search, schemas=schemas, formats=formats)
+
         letters, rows = kafkalite.dead_letters(self._store, topic), []
         for letter in islice(letters, MAX_LETTERS):
             values = tuple(("", data) for _, data in letter.record.headers)  # every letter has "errors" in their names
             record = letter.record._replace(topic=letter.source_topic or topic, headers=values)
-            if wanted.matches(record):
-                row = _row(record, *wanted.decode(record.topic, record.key, record.value), "auto")
+            decoder = filter_of(record.topic)
+            if decoder.matches(record):
+                row = _row(record, *decoder.decode(record.topic, record.key, record.value), decoder)
                 texts = {"source": letter.source_topic, "group": letter.group_id, "error": letter.error}
                 row |= {name: text and text[:MAX_PREVIEW_CHARACTERS] for name, text in texts.items()}
                 rows.append(row | {"attempts": letter.delivery_count})
@@ -170,13 +194,13 @@ class RecordOperations:
         return {"sent": sum(report.sent.values())}
 
 
-def _row(record: RawRecord, key: bytes | None, value: bytes | None, kind: str) -> Row:
+def _row(record: RawRecord, key: bytes | None, value: bytes | None, decoder: RecordFilter) -> Row:
     return {
         "partition": record.partition,
         "offset": record.offset,
         "time": record.timestamp_ms,
-        "key": render(key, "auto", MAX_PREVIEW_CHARACTERS),
-        "value": render(value, kind, MAX_PREVIEW_CHARACTERS),
+        "key": render(key, decoder.key_type, MAX_PREVIEW_CHARACTERS),
+        "value": render(value, decoder.type, MAX_PREVIEW_CHARACTERS),
         "is_dead_letter": any(name == HEADER_PREFIX + "topic" for name, _ in record.headers),
     }
 
@@ -194,6 +218,13 @@ def _excerpt(data: bytes | None, kind: str, wanted: RecordFilter) -> Row:
     if start := max(0, position - limit // 2):
         start = text.find("\n", start, start + MAX_PREVIEW_CHARACTERS) + 1 or start
     return shown | {"text": text[start : start + limit], "truncated": True, "start": start}
+
+
+def _stored(topic: str, part: recorded.Part, format_name: str, encoding: Encoding, text: str) -> bytes | None:
+    data = _encode(part, encoding, text)
+    if data is None or encoding == "hex":
+        return data
+    return recorded.from_text(topic, part, format_name, data)
 
 
 def _encode(part: str, encoding: Encoding, text: str) -> bytes | None:

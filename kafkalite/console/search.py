@@ -23,9 +23,10 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 import kafkalite
-from kafkalite.console.display import LONG_BYTES, full_text, render, searchable_text
+from kafkalite.console.display import FORMAT_KINDS, LONG_BYTES, full_text, render, searchable_text
 from kafkalite.console.listing import Row
 from kafkalite.errors import OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.formats.serde import recorded
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.formats.tables.registered import Schemas, is_registered
 
@@ -71,11 +72,23 @@ class RecordFilter:
 
     `key` is the entire key, as displayed; the quotes of a JSON string are optional. `text` is a case-insensitive
     substring of the key, the value or a header; the space after the name of a JSON field is optional. `type` is the
-    format of values.
+    format of values that the user chose, and `formats` are those that the topic records.
     """
 
-    def __init__(self, key: str = "", text: str = "", type: str = "auto", schemas: Schemas | None = None) -> None:  # noqa: A002
-        self.type = type
+    def __init__(
+        self,
+        key: str = "",
+        text: str = "",
+        type: str = "auto",  # noqa: A002
+        schemas: Schemas | None = None,
+        formats: tuple[str, str] = (recorded.RAW, recorded.RAW),
+    ) -> None:
+        key_format, value_format = formats
+        self.key_type = FORMAT_KINDS[key_format]
+        self.type = FORMAT_KINDS[value_format] if type == "auto" else type
+        # A large integer looks like a schema id.
+        self._keys_may_have_schema = key_format not in recorded.BINARY_FORMATS
+        self._values_may_have_schema = type == "auto" and value_format not in recorded.BINARY_FORMATS
         self._keys = (key, json.dumps(key, ensure_ascii=False)) if key else ()
         self._schemas = schemas
         self._is_hex = re.fullmatch(r"[0-9a-f]{2}( [0-9a-f]{2})+", text.lower()) is not None
@@ -85,7 +98,11 @@ class RecordFilter:
 
     def decode(self, topic: str, key: bytes | None, value: bytes | None) -> tuple[bytes | None, bytes | None]:
         """Convert a key with a schema id to JSON, and likewise the value unless the user has chosen a type."""
-        return self._to_json(key, topic), self._to_json(value, None) if self.type == "auto" else value
+        if self._keys_may_have_schema:
+            key = self._to_json(key, topic)
+        if self._values_may_have_schema:
+            value = self._to_json(value, None)
+        return key, value
 
     def _to_json(self, data: bytes | None, key_of: str | None) -> bytes | None:
         if self._schemas is not None and is_registered(data):
@@ -95,6 +112,8 @@ class RecordFilter:
 
     def raw_keys(self) -> set[bytes]:
         """Return all keys that can match, or none if they cannot be listed: JSON has many spellings."""
+        if self.key_type == "msgpack":  # it is displayed as JSON, which has fewer types
+            return set()
         text = self._keys[0] if self._keys else ""
         if not text or text.lstrip().startswith(("{", "[")) or (self._schemas and self._schemas.may_have_keys()):
             return set()
@@ -108,7 +127,7 @@ class RecordFilter:
     def matches(self, record: RawRecord) -> bool:
         """Return whether a record matches."""
         key, value = self.decode(record.topic, record.key, record.value)
-        if self._keys and render(key, "auto", len(self._keys[-1]) + 1)["text"] not in self._keys:
+        if self._keys and render(key, self.key_type, len(self._keys[-1]) + 1)["text"] not in self._keys:
             return False
         if not self._needles:
             return True
@@ -120,9 +139,9 @@ class RecordFilter:
         return False
 
     def _parts(self, key: bytes | None, value: bytes | None, record: RawRecord) -> list[tuple[str, str]]:
-        parts = [("value", searchable_text(value, self.type)), ("key", searchable_text(key, "auto"))]
+        parts = [("value", searchable_text(value, self.type)), ("key", searchable_text(key, self.key_type))]
         if self._is_hex:  # binary data is displayed as hexadecimal, but is otherwise searched for the text in it
-            shown = {"value": full_text(value, self.type), "key": full_text(key, "auto")}
+            shown = {"value": full_text(value, self.type), "key": full_text(key, self.key_type)}
             parts += [(name, one["text"]) for name, one in shown.items() if one["type"] == "hex"]
         return parts + [("header", f"{name}: {searchable_text(data, 'auto')}") for name, data in record.headers]
 

@@ -79,12 +79,13 @@ class TopicOperations:
 
     def scheduled(self, topic: str) -> Row:
         """List the scheduled records that are due first."""
-        handle, decoder = open_topic(self._store, topic), RecordFilter(schemas=Schemas(self._store))
+        handle = open_topic(self._store, topic)
+        decoder = RecordFilter(schemas=Schemas(self._store), formats=handle.formats)
         rows = []
         for one in islice(handle.scheduled(), MAX_SCHEDULED):
             key, value = decoder.decode(topic, one.key, one.value)
-            parts = {"key": render(key, "auto", MAX_PREVIEW_CHARACTERS)}
-            parts["value"] = render(value, "auto", MAX_PREVIEW_CHARACTERS)
+            parts = {"key": render(key, decoder.key_type, MAX_PREVIEW_CHARACTERS)}
+            parts["value"] = render(value, decoder.type, MAX_PREVIEW_CHARACTERS)
             rows.append({"id": one.schedule_id, "due": one.deliver_at_ms, "partition": one.partition} | parts)
         return {"rows": rows, "total": len(rows) if len(rows) < MAX_SCHEDULED else handle.scheduled_count()}
 

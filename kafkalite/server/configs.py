@@ -94,6 +94,9 @@ def describe_topic(overrides: Mapping[str, Any]) -> list[DescribedSetting]:
     """Describe a topic's settings. One that Kafka lacks is listed only if it differs from its default."""
     found = []
     for name, row in SETTINGS["topic"].items():
+        if name in config.FORMAT_SETTINGS:
+            # Most topics have them, and MirrorMaker copies what is described to Apache Kafka, which would refuse them.
+            continue
         if row.is_extension and overrides.get(name, row.default) == row.default:
             continue
         synonyms = [_synonym(name, overrides[name], TOPIC_SOURCE)] if name in overrides else []

@@ -170,6 +170,11 @@ class Aggregation:
     def _typed(self, column: str, index: int) -> str:
         return "NULL" if self._types[index] == NULL_TYPE else f"{column}[{index + 1}]::{self._types[index]}"
 
+    @property
+    def single_group(self) -> tuple[Node, str] | None:
+        """The only grouping expression and its SQL type. With None, the records' key is a JSON array."""
+        return (self._groups[0], self._types[0]) if self.width == 1 else None
+
     def is_key(self, item: Node) -> bool:
         """Return whether an item of `result` is the only grouping expression, which is also the records' key."""
         return self.width == 1 and item.get("column_names") == ["#0"]

@@ -146,7 +146,7 @@ class Creation:
             if (message := self._unchanged(current)) is not None:
                 return message
             definition, compiled = self._checked(current)
-            target = self._create_topics(definition)
+            target = self._create_topics(definition, compiled.output.copied_formats)
             records: dict[bytes, bytes | None] = {catalog.key_of(name): msgspec.json.encode(definition)}
             if definition.kind != "INSERT" and not current.is_declared(target):
                 records |= catalog.columns_record(target, compiled.target_columns(), is_fixed=False)
@@ -239,10 +239,10 @@ class Creation:
             return "the rows that it has written would no longer be those of the query"
         return None
 
-    def _create_topics(self, definition: Definition) -> RawTopic:
+    def _create_topics(self, definition: Definition, formats: Mapping[str, str]) -> RawTopic:
         source = self._plan.source.raw
         size = source.settings["max_message_bytes"]
-        settings = {"partitions": source.partition_count, "max_message_bytes": size, **self._settings}
+        settings = {"partitions": source.partition_count, "max_message_bytes": size, **formats, **self._settings}
         settings["cleanup_policy"] = self._policy
         if definition.dead_letter is not None:
             room = {"max_message_bytes": size + DEAD_LETTER_HEADER_BYTES}
@@ -270,7 +270,7 @@ def _topic_settings(store: Store, statement: Create, topic: str, others: Sequenc
     implied = {"kafka_topic": topic.upper(), "value_format": "JSON", "key_format": "KAFKA"}
     settings: dict[str, Any] = {}
     for name, value in statement.options.items():
-        if name in config.SETTINGS["topic"]:
+        if name in config.SETTINGS["topic"] and name not in implied:  # ksqlDB's formats have other values than ours
             settings |= config.given("topic", {name: value})
         elif name == "partitions":
             if not value.isdecimal():

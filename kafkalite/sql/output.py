@@ -14,6 +14,7 @@ import duckdb
 from kafkalite.config import max_future_ms
 from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.formats.records.limits import record_size
+from kafkalite.formats.serde import recorded
 from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.layout import METADATA_COLUMNS, to_bytes
@@ -21,6 +22,7 @@ from kafkalite.model import RowChange
 from kafkalite.sql.aggregation import NULL_TYPE, Aggregation
 from kafkalite.sql.plan import Plan
 from kafkalite.sql.syntax import Node, expression, string_literal, text_of, walk
+from kafkalite.sql.topics import SourceTopic
 
 NO_TIMESTAMP: Final = -1
 PARTS: Final = ("_value", "_key", "_timestamp", "_headers")
@@ -35,6 +37,8 @@ JSON_MEMBERS: Final = {
     "TIMESTAMP WITH TIME ZONE": "strftime({0}, '%Y-%m-%dT%H:%M:%S.%fZ')",
 }
 """The SQL for a column as a member of a JSON object, in the form that a field of a dataclass can decode."""
+TYPE_FORMATS: Final = {"BLOB": recorded.RAW, NULL_TYPE: recorded.RAW, "JSON": "json", "UUID": "uuid"}
+"""The format of a computed key or value, by its SQL type. All other types are written as "str"."""
 
 
 class Rows(NamedTuple):
@@ -96,12 +100,16 @@ class RecordOutput:
 
     Attributes:
         members: The SQL type of each member of the JSON values.
+        copied_formats: The settings `key_format` and `value_format` of the parts that keep a source's bytes.
     """
 
     is_stored = True
 
-    def __init__(self, plan: Plan, settings: Mapping[str, Any], partitions: int) -> None:
+    def __init__(self, plan: Plan, target: str, settings: Mapping[str, Any], partitions: int) -> None:
         """`settings` and `partitions` describe the target topic."""
+        self._target = target
+        self._settings = settings
+        self.copied_formats: dict[str, str] = {}
         self._plan = plan
         self._needs_key = "compact" in settings["cleanup_policy"]
         self._max_bytes: int = settings["max_message_bytes"]
@@ -119,6 +127,7 @@ class RecordOutput:
         """See `Output`. Raises `QueryError` or `UnsupportedError` if the columns do not make a record."""
         if self._plan.is_copy:
             self._copied = set(PARTS)
+            self._bind_formats(None, {}, None)
             return text_of(database, node | {"select_list": ids})
         names = database.sql(text_of(database, node)).columns
         parts = self._parts(database, node, names)
@@ -136,6 +145,7 @@ class RecordOutput:
         items = [*node["select_list"], *(part | {"alias": f"#{name}"} for name, part in computed.items()), *ids]
         query = text_of(database, node | {"select_list": items})
         types = [str(kind) for kind in database.sql(query).types]
+        self._bind_formats(parts.get("_key"), dict(zip(computed, types[len(names) :], strict=False)), groups)
         columns = [f"c{number}" for number in range(len(types))]
         members = {name: number for number, name in enumerate(names) if name.lower() not in METADATA_COLUMNS}
         self.members = {name: types[number] for name, number in members.items()}
@@ -146,6 +156,38 @@ class RecordOutput:
         selected = dict.fromkeys(PARTS, "NULL") | {"_value": f"encode(json_object({', '.join(pairs)})::VARCHAR)"}
         selected |= {name: _part(name, columns[at], types[at]) for at, name in enumerate(computed, len(names))}
         return f"SELECT {', '.join([*selected.values(), *columns[-len(ids) :]])} FROM ({query}) t({', '.join(columns)})"
+
+    def _bind_formats(self, key: Node | None, computed_types: Mapping[str, str], groups: Aggregation | None) -> None:
+        """Find the formats that the query writes. Raises `TopicSettingsError` if the target records others."""
+        if "_value" in self._copied:
+            value_format = self.copied_formats["value_format"] = self._plan.source.value_format
+        else:
+            value_format = TYPE_FORMATS.get(computed_types.get("_value", "JSON"), "str")
+        recorded.check_format(self._target, "value", self._settings["value_format"], value_format)
+
+        key_type = computed_types.get("_key", NULL_TYPE)
+        if groups is not None:
+            key, key_type = groups.single_group or (None, "JSON")
+        if (origin := self._key_origin(key, groups)) is not None:
+            key_format = self.copied_formats["key_format"] = origin.key_format
+        elif self._settings["key_format"] == "str":
+            key_format = "str"  # every computed key is text, and a query cannot cast the key of its groups
+        else:
+            key_format = TYPE_FORMATS.get(key_type, "str")
+        recorded.check_format(self._target, "key", self._settings["key_format"], key_format)
+
+    def _key_origin(self, key: Node | None, groups: Aggregation | None) -> SourceTopic | None:
+        """Return the topic whose keys the records get, unless their keys are computed."""
+        source = self._plan.source
+        if groups is None and (self.keeps_keys or source.is_compacted):
+            return source
+        if key is None:
+            return None
+        *table, column = key.get("column_names") or [""]
+        if column != "_key":
+            return None
+        topics = {alias.lower(): topic for alias, topic in self._plan.topics.items()}
+        return topics.get(table[0].lower()) if table else source
 
     def _parts(self, database: duckdb.DuckDBPyConnection, node: Node, names: Sequence[str]) -> dict[str, Node]:
         """Return the expression of each part that the query selects. A named column takes precedence over a star."""

@@ -30,6 +30,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.formats.records.dead_letter import letter_headers
+from kafkalite.formats.serde import recorded
 from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import UNKNOWN
 from kafkalite.sql import catalog
@@ -76,11 +77,12 @@ class Compiled:
         )
         self._store_catalog = Catalog(store)
         settings = {**plan.source.raw.settings, "cleanup_policy": "delete", **settings}
+        settings |= {"key_format": recorded.RAW, "value_format": recorded.RAW}
         partitions = plan.source.raw.partition_count
         with suppress(UnknownTopicError):
             target = store.topic(definition.target, create=False)
             settings, partitions = dict(target.settings), target.partition_count
-        self.output = RecordOutput(plan, settings, partitions)
+        self.output = RecordOutput(plan, definition.target, settings, partitions)
         declared = {topic.name for topic in plan.topics.values() if self._store_catalog.is_declared(topic.raw)}
         known = {name: columns for name, columns in types.items() if name not in declared}
         self.pipeline = Pipeline(database, plan, self.output, known)

@@ -12,9 +12,10 @@ import duckdb
 
 from kafkalite import Store, Topic
 from kafkalite.errors import InvalidTopicError, QueryError, StorePermissionError, UnknownTopicError, UnsupportedError
+from kafkalite.formats.serde import recorded
 from kafkalite.formats.tables.chunk import Chunk, from_batches
 from kafkalite.formats.tables.declared import TOPIC, read_declaration
-from kafkalite.formats.tables.layout import Layout, sample
+from kafkalite.formats.tables.layout import Layout, sample, table_serdes
 from kafkalite.formats.tables.loading import Loader
 from kafkalite.formats.tables.registered import Schemas
 from kafkalite.sql.ksql import spelling_hint
@@ -27,7 +28,7 @@ NO_TABLE: Final = re.compile(r"Table with name (\S+) does not exist!")
 
 
 class SourceTopic:
-    """A topic that a query reads. Records are read as raw bytes; the caller's serdes determine the columns."""
+    """A topic that a query reads. Records are read as raw bytes; the caller's serdes or its formats decode them."""
 
     def __init__(self, store: Store, name: str, handles: Sequence[AnyTopic]) -> None:
         self.name = name
@@ -38,6 +39,7 @@ class SourceTopic:
         self.is_compacted: bool = "compact" in settings["cleanup_policy"]
         self.has_key_index = bool(settings.get("key_index"))
         self._declaration = read_declaration(store, name, self.raw.topic_id)
+        self.key_format, self.value_format = self.raw.formats
 
     @property
     def declares_fields(self) -> bool:
@@ -50,7 +52,10 @@ class SourceTopic:
         key, value = (
             Loader(serde, Schemas(self._store)).format for serde in (self._typed.key_serde, self._typed.value_serde)
         )
-        return key == "custom" or value not in ("bytes", "json")
+        is_recorded = self.value_format != recorded.RAW and self.value_format == recorded.format_of(
+            self._typed.value_serde
+        )
+        return key == "custom" or not (is_recorded or value in ("bytes", "json"))
 
     def has_values(self) -> bool:
         """Return whether there is a record from which to infer columns."""
@@ -59,7 +64,9 @@ class SourceTopic:
 
     def initial_layout(self, words: Collection[str], known: Mapping[str, str] | None = None) -> Layout:
         """Return the columns that are known without reading a record."""
-        serdes = self._typed.key_serde, self._typed.value_serde
+        # A stored query keeps the key's format in `known`, because its state depends on it.
+        formats = (recorded.RAW if known else self.key_format, self.value_format)
+        serdes = table_serdes(self._typed.key_serde, self._typed.value_serde, formats, self._declaration)
         return Layout(self._store, self.name, serdes, self._declaration, words, known)
 
     def layout(self, words: Collection[str], known: Mapping[str, str] | None = None) -> Layout:

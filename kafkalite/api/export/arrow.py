@@ -8,7 +8,7 @@ import pyarrow as pa
 
 from kafkalite.formats.tables.chunk import Chunk, ChunkFollower, from_batches
 from kafkalite.formats.tables.declared import read_declaration
-from kafkalite.formats.tables.layout import Layout, sample
+from kafkalite.formats.tables.layout import Layout, sample, table_serdes
 from kafkalite.formats.tables.readers import StoreReader
 from kafkalite.model import Position, Until
 
@@ -23,7 +23,8 @@ def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, unti
     chunks: Iterable[Chunk]
     chunks = ChunkFollower(raw, start) if until is None else from_batches(raw.batches(start=start, until=until))
     declaration = read_declaration(store, topic.name, topic.topic_id)
-    layout = Layout(store, topic.name, (topic.key_serde, topic.value_serde), declaration)
+    serdes = table_serdes(topic.key_serde, topic.value_serde, topic.formats, declaration)
+    layout = Layout(store, topic.name, serdes, declaration)
     # A stream's schema cannot change, so the records that already exist are read twice.
     for chunk in chain(sample(raw), from_batches(raw.batches(start=start, until="end" if until is None else until))):
         layout.learn(chunk)

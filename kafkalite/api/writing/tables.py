@@ -15,8 +15,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import pyarrow as pa
 
+from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError, StorePermissionError
-from kafkalite.formats.serde import BatchSerde
+from kafkalite.formats.serde import BatchSerde, recorded, resolve_key
 from kafkalite.formats.serde.plain import BytesSerde
 from kafkalite.formats.serde.spec import OptionalSerde
 from kafkalite.formats.serde.typed import JSON, TypedSerde
@@ -52,7 +53,11 @@ class Rows(NamedTuple):
 class TableRows:
     """The rows of a table, as the keys and values that a topic's serdes take."""
 
-    def __init__(self, table: Any, key: str | None, timestamp: str | None, serdes: Sequence[BatchSerde[Any]]) -> None:
+    def __init__(
+        self, table: Any, key: str | None, timestamp: str | None, serdes: Sequence[BatchSerde[Any]], topic: TopicState
+    ) -> None:
+        self._topic_name = topic.name
+        self._key_format, self._value_format = topic.formats
         self._reader = _reader(table)
         self._key, self._timestamp = key, timestamp
         self._key_serde, self._value_serde = (one.inner if isinstance(one, OptionalSerde) else one for one in serdes)
@@ -74,17 +79,33 @@ class TableRows:
         columns = {name: _column(name, batch[name], kind) for name, kind in self._types.items()}
         keys = None if self._key is None else _without_nan(columns[self._key])
         if keys is not None and isinstance(self._key_serde, BytesSerde):
-            keys = [key if key is None or isinstance(key, bytes) else as_text(key).encode() for key in keys]
+            keys = self._raw_keys(keys)
         times = None if self._timestamp is None else _milliseconds(self._timestamp, batch[self._timestamp])
         return Rows(self._values(columns), keys, times)
+
+    def _raw_keys(self, keys: list[Any]) -> list[bytes | None]:
+        """Encode keys for a handle without a key type, in the topic's format."""
+        if self._key_format in ("json", "msgpack"):
+            encode = resolve_key(recorded.serde_of(self._key_format)).serialize
+        else:
+            encode = self._key_from_text
+        return [key if key is None or isinstance(key, bytes) else encode(key) for key in keys]
+
+    def _key_from_text(self, key: Any) -> bytes:
+        return recorded.from_text(self._topic_name, "key", self._key_format, as_text(key).encode())
 
     def _values(self, columns: dict[str, list[Any]]) -> Sequence[Any]:
         serde = self._value_serde
         is_raw, is_json = isinstance(serde, BytesSerde), isinstance(serde, TypedSerde) and serde.format == "json"
+        if is_raw and self._value_format == "msgpack":
+            return recorded.serde_of("msgpack").serialize_many(_as_rows(columns))
+        if is_raw:
+            recorded.check_format(self._topic_name, "value", self._value_format, "json")
+
         for name, kind in self._types.items():
             if (is_raw or is_json) and re.search("float|double", str(kind)):
                 columns[name] = _without_nan(columns[name])
-        rows = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
+        rows = _as_rows(columns)
         if serde == JSON or not (is_raw or is_json):
             return rows
         texts = JSON.serialize_many(rows)  # type: ignore[attr-defined]  # users see only a `Serde`
@@ -108,6 +129,10 @@ class TableRows:
                     f"SQL will read the times and decimals of {topic.name!r} as text: their types cannot be stored"
                 )
                 warnings.warn(f"{message} ({error})", RuntimeWarning, stacklevel=4)
+
+
+def _as_rows(columns: dict[str, list[Any]]) -> list[dict[str, Any]]:
+    return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
 
 
 def _sql_type(kind: pa.DataType) -> str:

@@ -20,7 +20,7 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.command import StoreCommand
-from kafkalite.cli.decoding import Decoder
+from kafkalite.cli.decoding import Decoder, stored_key
 from kafkalite.cli.options import (
     complete_topic,
     get_topic,
@@ -82,7 +82,9 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
     r"%K and %V lengths; \n \t \xNN; modifiers %v{hex}, {base64}, {json}, {int}, %d{iso}, %o{big8}.",
 )
 @click.option("-Z", "--nulls", is_flag=True, help="Print a null key or value as NULL instead of an empty string.")
-@click.option("--raw", "is_raw", is_flag=True, help="Do not decode keys and values that have a registered schema.")
+@click.option(
+    "--raw", "is_raw", is_flag=True, help="Ignore the topic's formats and registered schemas, also for --key."
+)
 @json_option
 def consume(
     store: str,
@@ -105,11 +107,12 @@ def consume(
     Prints all records from the first to the last, unless --offset, --until, --count or --follow change that. Records
     are in order within a partition. The default format is the value and a newline.
 
-    Keys and values in Avro, JSON Schema or Protobuf are decoded with the store's schema registry and printed as JSON,
-    unless the format asks for their length or their bytes: %V, {hex}, {base64} or {int}.
+    Keys and values are decoded by the topic's key.format and value.format, or with the store's schema registry.
+    Integers are printed as digits, and MessagePack, Avro, JSON Schema and Protobuf as JSON, unless --format asks for
+    their length or their bytes: %V, {hex}, {base64} or {int}.
 
     In JSON, a key or value that is not UTF-8 becomes key_base64 or value_base64; `produce --json` can read it. One that
-    has a schema also appears as key_decoded or value_decoded.
+    was decoded also appears as key_decoded or value_decoded.
     """  # fmt: skip
     if follow and until is not None:
         raise click.UsageError("--follow and --until cannot be combined: omit one")
@@ -121,16 +124,23 @@ def consume(
         show = as_json_line if as_json else printer(template, b"NULL" if nulls else b"", sys.stdout.isatty())
     except FormatError as error:
         raise click.UsageError(str(error)) from error
-    raw = None if key is None else key.encode()
     with open_store(store) as opened, _delivering(store, opened, topics, follow=follow):
+        keys = {name: _key_in(opened, name, key, is_raw=is_raw) for name in topics}
         batches: Iterator[Sequence[RawRecord]]
         if latest:
-            batches = _latest(opened, topics, raw)
+            batches = _latest(opened, keys)
         else:
-            scans = list(_scans(opened, topics, partitions, start, until, raw, follow=follow))
+            scans = list(_scans(opened, keys, partitions, start, until, follow=follow))
             batches = _all(scans, follow=follow)
-        render = partial(_render, show, None if is_raw else Decoder(opened, template), as_json=as_json)
+        render = partial(_render, show, None if is_raw else Decoder(opened, topics, template), as_json=as_json)
         _print(batches, render, count, flush_each=follow or output.is_terminal())
+
+
+def _key_in(opened: kafkalite.Store, topic: str, key: str | None, *, is_raw: bool) -> bytes | None:
+    """Return --key as a topic stores it."""
+    if key is None:
+        return None
+    return key.encode() if is_raw else stored_key(get_topic(opened, topic), key)
 
 
 def _delivering(
@@ -188,16 +198,15 @@ class ReadRange(NamedTuple):
 
 def _scans(
     opened: kafkalite.Store,
-    names: Sequence[str],
+    keys: Mapping[str, bytes | None],
     partitions: Sequence[int],
     start: PositionSpec,
     until: PositionSpec | None,
-    key: bytes | None,
     *,
     follow: bool,
 ) -> Iterator[ReadRange]:
     """Yield the scans in order. With a key, or if a position is a time, each requested partition gets its own scan."""
-    for name in dict.fromkeys(names):
+    for name, key in keys.items():
         topic = get_topic(opened, name)
         known = bounds_of(topic)
         for number in partitions:
@@ -217,9 +226,9 @@ def _scans(
             yield ReadRange(topic, None, begin, finish, key)
 
 
-def _latest(opened: kafkalite.Store, names: Sequence[str], key: bytes | None) -> Iterator[Sequence[RawRecord]]:
+def _latest(opened: kafkalite.Store, keys: Mapping[str, bytes | None]) -> Iterator[Sequence[RawRecord]]:
     """Yield the latest record of each key, or of one key."""
-    for name in dict.fromkeys(names):
+    for name, key in keys.items():
         topic = get_topic(opened, name)
         found = topic.items() if key is None else filter(None, [topic.get(key)])
         yield from ([record] for record in found)

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
+from functools import cache
 from io import BufferedIOBase
 from pathlib import Path
 from time import perf_counter
@@ -22,9 +23,10 @@ from kafkalite.cli.app import CommandFailedError, examples, fail, show_error
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import complete_topic, connect, get_topic, open_store, settings_option, store_or_url_argument
 from kafkalite.cli.position import duration_ms
-from kafkalite.cli.record_format import FormatError, Line, LineFormat, delimited, header, read_json
+from kafkalite.cli.record_format import ExactBytes, FormatError, Line, LineFormat, delimited, header, read_json
 from kafkalite.errors import ClosedError
 from kafkalite.extras import Extra
+from kafkalite.formats.serde import recorded
 from kafkalite.system import streams
 
 MAX_SHOWN_FAILURES: Final = 10
@@ -98,6 +100,9 @@ def produce(
     Each line is a value, unless --format, --key-delimiter or --json describe it. The key determines the partition, as
     in Kafka. From JSON lines, key, value, headers and timestamp_ms are used; topic, partition and offset are ignored.
 
+    Text is converted to the topic's key.format and value.format: write an integer as digits, and MessagePack as JSON.
+    Hexadecimal, base64 and the output of `consume --json` are sent unchanged.
+
     Without these options, a file named *.csv, *.tsv (with a header; also .gz, .zst) or *.parquet is a table. Each row
     becomes a JSON object. That needs the `sql` extra.
 
@@ -130,8 +135,11 @@ def produce(
             _send_tables(found, zip(names, map(str, forms), strict=True), key_column, timestamp_column, quiet=quiet)
             return
         started = perf_counter()
+        formats_of = cache(lambda name: opened.topic(name, create=False).formats)
         with opened.producer(config=settings) as producer:
-            sender = _Sender(producer, topic, common._replace(partition=partition), read, seconds, nulls=nulls)
+            sender = _Sender(
+                producer, topic, common._replace(partition=partition), read, formats_of, seconds, nulls=nulls
+            )
             if not files and not quiet and sys.stdin.isatty():
                 output.print_message(f"Type records, one per line. Press {streams.END_OF_INPUT} to finish.")
             for name in names:
@@ -193,6 +201,7 @@ class _Sender:
     topic: str
     common: Line
     read: Read
+    formats_of: Callable[[str], tuple[str, str]]
     delay: float | None
     nulls: bool
     sent: int = 0
@@ -228,10 +237,13 @@ class _Sender:
         value, key = record.value, common.key if record.key is None else record.key
         if self.nulls:
             value, key = value or None, key or None
+
+        topic = record.topic or self.topic
+        key_format, value_format = self.formats_of(topic)
         self.last = self.producer.send(
-            record.topic or self.topic,
-            value,
-            key=key,
+            topic,
+            _stored(topic, "value", value_format, value),
+            key=_stored(topic, "key", key_format, key),
             partition=common.partition if record.partition is None else record.partition,
             timestamp_ms=record.timestamp_ms,
             headers=(*common.headers, *record.headers),
@@ -246,6 +258,13 @@ class _Sender:
         if self.sent == 1 and self.last is not None and self.last.schedule_id:
             text += f"; schedule id {self.last.schedule_id}"
         return text + (f"; {output.plural(self.failed, 'line')} failed" if self.failed else "")
+
+
+def _stored(topic: str, part: recorded.Part, format_name: str, data: bytes | None) -> bytes | None:
+    """Convert a line's key or value to the topic's format. Raises `SerializationError`."""
+    if data is None or format_name == recorded.RAW or isinstance(data, ExactBytes):
+        return data
+    return recorded.from_text(topic, part, format_name, data)
 
 
 def _progress_bar(stream: IO[Any], name: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:

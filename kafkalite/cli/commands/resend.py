@@ -10,7 +10,10 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
+from kafkalite.cli.decoding import readable
 from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_or_url_argument
+from kafkalite.errors import InvalidTopicError, StorePermissionError, UnknownTopicError
+from kafkalite.formats.serde import recorded
 
 
 class DeadLetterFilter(NamedTuple):
@@ -75,14 +78,22 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
         for one in filter(None, [name, target]):
             check_topic(one)
 
+        formats_of = cache(partial(_formats_of, opened))
+
+        def as_text(letter: kafkalite.DeadLetter) -> kafkalite.DeadLetter:
+            key_format, value_format = formats_of(letter.source_topic or name)
+            key = readable(key_format, letter.record.key)
+            value = readable(value_format, letter.record.value)
+            return letter._replace(record=letter.record._replace(key=key, value=value))
+
         def is_selected(letter: kafkalite.DeadLetter) -> bool:
-            if is_wanted := wanted.matches(letter):
+            if is_wanted := wanted.matches(as_text(letter)):
                 check_topic(_destination(letter, target))
             return is_wanted
 
         if dry_run:
             letters = filter(is_selected, kafkalite.dead_letters(opened, name))
-            _print_letters((_row(letter, target) for letter in letters), as_json=as_json)
+            _print_letters((_row(as_text(letter), target) for letter in letters), as_json=as_json)
             return
         report = kafkalite.resend(opened, name, where=is_selected, to=target)
     if report.lost:
@@ -99,6 +110,14 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
         output.print_message(f"{name} has no new dead letters")
     if report.skipped:
         output.print_message(f"the filter skipped {output.plural(report.skipped, 'dead letter')}")
+
+
+def _formats_of(opened: kafkalite.Store, topic: str) -> tuple[str, str]:
+    """Return the formats of a dead letter's source, which may be gone."""
+    try:
+        return opened.topic(topic, create=False).formats
+    except (UnknownTopicError, InvalidTopicError, StorePermissionError):
+        return recorded.RAW, recorded.RAW
 
 
 def _print_letters(rows: Iterable[dict[str, Any]], *, as_json: bool) -> None:

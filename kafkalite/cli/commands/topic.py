@@ -1,5 +1,6 @@
 """`kafkalite topic`: create, list, describe, scheduled, cancel, alter, repartition, trim, delete."""
 
+import json
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
@@ -12,6 +13,7 @@ import rich_click as click
 import kafkalite
 from kafkalite.cli import counts, output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
+from kafkalite.cli.decoding import readable, stored_key
 from kafkalite.cli.options import (
     complete_topic,
     connect,
@@ -173,6 +175,7 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
     """List the records that are waiting for their due time, the earliest first."""
     with open_store(store) as opened:
         found = get_topic(opened, name)
+        key_format, value_format = found.formats
         if is_count:
             output.print_json(found.scheduled_count())
         elif as_json:
@@ -180,6 +183,8 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
                 times = {"deliver_at_ms": one.deliver_at_ms, "timestamp_ms": one.timestamp_ms}
                 headers = [{"key": header} | output.json_member("value", value) for header, value in one.headers]
                 content = output.json_content(one.key, one.value) | {"headers": headers}
+                content |= _decoded_member("key", key_format, one.key)
+                content |= _decoded_member("value", value_format, one.value)
                 output.print_json(
                     {"topic": name, "partition": one.partition} | times | content | {"schedule_id": one.schedule_id}
                 )
@@ -187,11 +192,20 @@ def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_js
             rows = []
             for one in islice(found.scheduled(), limit or SHOWN_SCHEDULED):
                 due = output.format_timestamp(one.deliver_at_ms)
-                key, value = output.preview(one.key), output.preview(one.value)
+                key = output.preview(readable(key_format, one.key))
+                value = output.preview(readable(value_format, one.value))
                 rows.append((one.schedule_id, due, str(one.partition), key, value))
             output.print_table(["ID", "DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
             if (total := found.scheduled_count()) > len(rows):
                 output.print_message(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")
+
+
+def _decoded_member(part: str, format_name: str, data: bytes | None) -> dict[str, Any]:
+    """Return `key_decoded` or `value_decoded` for data in a binary format, as `consume --json` prints them."""
+    text = readable(format_name, data)
+    if text is None or text is data:
+        return {}
+    return {f"{part}_decoded": json.loads(text)}
 
 
 @topic.command(epilog=examples("kafkalite topic cancel shop.klite mails 03bb2cc3d800a1f07c52e96b40d3185e"))
@@ -313,7 +327,7 @@ def trim(
 @topic.command("delete-key", epilog=examples("kafkalite topic delete-key shop.klite orders --key alice"))
 @store_or_url_argument
 @topics_argument
-@click.option("-k", "--key", required=True, metavar="KEY", help="The key to delete, as text.")
+@click.option("-k", "--key", required=True, metavar="KEY", help="The key to delete, as `consume` prints it.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 def delete_key(store: str, names: Sequence[str], key: str, *, yes: bool, as_json: bool) -> None:
@@ -327,7 +341,7 @@ def delete_key(store: str, names: Sequence[str], key: str, *, yes: bool, as_json
             found = get_topic(opened, name)
             if not is_confirmed(f"Delete all records of key {key!r} in topic {name!r}?", yes=yes):
                 return "kept"
-            return f"{output.plural(found.delete_key(key.encode()), 'record')} deleted"
+            return f"{output.plural(found.delete_key(stored_key(found, key)), 'record')} deleted"
 
         run_each(names, one, as_json=as_json)
 

@@ -4,6 +4,7 @@
 - `plain`: bytes, str, int and UUID.
 - `typed`: JSON and MessagePack. On first use it imports `codecs` (msgspec, Pydantic, unions) and `validation`.
 - `evolution`: reading a topic whose type has grown from one class to a union.
+- `recorded`: the formats that a topic records, and their text in the commands and the console.
 - `hints`: what kind of type an annotation is.
 - `spec`: `resolve`, which turns the user's argument into a serde; optional values; the wrapper for custom serdes.
 

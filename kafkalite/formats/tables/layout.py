@@ -29,7 +29,7 @@ import pyarrow as pa
 from kafkalite.errors import QueryError
 from kafkalite.formats.decoded import to_json
 from kafkalite.formats.records.native import HeaderTuple
-from kafkalite.formats.serde import BatchSerde
+from kafkalite.formats.serde import BatchSerde, recorded
 from kafkalite.formats.serde.plain import IntSerde
 from kafkalite.formats.serde.typed import JSON, MSGPACK
 from kafkalite.formats.tables import fields, kinds
@@ -427,6 +427,25 @@ class Layout:
             else:
                 whole.append(data.decode("utf-8", "backslashreplace"))
         return pa.array(whole, self._arrow_type("_value"))
+
+
+def table_serdes(
+    key: BatchSerde[Any], value: BatchSerde[Any], formats: tuple[str, str], declaration: Declaration | None
+) -> tuple[BatchSerde[Any], BatchSerde[Any]]:
+    """Return the serdes for a `Layout`: those of a handle, or where it has none, those of the topic's formats.
+
+    Without a serde, keys are read as text and values as JSON. That stays so for these formats, because it also decodes
+    what Kafka's clients write with a registered schema, and lets a query look up a UUID in the key index.
+    """
+    key_format, value_format = formats
+    if key.is_identity and key_format not in ("str", "uuid"):
+        key = recorded.serde_of(key_format)
+
+    has_stored_columns = declaration is not None and bool(declaration.types)
+    is_json = value_format == "json" or (value_format == "str" and has_stored_columns)
+    if value.is_identity and not is_json:
+        value = recorded.serde_of(value_format)
+    return key, value
 
 
 def _likely_spellings(name: str) -> tuple[str, ...]:

@@ -154,7 +154,7 @@ def test_queries_cannot_form_a_cycle(store: kafkalite.Store) -> None:
 
 
 def test_a_query_that_needs_serdes_does_not_run_without_them(store: kafkalite.Store) -> None:
-    orders = store.topic("orders", value=kafkalite.MSGPACK)
+    orders = store.topic("orders", value=kafkalite.MSGPACK, value_format="bytes")
     orders.append({"item": "tea", "amount": 2})
     store.sql(f"CREATE {TOTALS}", topics=[orders])
     with pytest.raises(UnsupportedError, match="pass the same handle"):

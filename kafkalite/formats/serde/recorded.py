@@ -1,0 +1,117 @@
+"""The formats that a topic records in its settings `key_format` and `value_format`.
+
+    format    written by                                       as text, in the commands and the console
+    bytes     raw bytes and custom serdes: nothing is known    the bytes
+    str       str                                              the text
+    int       int                                              decimal digits
+    uuid      UUID                                             the text
+    json      classes, unions, dict, list, json(…), JSON       the JSON
+    msgpack   MSGPACK                                          JSON
+
+Raw bytes are never checked, and a setting can change, so a reader must expect records of any other format too.
+"""
+
+# ruff: noqa: PLC0415  (msgspec and uuid are slow to import)
+
+from typing import Any, Final, Literal, cast
+
+from kafkalite.errors import DeserializationError, SerializationError, TopicSettingsError
+from kafkalite.formats.serde.base import BatchSerde, brief, failed_read
+from kafkalite.formats.serde.plain import IntSerde, StrSerde, UuidSerde
+from kafkalite.formats.serde.spec import OptionalSerde, resolve
+from kafkalite.formats.serde.typed import JSON, MSGPACK, TypedSerde
+
+Part = Literal["key", "value"]
+
+RAW: Final = "bytes"
+BINARY_FORMATS: Final = ("int", "msgpack")
+"""The formats whose bytes differ from their text."""
+
+_PLAIN_FORMATS: Final[dict[type, str]] = {StrSerde: "str", IntSerde: "int", UuidSerde: "uuid"}
+_TYPES: Final[dict[str, Any]] = {RAW: None, "str": str, "int": int, "json": JSON, "msgpack": MSGPACK}
+_EXPECTED_TEXT: Final = {
+    "str": "UTF-8 text",
+    "int": "an integer of at most 64 bits",
+    "uuid": "a UUID",
+    "json": "JSON other than null",
+    "msgpack": "JSON other than null",
+}
+
+
+def format_of(serde: BatchSerde[Any]) -> str:
+    """Return the format that a serde writes."""
+    if isinstance(serde, OptionalSerde):
+        return format_of(serde.inner)
+    if isinstance(serde, TypedSerde):
+        return serde.format
+    return _PLAIN_FORMATS.get(type(serde), RAW)
+
+
+def serde_of(format_name: str) -> BatchSerde[Any]:
+    """Return the serde that reads all records of a format."""
+    if format_name == "uuid":
+        from uuid import UUID
+
+        return UuidSerde(UUID)
+    return resolve(_TYPES[format_name])
+
+
+def accepts(recorded: str, written: str) -> bool:
+    """Return whether a topic with one format accepts keys or values of another."""
+    return recorded == written or RAW in (recorded, written)
+
+
+def check_format(topic: str, part: Part, recorded: str, written: str) -> None:
+    """Raise `TopicSettingsError` unless the topic accepts this format."""
+    if not accepts(recorded, written):
+        raise TopicSettingsError(
+            f"topic {topic!r} has {part}_format={recorded!r}, so its readers could not decode a {part} in the format "
+            f"{written!r}: write {recorded!r}, or allow it with topic.alter({part}_format={written!r})"
+        )
+
+
+def to_text(format_name: str, data: bytes) -> bytes:
+    """Return a stored key or value as text. Raises `DeserializationError`."""
+    if format_name == "int":
+        return b"%d" % IntSerde().deserialize(data)
+    if format_name != "msgpack":
+        return data
+
+    from kafkalite.formats.decoded import to_json
+
+    value = MSGPACK.deserialize(data)
+    try:
+        return to_json(value)
+    except (TypeError, ValueError, RecursionError) as error:  # such as a map whose keys are arrays
+        raise failed_read(data, "JSON", error) from error
+
+
+def from_text(topic: str, part: Part, format_name: str, text: bytes) -> bytes:
+    """Return the key or value that a user has typed, as the topic stores it. Raises `SerializationError`."""
+    try:
+        return _encode_text(part, format_name, text)
+    except (ValueError, DeserializationError, SerializationError) as error:
+        raise SerializationError(
+            f"topic {topic!r} has {part}_format={format_name!r}, but the {part} is {brief(text)}: pass "
+            f"{_EXPECTED_TEXT[format_name]}, or allow any {part} with topic.alter({part}_format={RAW!r})"
+        ) from error
+
+
+def _encode_text(part: Part, format_name: str, text: bytes) -> bytes:
+    match format_name:
+        case "int":
+            return IntSerde().serialize(int(text))
+        case "uuid":
+            return str(serde_of("uuid").deserialize(text)).encode()
+        case "msgpack":
+            return cast("bytes", MSGPACK.serialize(JSON.deserialize(text)))
+        case "str":
+            text.decode()  # only validates
+        case "json":
+            JSON.deserialize(text)  # only validates: encoding it again could round its numbers
+            if part == "key":
+                import msgspec
+
+                # Keys are compared as bytes, and the serdes write no spaces.
+                return msgspec.json.format(text, indent=-1)
+    return text
