@@ -23,7 +23,8 @@ TAG_START: Final = b'{"type":"'
 """How a union starts the record of a class that has no discriminator of its own."""
 _TAG_END: Final = TAG_START + b"\xff"
 """Sorts after every such record, because UTF-8 never has this byte."""
-_CLASS_NAME: Final = re.compile(r"_*[A-Z]\w*(\[.*\])?")
+_CLASS_NAME: Final = re.compile(r"(?![A-Z_]{2,}$)_*[A-Z]\w*(\[.*\])?")
+"""A capitalized name, but not a constant such as "BUY"."""
 
 _split_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 

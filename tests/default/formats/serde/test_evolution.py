@@ -149,6 +149,7 @@ def test_a_single_class_reads_an_ordinary_field_named_type() -> None:
     event = dataclass("Event", type=str)
 
     assert read(visit, b'{"type":"click","page":1}') == [visit(1)]
+    assert read(visit, b'{"type":"PAGE_VIEW","page":1}') == [visit(1)]
     assert read(event, b'{"type":"Closed","account":1}') == [event("Closed")]
 
 
