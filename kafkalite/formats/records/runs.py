@@ -6,6 +6,7 @@ codec and `NO_TIMESTAMPS`. Transactions, markers and `LogAppendTime` stay batche
 """
 
 from collections.abc import Iterable
+from itertools import chain
 from typing import Any, Final
 
 from msgpack import unpackb
@@ -91,6 +92,11 @@ def extend(
         joined[0] = range(first.base_offset, last + 1)
     envelope = first._replace(batch_length=stored, last_offset_delta=last - first.base_offset, count=len(values))
     return envelope, Columns(*joined), count
+
+
+def concatenate(parts: Iterable[Columns]) -> Columns:
+    """Return the records of consecutive batches or runs as one set of columns."""
+    return Columns._make(list(chain.from_iterable(pieces)) for pieces in zip(*parts, strict=True))
 
 
 def _columns(envelope: Envelope, payload: bytes | memoryview) -> Columns:

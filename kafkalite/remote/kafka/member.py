@@ -9,12 +9,10 @@ Fetched records are delivered once the ids of their topics are checked. While th
 """
 
 import threading
-from bisect import bisect_left
-from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import chain, groupby
+from itertools import chain
 from typing import Any, Final
 
 from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
@@ -23,7 +21,7 @@ from kafkalite import model
 from kafkalite.backend import Admin, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
 from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
-from kafkalite.config import SETTINGS
+from kafkalite.config import INT64_MAX, SETTINGS
 from kafkalite.errors import (
     ConfigError,
     CorruptRecordError,
@@ -44,12 +42,15 @@ from kafkalite.protocol.apis.api_versions import WORKER_SOFTWARE
 from kafkalite.remote.connection import MIN_TIMEOUT, PROBE_SECONDS
 from kafkalite.remote.failure import client_code, code_of, failure
 from kafkalite.remote.kafka.cluster import CALL_SECONDS, KICK_SECONDS, POLL_SECONDS, ConsumerClient, KafkaCluster
+from kafkalite.remote.kafka.fetch_buffer import FetchBuffer
 from kafkalite.remote.kafka.reader import (
     GROWTH_SECONDS,
+    READ_AHEAD_RECORDS,
     PartitionKey,
+    by_partition,
     fetched,
     is_id_check_due,
-    partition_key_of,
+    read_ahead,
     refuse_replaced,
     run_of,
 )
@@ -108,7 +109,7 @@ class KafkaMember:
         self._ends: dict[PartitionKey, int] = {}
         """The offset at which each partition reached its end, after all fetched records."""
         self._end_ids: dict[str, bytes] = {}  # the topics of the last `end_offsets`, unless they were replaced since
-        self._runs: deque[Fetched] = deque()
+        self._buffer = FetchBuffer()
         self._delivered: dict[PartitionKey, Fetched] = {}
         """The most recently delivered records of each partition."""
         self._topics: dict[str, TopicState] = {}
@@ -125,8 +126,8 @@ class KafkaMember:
         """How many assignments the cluster has sent."""
         self._polled_at = self._subscribed_at = clock.monotonic()
         self._ids_checked_at: float | None = None
-        self._unchecked_topics, self._unchecked_runs = set[str](), list[Fetched]()
-        """The topics and runs of the last fetch, until `_check_ids` has succeeded."""
+        self._unchecked: dict[PartitionKey, int] = {}
+        """The offset at which the last fetch began in each partition, until `_check_ids` has succeeded."""
         self._poll_lock = threading.RLock()
         self._member_id = "joining"
         self._id_check = calls.Resumable()
@@ -253,7 +254,7 @@ class KafkaMember:
             for table in (self.owned, self.positions, self.seek_offsets, self._committed, self._ends, self._delivered):
                 table.pop(key, None)
             self._pending_starts.pop(key, None)
-        self._runs = deque(run for run in self._runs if _key_of_run(run) not in keys)
+            self._buffer.drop(key)
         self._unstarted = [one for one in self._unstarted if (one.topic, one.partition) not in keys]
 
     # Records
@@ -283,37 +284,48 @@ class KafkaMember:
         if self._subscription.patterns and clock.monotonic() - self._subscribed_at > GROWTH_SECONDS:
             with suppress(KafkaTimeoutError):
                 self._subscribe()
-        messages = self._poll(seconds)
-        if not messages:
+
+        # Even with a full buffer, the library must be polled for its callbacks.
+        room = max(self._max_poll_records, READ_AHEAD_RECORDS - self._buffer.total_count())
+        has_messages = False
+        for messages in read_ahead(self._poll, room, seconds):
+            has_messages |= bool(messages)
+            for key, partition_messages in by_partition(messages).items():
+                self._receive(key, partition_messages)  # before the next poll, which may revoke the partition
+        if not has_messages:
             self._follow_leader()
-        self._polled_at, queued = clock.monotonic(), len(self._runs)
-        for key, some in groupby(messages, partition_key_of):
-            for is_record, found in groupby(some, lambda message: message.error() is None):
-                if is_record and key in self.positions and key not in self._moving:
-                    try:
-                        self._runs.append(run_of(self._subscription.source(self._topics[key[0]]), key[1], list(found)))
-                    except CorruptRecordError as corrupt:
-                        self._corrupt = corrupt
-                        raise
-                elif not is_record:
-                    self._handle_events(key, list(found))
-        if messages and is_id_check_due(self._cluster, self._ids_checked_at):
-            end = client_code("PARTITION_EOF")  # other errors may mean that the cluster is unreachable
-            names = {one.topic() for one in messages if one.error() is None or one.error().code() == end}
-            self._unchecked_topics = names & self._topics.keys()
-            self._unchecked_runs = [self._runs[at] for at in range(queued, len(self._runs))]
+        self._polled_at = clock.monotonic()
+
         if self._check_ids():
             self._skip_control_records()
         if self._error is not None:  # last, so that no record is lost
             error, self._error = self._error, None
             raise error
 
-    def _poll(self, seconds: float) -> list[Any]:
+    def _receive(self, key: PartitionKey, messages: list[Any]) -> None:
+        """Add a partition's records to the buffer, and handle its events."""
+        name, number = key
+        if name in self._topics and is_id_check_due(self._cluster, self._ids_checked_at):
+            first = next(filter(_is_from_log, messages), None)
+            if first is not None:
+                self._unchecked.setdefault(key, first.offset())
+
+        records = [message for message in messages if message.error() is None]
+        if records and key in self.positions and key not in self._moving:
+            try:
+                self._buffer.add(key, run_of(self._subscription.source(self._topics[name]), number, records))
+            except CorruptRecordError as corrupt:
+                self._corrupt = corrupt
+                raise
+        if len(records) < len(messages):
+            self._handle_events(key, [message for message in messages if message.error() is not None])
+
+    def _poll(self, max_records: int, seconds: float) -> list[Any]:
         """Poll the library, which runs the rebalance callbacks. If one of them closed it, it would use freed memory."""
         was_polling, self._is_polling = self._is_polling, True
         try:
             with self._poll_lock:
-                messages = fetched(self._consumer, self._max_poll_records, seconds)
+                messages = fetched(self._consumer, max_records, seconds)
         finally:
             self._is_polling = was_polling
             if self._is_leaving:
@@ -329,13 +341,14 @@ class KafkaMember:
 
     def _check_ids(self) -> bool:
         """Check the topics of the last fetch, and return whether the cluster has responded in time."""
-        if self._unchecked_topics:
-            topics = [self._topics[name] for name in self._unchecked_topics]
+        if self._unchecked:
+            topics = {self._topics[name] for name, _ in self._unchecked}
             try:
                 self._restart_replaced(self._id_check.run(partial(self._replaced, topics), is_repeatable=True))
             except KafkaTimeoutError:
                 return False
-            self._unchecked_topics, self._unchecked_runs, self._ids_checked_at = set(), [], clock.monotonic()
+            self._unchecked.clear()
+            self._ids_checked_at = clock.monotonic()
         return True
 
     def _replaced(self, topics: Iterable[TopicState]) -> list[TopicState]:
@@ -381,7 +394,7 @@ class KafkaMember:
 
     def _skip_control_records(self) -> None:
         """Advance the positions of fully read partitions past records that are never delivered."""
-        waiting = {_key_of_run(run) for run in self._runs} | self.paused  # a paused one may have a record in flight
+        waiting = self.paused.union(self._buffer)  # a paused one may have a record in flight
         for key, end in self._ends.items():
             if key not in waiting and self.positions.get(key, end) < end:
                 self.positions[key] = end
@@ -393,10 +406,8 @@ class KafkaMember:
         """
         if not self.paused and not self._applied_pauses:
             return
-        queued: Counter[PartitionKey] = Counter()
-        for run in self._runs:
-            queued[_key_of_run(run)] += len(run.columns.offsets)
-        full = {key for key in self.paused if key in self._applied_pauses or queued[key] >= self._max_poll_records}
+        full = self.paused & self._applied_pauses
+        full.update(key for key in self.paused if self._buffer.count(key) >= self._max_poll_records)
         if full != self._applied_pauses:
             self._consumer.pause([TopicPartition(*key) for key in full - self._applied_pauses])
             self._consumer.resume([TopicPartition(*key) for key in (self._applied_pauses - full) & self.owned.keys()])
@@ -404,14 +415,15 @@ class KafkaMember:
 
     def ready(self, ends: Mapping[PartitionKey, int] | None) -> PartitionKey | None:
         """Return the next partition with fetched records before its end in `ends`, or None."""
-        for run in self._runs:
-            if any(run is one for one in self._unchecked_runs):
-                break
-            if _key_of_run(run) not in self.paused and (
-                ends is None or run.columns.offsets[0] < ends.get(_key_of_run(run), 0)
-            ):
-                return _key_of_run(run)
+        for key in self._buffer:
+            if key not in self.paused and self._buffer.next_offset(key) < self._deliverable_end(key, ends):
+                return key
         return None
+
+    def _deliverable_end(self, key: PartitionKey, ends: Mapping[PartitionKey, int] | None) -> int:
+        """Return the offset before which a partition's fetched records may be delivered."""
+        checked_end = self._unchecked.get(key, INT64_MAX)
+        return checked_end if ends is None else min(checked_end, ends.get(key, 0))
 
     def end_offsets(self) -> dict[PartitionKey, int]:
         topics = [self._catalog.get(name) for name in self._subscription.names(self._catalog.names)]
@@ -466,7 +478,7 @@ class KafkaMember:
     def _is_at(self, ends: Mapping[PartitionKey, int]) -> bool:
         """Return whether all records before these ends were delivered, and no partition is still to come."""
         ends = {key: end for key, end in ends.items() if key[0] in self._end_ids}
-        queued = {_key_of_run(run): run.columns.offsets[0] for run in reversed(self._runs)}  # past transaction markers
+        queued = {key: self._buffer.next_offset(key) for key in self._buffer}  # past transaction markers
         if self._unstarted or any(queued.get(key, at) < ends.get(key, 0) for key, at in self.positions.items()):
             return False
         is_complete = ends.keys() <= self._original | self.owned.keys()
@@ -495,19 +507,17 @@ class KafkaMember:
     def take(
         self, partition: PartitionKey, max_records: int | None, ends: Mapping[PartitionKey, int] | None
     ) -> Fetched | None:
-        run = next(run for run in self._runs if _key_of_run(run) == partition)
-        self._runs.remove(run)
-        self._delivered[partition] = run
-        count = len(run.columns.offsets) if max_records is None else max_records
-        if ends is not None:
-            count = min(count, bisect_left(run.columns.offsets, ends[partition]))
-        return self.shorten(partition, run, count)
+        if max_records is None:
+            max_records = self._max_poll_records
+        self._delivered[partition] = self._buffer.take(partition, max_records, self._deliverable_end(partition, ends))
+        return self._delivered[partition]
 
     def shorten(self, partition: PartitionKey, fetched: Fetched, count: int) -> Fetched:
         if count >= len(fetched.columns.offsets):
             return fetched
-        self._runs.appendleft(fetched.part(count, None))
-        return fetched.part(0, count)
+        self._buffer.put_back(partition, fetched.part(count, None))
+        self._delivered[partition] = fetched.part(0, count)
+        return self._delivered[partition]
 
     def tracker(self, partition: PartitionKey) -> Callable[[int], None]:
         def track(_: int) -> None:
@@ -547,12 +557,9 @@ class KafkaMember:
         self.positions[key] = offset
         offsets = values.columns.offsets if values is not None else ()
         if values is not None and offset in offsets:  # the fetched records are still valid
-            self._runs = deque(
-                run for run in self._runs if _key_of_run(run) != key or run.columns.offsets[0] not in offsets
-            )
-            self._runs.appendleft(values.part(offsets.index(offset), None))
+            self._buffer.put_back(key, values.part(offsets.index(offset), None))
             return
-        self._runs = deque(run for run in self._runs if _key_of_run(run) != key)
+        self._buffer.drop(key)
         self._ends.pop(key, None)
         self._moving.add(key)
         self._apply_seeks()
@@ -757,8 +764,9 @@ def _member_failure(error: KafkaError, what: str) -> KafkaliteError:
     return kind(f"{what}: {error.str()}")
 
 
-def _key_of_run(run: Fetched) -> PartitionKey:
-    return run.source.topic.name, run.partition
+def _is_from_log(message: Any) -> bool:
+    """Return whether this is a record or a partition's end. Other events may mean that the cluster is unreachable."""
+    return message.error() is None or bool(message.error().code() == client_code("PARTITION_EOF"))
 
 
 def _names(keys: Iterable[PartitionKey]) -> list[model.TopicPartition]:

@@ -1,6 +1,6 @@
 """Reads topics of a cluster without a group: a `Reader`.
 
-It has a consumer of its own, which is assigned the partitions and joins no group. Fetched messages come in runs of one
+It has a consumer of its own, which is assigned the partitions and joins no group. Fetched messages are sorted by
 partition. A partition is finished with its last record, or with the first one past its end, or when the cluster has
 nothing more: the last offsets may be those of control records.
 
@@ -9,11 +9,11 @@ the topic's id before it delivers records. After a lost connection it also fetch
 again, and compares it: a restored backup has the same id, and reuses offsets.
 """
 
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import groupby
+from itertools import chain
 from operator import methodcaller
 from typing import Any, Final, TypeVar
 
@@ -35,6 +35,10 @@ from kafkalite.system.wakeup import NO_LOGS, Wait
 T = TypeVar("T")
 
 MAX_RECORDS: Final = 1000
+POLL_RECORDS: Final = 500
+READ_AHEAD_RECORDS: Final = 10_000
+READ_AHEAD_BYTES: Final = 4 << 20
+"""How much is taken from the client library's queue at a time, so that each of many partitions gets a large batch."""
 WAIT_SECONDS: Final = 0.5
 """The longest single wait for records. After it, a closed store is noticed."""
 MIN_WAIT_SECONDS: Final = 0.002
@@ -86,9 +90,26 @@ def fetched(consumer: ConsumerClient, max_records: int, seconds: float) -> list[
     return [] if first is None else [first, *consumer.consume(max_records - 1, 0)] if max_records > 1 else [first]
 
 
-def partition_key_of(message: Any) -> PartitionKey:
-    """Return the topic and partition of a message or an error."""
-    return message.topic(), message.partition()
+def read_ahead(poll: Callable[[int, float], list[Any]], max_records: int, seconds: float) -> Iterator[list[Any]]:
+    """Yield the results of `poll` until the library's queue is empty, or a limit is reached. Only the first one waits."""
+    size = 0
+    while max_records > 0 and size < READ_AHEAD_BYTES:
+        count = min(max_records, POLL_RECORDS)
+        messages = poll(count, seconds)
+        yield messages
+        if len(messages) < count:
+            return
+        max_records -= count
+        size += sum(map(len, messages))
+        seconds = 0
+
+
+def by_partition(messages: Iterable[Any]) -> dict[PartitionKey, list[Any]]:
+    """Sort messages and errors by their partitions, and keep their order within each."""
+    partitions: dict[PartitionKey, list[Any]] = defaultdict(list)
+    for message in messages:
+        partitions[message.topic(), message.partition()].append(message)
+    return partitions
 
 
 def refuse_replaced(cluster: KafkaCluster, topics: Topics, topic: TopicState) -> None:
@@ -216,7 +237,7 @@ class KafkaReader:
             self._consumer = None
 
     def _fetch(self, consumer: ConsumerClient, seconds: float) -> None:
-        messages = fetched(consumer, MAX_RECORDS, seconds)
+        messages = list(chain.from_iterable(read_ahead(partial(fetched, consumer), READ_AHEAD_RECORDS, seconds)))
         if messages:
             self._received_at = clock.monotonic()
         elif not self._follow and clock.monotonic() - self._received_at > CALL_SECONDS:
@@ -233,8 +254,8 @@ class KafkaReader:
                 self._add_partitions(consumer)
         try:
             errors = [
-                self._take(consumer, partition_key, list(some))
-                for partition_key, some in groupby(messages, partition_key_of)
+                self._take(consumer, partition_key, partition_messages)
+                for partition_key, partition_messages in by_partition(messages).items()
             ]
         except CorruptRecordError as corrupt:  # the other messages are dropped, so no later call may continue
             self._failure = corrupt
@@ -320,8 +341,9 @@ class KafkaReader:
     def _queue(self, partition_key: PartitionKey, messages: list[Any]) -> None:
         if (key := self._sources[partition_key[0]].only_key) is not None:
             messages = [message for message in messages if message.key() == key]
-        if messages:
-            self._runs.append(run_of(self._sources[partition_key[0]], partition_key[1], messages))
+        for start in range(0, len(messages), MAX_RECORDS):
+            batch = messages[start : start + MAX_RECORDS]
+            self._runs.append(run_of(self._sources[partition_key[0]], partition_key[1], batch))
 
     def _add_partitions(self, consumer: ConsumerClient) -> None:
         """Follow partitions that were added to whole topics, from their beginning."""
