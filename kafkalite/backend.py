@@ -374,10 +374,7 @@ class Member(Protocol[P]):
         """Return the group's committed offset, which is negative if it has none, and that offset's metadata."""
 
     def bounds(self, partition: P) -> tuple[int, int]:
-        """Return the log start offset and the end offset."""
-
-    def lag(self, partition: P, position: int) -> int:
-        """Return how many offsets are left to read from a position."""
+        """Return the log start offset and the high watermark."""
 
     def members(self) -> dict[str, list[TopicPartition]]:
         """Return all members of the group with their partitions."""

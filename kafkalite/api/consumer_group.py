@@ -643,6 +643,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             self._rewind(DEFAULT_TIMEOUT)
             key = self._key_of(partition)
             first, end = member.bounds(key)
+            if offset == "latest" and self.settings["isolation_level"] == "read_committed":
+                topic, number = member.owned[key]
+                _, end = self._backend.topics.stable_bounds(topic, [number])[number]
             wanted: Any = {"earliest": first, "latest": end}.get(offset, offset) if isinstance(offset, str) else offset
             if type(wanted) is not int or not first <= wanted <= end:
                 raise OffsetOutOfRangeError(
@@ -691,7 +694,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         """
         with _Call(self):
             positions = self.position()
-            return {name: self._checked_member().lag(key, positions[name]) for key, name in self._partitions().items()}
+            ends = {name: self._checked_member().bounds(key)[1] for key, name in self._partitions().items()}
+            return {name: max(0, end - positions[name]) for name, end in ends.items()}
 
     def members(self) -> dict[str, list[TopicPartition]]:
         """List the members of the group.

@@ -78,11 +78,13 @@ def resolve_range(
     """Return the offsets to read in each partition. Raises `ConfigError`, `OffsetOutOfRangeError`."""
     if isinstance(start, Mapping) and type(until) is not int:  # a plain offset is refused if there are several
         partitions = [partition for partition in partitions if partition in start]
-    bounds = topics.bounds(topic, partitions)
+    bounds = topics.stable_bounds(topic, partitions)
     starts = _offsets(topics, topic, bounds, start, "start")
     ends = {} if until is None else _offsets(topics, topic, bounds, "latest" if until == "end" else until, "until")
     for partition, offset in starts.items():
         first, end = bounds[partition]
+        if offset > end:  # an offset within an open transaction is valid too
+            first, end = topics.bounds(topic, [partition])[partition]
         if not first <= offset <= end:
             raise OffsetOutOfRangeError(
                 f"start={offset} is outside of topic {topic.name!r}, partition {partition}, which has "

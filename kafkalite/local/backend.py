@@ -221,7 +221,10 @@ class LocalTopics:
         return log_reader.stable_bounds(self._engine, topic, partitions)
 
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
-        return {number: log_reader.offset_at(self._engine, topic, number, timestamp_ms) for number in partitions}
+        return {
+            number: min(log_reader.offset_at(self._engine, topic, number, timestamp_ms), stable_end)
+            for number, (_, stable_end) in self.stable_bounds(topic, partitions).items()
+        }
 
     def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
         return log_reader.replacement_ends(self._engine, topic, starts)

@@ -99,6 +99,12 @@ def concatenate(parts: Iterable[Columns]) -> Columns:
     return Columns._make(list(chain.from_iterable(pieces)) for pieces in zip(*parts, strict=True))
 
 
+def size_of(columns: Columns) -> int:
+    """Return about how many bytes the keys, values and headers of these records have."""
+    size = sum(map(len, filter(None, chain(columns.keys, columns.values))))
+    return size + sum(len(name) + len(value or b"") for name, value in chain.from_iterable(columns.headers))
+
+
 def _columns(envelope: Envelope, payload: bytes | memoryview) -> Columns:
     """Return the columns of a payload that is already decompressed."""
     unpack = native.unpack if envelope.magic == MAGIC_NATIVE else kafka_v2.unpack

@@ -67,7 +67,7 @@ class OwnedPartitions:
                 if offset is None and member.is_new(topic, number):
                     offset = starts[log_id] = first
                 elif offset is None or offset > end:  # a user's commit, or lost records
-                    offset = starts[log_id] = self._reset_offset(log_id, first, end)
+                    offset = starts[log_id] = self._reset_offset(log_id, first)
                 self.go_to(log_id, offset)
                 self._turns.move_to_end(log_id, last=False)
             for log_id, offset in starts.items():
@@ -81,7 +81,7 @@ class OwnedPartitions:
 
     def reset(self, member: Membership, log_id: int) -> None:
         """Reset a partition according to `auto_offset_reset`, and commit the new offset immediately."""
-        offset = self._reset_offset(log_id, *self.bounds(log_id))
+        offset = self._reset_offset(log_id, self.bounds(log_id)[0])
         self.go_to(log_id, offset)
         member.record_seek(log_id, offset)
         member.commit({log_id: offset})
@@ -109,7 +109,7 @@ class OwnedPartitions:
         return self._bounds_of([(reader.source.topic, reader.log.partition)])[log_id]
 
     def _bounds_of(self, owners: Iterable[Owner]) -> dict[int, tuple[int, int]]:
-        """Return each partition's log start offset and visible end offset, by log id."""
+        """Return each partition's log start offset and high watermark, by log id."""
         numbers: dict[TopicState, list[int]] = {}
         for topic, number in owners:
             numbers.setdefault(topic, []).append(number)
@@ -119,16 +119,25 @@ class OwnedPartitions:
             for number, bounds in log_reader.bounds(self._engine, topic, wanted).items()
         }
 
-    def _reset_offset(self, log_id: int, first: int, end: int) -> int:
+    def _reset_offset(self, log_id: int, first: int) -> int:
         """Return the start of a partition without a valid committed offset. May raise `OffsetOutOfRangeError`."""
         policy = self._settings["auto_offset_reset"]
+        reader = self.readers[log_id]
         if policy == "error":
-            reader = self.readers[log_id]
             raise OffsetOutOfRangeError(
                 f"there is no valid offset for {reader.source.topic.name!r}, partition {reader.log.partition}, and "
                 "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
             )
-        return first if policy == "earliest" else end
+        if policy == "earliest":
+            return first
+        number = reader.log.partition
+        return self.visible_bounds(reader.source.topic, [number])[number][1]
+
+    def visible_bounds(self, topic: TopicState, numbers: Sequence[int]) -> dict[int, tuple[int, int]]:
+        """Return each partition's log start offset, and its end according to `isolation_level`."""
+        if self._settings["isolation_level"] == "read_committed":
+            return log_reader.stable_bounds(self._engine, topic, numbers)
+        return log_reader.bounds(self._engine, topic, numbers)
 
     def catch_up(self, member: Membership, kept: Iterable[int]) -> None:
         """Move to the committed offsets in partitions that other members have owned since the last sync.
@@ -144,8 +153,7 @@ class OwnedPartitions:
     def is_at(self, ends: Mapping[int, int]) -> bool:
         """Return whether all records before these ends were read.
 
-        Call this only when `ready` finds nothing: it checks just the paused partitions. An end may be beyond the last
-        stable offset, and the records of an open transaction in between cannot be read yet.
+        Call this only when `ready` finds nothing: it checks just the paused partitions.
         """
         return all(self._is_at(log_id, ends) for log_id in self.paused)
 
@@ -223,7 +231,7 @@ class OwnedPartitions:
             reader.has_rest = False
         else:
             try:
-                fetched = reader.log.next_run(None if max_records is None else position + max_records)
+                fetched = reader.log.next_records(max_records)
             except (OffsetOutOfRangeError, UnknownTopicError):  # removed since the lookup; `ready` handles that
                 return None
             if fetched is None or fetched.envelope.is_control:
@@ -240,6 +248,12 @@ class OwnedPartitions:
         if not columns.values:
             self.positions[log_id] = reader.log.offset
             return None
+        if end is not None and columns.offsets[-1] >= end:  # some offsets before the end have no record
+            count = bisect_left(columns.offsets, end)
+            if not count:
+                self.go_to(log_id, max(position, end))
+                return None
+            columns = self._part(reader, position, count)
         if not reader.log.has_looked_up():
             self._turns.move_to_end(log_id)
         return columns

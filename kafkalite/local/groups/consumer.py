@@ -36,7 +36,6 @@ from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.step import memory_barrier
-from kafkalite.local.read import log_reader
 from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
@@ -183,7 +182,7 @@ class LocalMember:
         wanted = self._config.subscription
         for name in wanted.names(lambda: self._engine.read(self.membership.matching_topics, wanted.patterns)):
             topic = self._engine.topic(name)
-            found = log_reader.bounds(self._engine, topic, range(topic.partition_count))
+            found = self._assignment.visible_bounds(topic, range(topic.partition_count))
             ends.update((topic.log_ids[number], end) for number, (_, end) in found.items())
         return ends
 
@@ -312,9 +311,6 @@ class LocalMember:
 
     def bounds(self, partition: int) -> tuple[int, int]:
         return self._assignment.bounds(partition)
-
-    def lag(self, partition: int, position: int) -> int:
-        return log_reader.lag(self._engine, *self.owned[partition], position, self.bounds(partition)[1])
 
     def members(self) -> dict[str, list[TopicPartition]]:
         return self.membership.all_assignments()

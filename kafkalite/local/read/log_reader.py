@@ -21,9 +21,9 @@ from typing import Final, NamedTuple
 
 from kafkalite import accelerator
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
+from kafkalite.errors import CorruptRecordError, KafkaliteError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch, runs
-from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, Envelope, parse
+from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, LOG_APPEND_TIME, TRANSACTIONAL, Envelope, parse
 from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage import batch_reads
@@ -269,6 +269,55 @@ class LogReader:
         del self._rows[-count:]
         self.offset = envelope.last_offset + 1
         return FetchedBatch(envelope, columns)
+
+    def next_records(self, max_records: int | None) -> FetchedBatch | None:
+        """Like `next_run`, but also add the small batches that no run includes, such as those of transactions.
+
+        A group may commit once for each result, so it must not get a backlog in the pieces in which that was produced.
+        The header is that of the first batch. The last batch may exceed `max_records`.
+        """
+        start = self.offset
+        limit = runs.MAX_RECORDS if max_records is None else min(max_records, runs.MAX_RECORDS)
+        first = self.next_run(start + limit)
+        if first is None or first.envelope.is_control or not self._rows:
+            return first
+
+        parts = [first.columns]
+        room = limit - len(first.columns.offsets)
+        size = 0
+        try:
+            while self._is_next_small(room):
+                size += runs.size_of(parts[-1])
+                if size >= runs.MAX_BYTES or (later := self._next_like(first.envelope, room)) is None:
+                    break
+                parts.append(later)
+                room -= len(later.offsets)
+        except BaseException:
+            self.seek(start)  # the next call reads the first batch again
+            raise
+        return first if len(parts) == 1 else first._replace(columns=runs.concatenate(parts))
+
+    def _is_next_small(self, max_records: int) -> bool:
+        """Return whether the last lookup has another batch, which is small and has at most this many offsets."""
+        if not self._rows:
+            return False
+        row = self._rows[-1]
+        return row.last_offset < self.offset + max_records and row.length <= runs.MAX_BATCH_BYTES
+
+    def _next_like(self, first: Envelope, max_records: int) -> Columns | None:
+        """Return the next run if it has the leader epoch and timestamp type of `first`. Otherwise stay before it."""
+        start = self.offset
+        with suppress(KafkaliteError):  # the next call raises it, after the earlier records were delivered
+            run = self.next_run(start + max_records)
+            while run is not None and run.envelope.is_control:
+                run = self.next_run(start + max_records)
+            if run is not None and run.envelope.leader_epoch == first.leader_epoch:
+                has_same_type = run.envelope.attributes & LOG_APPEND_TIME == first.attributes & LOG_APPEND_TIME
+                if has_same_type:
+                    return between(run.columns, start, None)  # the cleaner may have merged it with earlier batches
+        self._rows = []
+        self.seek(start)
+        return None
 
     def is_committed(self, envelope: Envelope) -> bool | None:
         """Return whether a transactional batch of this log was committed.

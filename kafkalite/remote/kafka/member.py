@@ -93,6 +93,9 @@ class KafkaMember:
         self.has_forfeited = self._is_leaving = self._is_polling = self._has_tried = False
         self._subscription = subscription
         self._reset = settings["auto_offset_reset"]
+        self._look_up_bounds = (
+            topics.stable_bounds if settings["isolation_level"] == "read_committed" else topics.bounds
+        )
         self._commits = settings["enable_auto_commit"]
         self._max_poll_records = settings["max_poll_records"]
         self._is_cooperative = protocol_settings.get("partition_assignment_strategy") not in ("range", "roundrobin")
@@ -209,23 +212,46 @@ class KafkaMember:
 
     def _starts(self, partitions: Iterable[TopicPartition]) -> dict[PartitionKey, int]:
         """Return the starting offsets: the committed ones, or else according to `auto_offset_reset`."""
+        keys = [(partition.topic, partition.partition) for partition in partitions]
+        committed_offsets = self._committed_offsets(keys, CALL_SECONDS)
+        bounds = self._visible_bounds(keys)
+
         starts: dict[PartitionKey, int] = {}
-        for one in self._committed_offsets([(one.topic, one.partition) for one in partitions], CALL_SECONDS):
-            key = (one.topic, one.partition)
-            first, end = self._catalog.stable_bounds(self._topics[one.topic], [one.partition])[one.partition]
-            if one.offset >= 0 and first <= one.offset:
-                starts[key] = one.offset
+        resets: dict[PartitionKey, int] = {}
+        for committed in committed_offsets:
+            key = (committed.topic, committed.partition)
+            first, end = bounds[key]
+            # An offset within an open transaction is valid too, but the high watermark takes another request.
+            if first <= committed.offset <= end or end < committed.offset <= self.bounds(key)[1]:
+                starts[key] = committed.offset
                 continue
             if self._reset == "error":
                 raise OffsetOutOfRangeError(
-                    f"there is no valid offset for {one.topic!r}, partition {one.partition}, and "
+                    f"there is no valid offset for {committed.topic!r}, partition {committed.partition}, and "
                     "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
                 )
             is_latest = self._reset == "latest" and key in self._original  # all records of an added partition are new
-            starts[key] = self.seek_offsets[key] = end if is_latest else first
-            if is_latest or self._commits:
-                self._pending_starts[key], self._next_commit = starts[key], Deadline(0)
+            starts[key] = resets[key] = end if is_latest else first
+
+        for key, offset in resets.items():
+            self._record_start(key, offset)
         return starts
+
+    def _record_start(self, key: PartitionKey, offset: int) -> None:
+        """Have `sync` commit where a partition without a valid offset starts, even if auto-commit is off."""
+        self.seek_offsets[key] = self._pending_starts[key] = offset
+        self._next_commit = Deadline(0)
+
+    def _visible_bounds(self, keys: Iterable[PartitionKey]) -> dict[PartitionKey, tuple[int, int]]:
+        """Return each partition's log start offset, and its end according to `isolation_level`."""
+        numbers: dict[str, list[int]] = {}
+        for name, number in keys:
+            numbers.setdefault(name, []).append(number)
+        return {
+            (name, number): bounds
+            for name in numbers
+            for number, bounds in self._look_up_bounds(self._topics[name], numbers[name]).items()
+        }
 
     def _on_revoke(self, _: Any, partitions: list[TopicPartition]) -> None:
         keys = [(one.topic, one.partition) for one in partitions]
@@ -375,8 +401,8 @@ class KafkaMember:
             self.owned[key] = topic, number
             self._delivered.pop(key, None)
             self._go_to(key, first)
-            self._pending_starts.pop(key, None)
-            self.seek_offsets[key] = self._committed[key] = first
+            self._record_start(key, first)
+            self._committed[key] = first
         self._topics[topic.name] = topic
         if self._end_ids.get(topic.name) != topic.topic_id:
             self._end_ids.pop(topic.name, None)
@@ -437,7 +463,7 @@ class KafkaMember:
         return {
             (topic.name, number): end
             for topic in topics
-            for number, (_, end) in self._catalog.stable_bounds(topic, range(topic.partition_count)).items()
+            for number, (_, end) in self._look_up_bounds(topic, range(topic.partition_count)).items()
         }
 
     def wait(self, ends: Mapping[PartitionKey, int] | None, deadline: Deadline) -> bool:
@@ -574,12 +600,8 @@ class KafkaMember:
                     raise
 
     def bounds(self, partition: PartitionKey) -> tuple[int, int]:
-        """Return a partition's log start offset and last stable offset."""
-        return self._catalog.stable_bounds(self._topics[partition[0]], [partition[1]])[partition[1]]
-
-    def lag(self, partition: PartitionKey, position: int) -> int:
-        """Return the number of offsets from this position to the high watermark."""
-        return max(0, self._catalog.bounds(self._topics[partition[0]], [partition[1]])[partition[1]][1] - position)
+        name, number = partition
+        return self._catalog.bounds(self._topics[name], [number])[number]
 
     # Offsets
 

@@ -154,6 +154,7 @@ class KafkaReader:
         self._runs: deque[Fetched] = deque()
         self._reached: set[PartitionKey] = set()
         """The partitions whose end the consumer has reached at least once."""
+        self._has_checked_starts = False
         self._received_at = self._checked_growth_at = clock.monotonic()
         self._ids_checked_at: float | None = None
         self._needs_id_check = False
@@ -244,6 +245,9 @@ class KafkaReader:
             raise KafkaTimeoutError(f"{self._cluster.name} has sent nothing for {CALL_SECONDS:g} s: is it reachable?")
         else:
             self._cluster.follow_leader(consumer, next(iter(self._unfinished)))
+            if not self._has_checked_starts and clock.monotonic() - self._received_at > WAIT_SECONDS:
+                with suppress(KafkaTimeoutError):
+                    self._check_starts()
         if messages and self._codes & DISCONNECTED and self._last:  # reconnected: restart at the last messages
             self._close()
             return
@@ -264,6 +268,19 @@ class KafkaReader:
             if isinstance(error, OffsetOutOfRangeError) and not self._follow:  # its end will never come
                 self._failure = error
             raise error
+
+    def _check_starts(self) -> None:
+        """Find the partitions that start after their last stable offset. The library never reports their ends."""
+        silent = self._unfinished.keys() - self._reached - self._last.keys()
+        for name in {name for name, _ in silent}:
+            numbers = [number for topic, number in silent if topic == name]
+            for number, (_, stable_end) in self._topics.stable_bounds(self._sources[name].topic, numbers).items():
+                start, _ = self._unfinished[name, number]
+                if start > stable_end:
+                    self._reached.add((name, number))
+                    if not self._follow:
+                        del self._unfinished[name, number]
+        self._has_checked_starts = True
 
     def _starts(self) -> list[TopicPartition]:
         """Return a new consumer's starting offsets: each partition's last message, unless retention removed it."""
