@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from kafkalite.backend import Subscription
 from kafkalite.common.topic_state import TopicState
+from kafkalite.common.turns import first_turns
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.groups.group_log import Owner
@@ -69,6 +70,7 @@ class OwnedPartitions:
                 elif offset is None or offset > end:  # a user's commit, or lost records
                     offset = starts[log_id] = self._reset_offset(log_id, first)
                 self.go_to(log_id, offset)
+            for log_id in first_turns({log_id: offsets.get(log_id, 0) for log_id in sorted(logs)}):
                 self._turns.move_to_end(log_id, last=False)
             for log_id, offset in starts.items():
                 member.record_seek(log_id, offset)

@@ -36,6 +36,7 @@ from typing import Final, NamedTuple, TypeVar
 from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement, AcknowledgeType
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.topic_state import TopicState
+from kafkalite.common.turns import first_turns
 from kafkalite.errors import ConfigError, CorruptRecordError, StoreVersionError, UnknownTopicError
 from kafkalite.formats.codec import internal_records as records
 from kafkalite.formats.codec.group_records import (
@@ -263,13 +264,22 @@ class ShareState:
     def watch(self, keys: Iterable[SharePartitionKey]) -> None:
         """Set the member's partitions, which are all active at first."""
         watched, pending = {key.log_id: key for key in keys}, PendingLogs(self._engine)
-        pending.add(watched)
 
-        def replace(_: Snapshot) -> None:  # the threads of a process take their snapshots one at a time
+        def replace(snapshot: Snapshot) -> None:  # the threads of a process take their snapshots one at a time
+            pending.add(first_turns({log_id: self._progress_of(snapshot, key) for log_id, key in watched.items()}))
             self._watched, self._pending, self._retry_due_ms = watched, pending, {}
 
         self._engine.read(replace)
         self.interest = Interest(watched)
+
+    def _progress_of(self, snapshot: Snapshot, key: SharePartitionKey) -> int:
+        """Return a number that grows as records are finished, even while an earlier one holds back the start offset."""
+        try:
+            partition = self._load(snapshot, key).partition
+        except UnknownTopicError:  # `scan_partitions` raises it
+            return 0
+        end = snapshot.high_watermark(key.log_id)
+        return end - partition.unfinished(end)
 
     def active(self, snapshot: Snapshot, *, with_retries: bool = False) -> list[SharePartitionKey]:
         """Return the partitions that may have work, or `with_retries` unfinished records. The first one rotates."""

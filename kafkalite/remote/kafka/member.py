@@ -6,6 +6,9 @@ runs its callbacks only while it is polled. So a run of records ends after `SERV
 the rest.
 
 Fetched records are delivered once the ids of their topics are checked. While the cluster is down they stay queued.
+
+The library always fetches partitions in the same order. So a new member chooses which one has the first turn, and waits
+for its records (`_FirstTurn`).
 """
 
 import threading
@@ -13,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
 
@@ -21,6 +24,7 @@ from kafkalite import model
 from kafkalite.backend import Admin, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
 from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
+from kafkalite.common.turns import first_turns
 from kafkalite.config import INT64_MAX, SETTINGS
 from kafkalite.errors import (
     ConfigError,
@@ -68,6 +72,8 @@ JOIN_SECONDS: Final = 2.0
 JOIN_POLL_SECONDS: Final = 0.005
 WAIT_SECONDS: Final = 0.1
 """The longest single wait for records. After it, `stop` and a closed store are noticed."""
+FIRST_TURN_PAUSE_SECONDS: Final = 0.5
+FIRST_TURN_SECONDS: Final = 5.0
 AUTO_COMMIT_SECONDS: Final = 1.0
 """How long an automatic commit waits for a kafkalite server."""
 _TRANSIENT: Final = FencedMemberError, KafkaTimeoutError, NotEnoughReplicasError, UnknownTopicError
@@ -75,6 +81,15 @@ _TRANSIENT: Final = FencedMemberError, KafkaTimeoutError, NotEnoughReplicasError
 _NOT_FETCHING: Final = client_code("STATE"), client_code("UNKNOWN_PARTITION")
 """Errors of a seek in a partition that the library has not started yet, or has just lost."""
 _DELETED: Final = UnknownPartitionError, UnknownTopicError
+
+
+class _FirstTurn(NamedTuple):
+    """The partition whose records a new member delivers first, until they have arrived."""
+
+    key: PartitionKey
+    pause_others: Deadline
+    """When to stop fetching the other partitions. Resuming them is slow, so that is only for large backlogs."""
+    give_up: Deadline
 
 
 class KafkaMember:
@@ -125,6 +140,7 @@ class KafkaMember:
         """Partitions whose starting offset could not be looked up. The next fetch retries."""
         self._first_fetch = Deadline(0)
         """Until then, a timeout does not end the wait for the first response about a new partition."""
+        self._first_turn: _FirstTurn | None = None
         self.epoch = 0
         """How many assignments the cluster has sent."""
         self._polled_at = self._subscribed_at = clock.monotonic()
@@ -212,7 +228,7 @@ class KafkaMember:
 
     def _starts(self, partitions: Iterable[TopicPartition]) -> dict[PartitionKey, int]:
         """Return the starting offsets: the committed ones, or else according to `auto_offset_reset`."""
-        keys = [(partition.topic, partition.partition) for partition in partitions]
+        keys = sorted((partition.topic, partition.partition) for partition in partitions)
         committed_offsets = self._committed_offsets(keys, CALL_SECONDS)
         bounds = self._visible_bounds(keys)
 
@@ -235,6 +251,11 @@ class KafkaMember:
 
         for key, offset in resets.items():
             self._record_start(key, offset)
+        backlogged = [key for key in first_turns(starts) if starts[key] < bounds[key][1]]
+        if len(backlogged) > 1 and not self.owned:
+            self._first_turn = _FirstTurn(
+                backlogged[0], Deadline(FIRST_TURN_PAUSE_SECONDS), Deadline(FIRST_TURN_SECONDS)
+            )
         return starts
 
     def _record_start(self, key: PartitionKey, offset: int) -> None:
@@ -274,6 +295,7 @@ class KafkaMember:
         self.has_forfeited |= not self.uncommitted(self.positions).keys().isdisjoint(keys)
         self.paused.difference_update(keys)
         self._moving.difference_update(keys)
+        self._first_turn = None
         if not self._is_leaving:
             self._apply_pauses()  # otherwise a partition could still be paused when it comes back
         for key in keys:
@@ -321,12 +343,26 @@ class KafkaMember:
         if not has_messages:
             self._follow_leader()
         self._polled_at = clock.monotonic()
+        self._check_first_turn()
 
         if self._check_ids():
             self._skip_control_records()
         if self._error is not None:  # last, so that no record is lost
             error, self._error = self._error, None
             raise error
+
+    def _check_first_turn(self) -> None:
+        """Stop waiting for the partition with the first turn if it has records, or is not going to have any."""
+        if self._first_turn is None:
+            return
+        key = self._first_turn.key
+        is_expected = key in self.owned and key not in self.paused and key not in self._ends
+        if key in self._buffer:
+            self._buffer.move_to_front(key)
+        elif is_expected and not self._first_turn.give_up.passed():
+            return
+        self._first_turn = None
+        self._apply_pauses()
 
     def _receive(self, key: PartitionKey, messages: list[Any]) -> None:
         """Add a partition's records to the buffer, and handle its events."""
@@ -430,10 +466,10 @@ class KafkaMember:
 
         Pausing sooner would slow down a brief pause: the library drops what it has fetched, and is slow to resume.
         """
-        if not self.paused and not self._applied_pauses:
-            return
         full = self.paused & self._applied_pauses
         full.update(key for key in self.paused if self._buffer.count(key) >= self._max_poll_records)
+        if self._first_turn is not None and self._first_turn.pause_others.passed() and self._buffer.total_count():
+            full |= self.owned.keys() - {self._first_turn.key}
         if full != self._applied_pauses:
             self._consumer.pause([TopicPartition(*key) for key in full - self._applied_pauses])
             self._consumer.resume([TopicPartition(*key) for key in (self._applied_pauses - full) & self.owned.keys()])
@@ -441,6 +477,8 @@ class KafkaMember:
 
     def ready(self, ends: Mapping[PartitionKey, int] | None) -> PartitionKey | None:
         """Return the next partition with fetched records before its end in `ends`, or None."""
+        if self._first_turn is not None:
+            return None
         for key in self._buffer:
             if key not in self.paused and self._buffer.next_offset(key) < self._deliverable_end(key, ends):
                 return key
@@ -479,6 +517,9 @@ class KafkaMember:
                 raise
         is_starting = not self._first_fetch.passed() and not self._has_fetched_all() and calls.allowance() > 0
         if deadline.passed() and self._has_tried and not is_starting:
+            if self._first_turn is not None and self._buffer.total_count():  # any records are better than none
+                self._first_turn = None
+                return True
             self._has_tried = False
             self._auto_commit()
             return False
