@@ -800,9 +800,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         """
         if not isinstance(time, datetime | timedelta):
             raise ConfigError(f"time={time!r} is not valid: pass an aware datetime, or a timedelta before now")
-        timestamp_ms, ends = timestamp_of(time, "time"), self.end_offsets()
-        found = self._backend.topics.offsets_for_time(self._state, list(ends), timestamp_ms)
-        return {partition: min(found[partition], end) for partition, end in ends.items()}
+        timestamp_ms = timestamp_of(time, "time")
+        return self._backend.topics.offsets_for_time(self._state, range(self.partition_count), timestamp_ms)
 
     def delete_records(self, before: Mapping[int, int]) -> None:
         """Delete the oldest records of partitions by advancing their log start offsets (KIP-107).

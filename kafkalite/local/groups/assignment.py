@@ -58,6 +58,8 @@ class OwnedPartitions:
         In both cases none is started.
         """
         starts: dict[int, int] = {}
+        # With "error", only reading raises for removed records, so that the user can seek past them.
+        resets_removed = self._settings["auto_offset_reset"] != "error"
         logs = frozenset(topic.log_ids[number] for topic, number in owners)
         try:
             offsets, bounds = member.committed_offsets(owners), self._bounds_of(owners)
@@ -67,7 +69,7 @@ class OwnedPartitions:
                 offset, (first, end) = offsets.get(log_id), bounds[log_id]
                 if offset is None and member.is_new(topic, number):
                     offset = starts[log_id] = first
-                elif offset is None or offset > end:  # a user's commit, or lost records
+                elif offset is None or offset > end or (offset < first and resets_removed):
                     offset = starts[log_id] = self._reset_offset(log_id, first)
                 self.go_to(log_id, offset)
             for log_id in first_turns({log_id: offsets.get(log_id, 0) for log_id in sorted(logs)}):
@@ -103,6 +105,8 @@ class OwnedPartitions:
         reader = self.readers[log_id]
         self._pending.add((log_id,))
         reader.has_rest = False
+        if offset > reader.log.offset:
+            reader.log.wait_for_stable_offset()
         reader.log.seek(offset)
 
     def bounds(self, log_id: int) -> tuple[int, int]:
@@ -250,12 +254,6 @@ class OwnedPartitions:
         if not columns.values:
             self.positions[log_id] = reader.log.offset
             return None
-        if end is not None and columns.offsets[-1] >= end:  # some offsets before the end have no record
-            count = bisect_left(columns.offsets, end)
-            if not count:
-                self.go_to(log_id, max(position, end))
-                return None
-            columns = self._part(reader, position, count)
         if not reader.log.has_looked_up():
             self._turns.move_to_end(log_id)
         return columns

@@ -56,30 +56,51 @@ class FetchedBatch(NamedTuple):
 
 def bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
     """Return each partition's log start offset and high watermark."""
+    return engine.read(_find_bounds, topic, partitions)
 
-    def find(snapshot: Snapshot) -> dict[int, tuple[int, int]]:
-        snapshot.refresh(topic)
-        logs = [topic.log_id(partition) for partition in partitions]
-        return dict(zip(partitions, snapshot.bounds(logs), strict=True))
 
-    return engine.read(find)
+def _find_bounds(snapshot: Snapshot, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
+    snapshot.refresh(topic)
+    logs = [topic.log_id(partition) for partition in partitions]
+    return dict(zip(partitions, snapshot.bounds(logs), strict=True))
 
 
 def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) -> dict[int, tuple[int, int]]:
-    """Like `bounds`, but each partition ends at its last stable offset."""
-    found = bounds(engine, topic, partitions)  # first: later transactions start after these ends
+    """Like `bounds`, but each partition ends at its last stable offset.
+
+    A reader that ends there never meets the open transaction. So this aborts it, if it was abandoned.
+    """
+    # The bounds come first: later transactions start after these ends.
+    found, has_transactions = engine.read(
+        lambda snapshot: (_find_bounds(snapshot, topic, partitions), _has_transactional_ids(snapshot))
+    )
+    if not has_transactions:
+        return found
 
     def find(snapshot: Snapshot) -> tuple[list[tuple[bytes, bytes]], list[tuple[int, int]]]:
-        rows = snapshot.open_transactions()
-        has_transactions = snapshot.log_end_offset(TRANSACTION_LOG) > 0
-        return rows, list(ending_transactions(engine, snapshot, topic, partitions)) if has_transactions else []
+        return snapshot.open_transactions(), list(ending_transactions(engine, snapshot, topic, partitions))
 
     rows, begins = retrying(engine.read, find)
-    for number, begin in begins + [one for row in rows for one in _transaction(*row, topic)[1].items()]:
+    open_begins = [begin for row in rows for begin in _transaction(*row, topic)[1].items()]
+    if open_begins and _abort_abandoned(engine):
+        return stable_bounds(engine, topic, partitions)
+
+    for number, begin in begins + open_begins:
         if number in found:
             start, end = found[number]
             found[number] = start, max(start, min(end, begin))
     return found
+
+
+def _has_transactional_ids(snapshot: Snapshot) -> bool:
+    """Return whether any transaction can be open. For most stores, this one cheap lookup rules that out."""
+    return snapshot.has_state(TRANSACTION_LOG, b"")
+
+
+def _abort_abandoned(engine: Engine) -> bool:
+    from kafkalite.local.transactions.transaction_log import abort_abandoned  # noqa: PLC0415  (rarely used)
+
+    return abort_abandoned(engine)
 
 
 def replacement_ends(engine: Engine, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
@@ -171,6 +192,13 @@ class LogReader:
         """The markers read ahead so far. Another reader of the log, at `markers.start` or later, can reuse them."""
         self._undecided: Envelope | None = None
         self._next_check_ms = 0
+        self._may_be_unstable = False
+        """Whether `offset` may be after the last stable offset."""
+
+    def wait_for_stable_offset(self) -> None:
+        """Read nothing while a transaction that began before `offset` is open. Call this after skipping offsets."""
+        self._may_be_unstable = self.reads_committed
+        self._rows = []
 
     def seek(self, offset: int) -> None:
         """Continue at another offset."""
@@ -186,7 +214,7 @@ class LogReader:
     @property
     def is_undecided(self) -> bool:
         """Whether it has stopped at an open transaction. Only a lookup notices that the transaction was abandoned."""
-        return self._undecided is not None
+        return self._undecided is not None or self._may_be_unstable
 
     def has_looked_up(self) -> bool:
         """Return whether the next batch's position is already known."""
@@ -390,6 +418,11 @@ class LogReader:
         if is_waiting:
             self._undecided = awaits
             return self._is_abandoned() and self._look_up()
+        if self._may_be_unstable:
+            _, stable_end = stable_bounds(self._engine, self._topic, [self.partition])[self.partition]
+            if self.offset > stable_end:
+                return False
+            self._may_be_unstable = False
         rows.reverse()
         self._rows = rows
         return bool(rows)
@@ -400,9 +433,7 @@ class LogReader:
         if now < self._next_check_ms:
             return False
         self._next_check_ms = now + CHECK_EVERY_MS
-        from kafkalite.local.transactions.transaction_log import abort_abandoned  # noqa: PLC0415  (rarely used)
-
-        return abort_abandoned(self._engine)
+        return _abort_abandoned(self._engine)
 
     def _published(self, offset: int) -> list[BatchRow]:
         """Return the rows of the next published batches, starting at an offset."""
@@ -417,6 +448,8 @@ class LogReader:
     def _find_batches(self, snapshot: Snapshot, offset: int) -> tuple[int, list[BatchRow]]:
         """Return the log start offset, and the rows for `_published`."""
         snapshot.refresh(self._topic)
+        if self._may_be_unstable and not _has_transactional_ids(snapshot):
+            self._may_be_unstable = False
         last = self._end - 1 if offset < self._end else OFFSET_MAX
         rows = snapshot.published_batches(self.log_id, offset, last, LOOKUP_ROWS, LOOKUP_BYTES)
         return snapshot.log_start_offset(self.log_id), rows

@@ -37,6 +37,8 @@ class PartitionReader:
         self.start = start
         self.end = end
         self.log = LogReader(engine, source.topic, partition, start, end)
+        if start:
+            self.log.wait_for_stable_offset()
         self.fetched: FetchedBatch | None = None
         """The batch that was read last."""
         self.has_rest = False

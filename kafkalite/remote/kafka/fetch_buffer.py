@@ -14,7 +14,7 @@ from kafkalite.remote.kafka.reader import PartitionKey
 
 
 class FetchBuffer:
-    """Runs of records for each partition. Iterating yields the partitions that have any, in the order of their turns."""
+    """Runs of records by partition. Iterating yields the partitions that have any, in the order of their turns."""
 
     def __init__(self) -> None:
         self._runs: OrderedDict[PartitionKey, deque[Fetched]] = OrderedDict()
@@ -57,7 +57,7 @@ class FetchBuffer:
     def take(self, key: PartitionKey, max_records: int, end: int) -> Fetched:
         """Remove and return up to `max_records` records before the offset `end`. There must be at least one.
 
-        The partition's turn ends when a run is used up, so a caller that takes single records does not switch each time.
+        The partition's turn ends when a run is used up, so taking single records does not switch each time.
         """
         runs = self._runs[key]
         first = runs[0]

@@ -91,7 +91,7 @@ def fetched(consumer: ConsumerClient, max_records: int, seconds: float) -> list[
 
 
 def read_ahead(poll: Callable[[int, float], list[Any]], max_records: int, seconds: float) -> Iterator[list[Any]]:
-    """Yield the results of `poll` until the library's queue is empty, or a limit is reached. Only the first one waits."""
+    """Yield the results of `poll` until the library's queue is empty or a limit is reached. Only the first waits."""
     size = 0
     while max_records > 0 and size < READ_AHEAD_BYTES:
         count = min(max_records, POLL_RECORDS)

@@ -50,6 +50,20 @@ def kind(request: pytest.FixtureRequest, store: Store) -> Kind:
     return Kind(store, request.param == "share")
 
 
+def test_short_runs_read_all_topics_and_partitions(store: Store, kind: Kind) -> None:
+    topics = [store.topic(name, partitions=2) for name in "ab"]
+    for topic in topics:
+        for partition in range(2):
+            topic.append_many([b"x"] * 100, partition=partition)
+
+    partitions: set[tuple[str, int]] = set()
+    for _ in range(16):
+        with kind.member(topics) as group:
+            partitions.update(record[:2] for record in group.records(until="end", max_records=1))
+
+    assert partitions == {("a", 0), ("a", 1), ("b", 0), ("b", 1)}
+
+
 class UnprintableError(Exception):
     def __str__(self) -> str:
         raise RuntimeError("no text")

@@ -182,6 +182,29 @@ def test_lag_includes_the_partitions_that_a_member_has_not_reached(store: kafkal
     assert store.admin.groups("slow")[0].lag == 5
 
 
+def test_a_group_that_never_commits_shows_its_backlog(
+    store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]
+) -> None:
+    with store.consumer_group("failing", topic, enable_auto_commit=False) as group:
+        assert group.poll(timeout=60)
+        assert store.admin.groups("failing")[0].lag == 5  # the process may be killed here
+
+    assert store.admin.groups("failing")[0].lag == 5
+
+
+def test_short_runs_read_all_partitions(store: kafkalite.Store) -> None:
+    wide = store.topic("wide", partitions=3)
+    for partition in range(3):
+        wide.append_many([b"x"] * 100, partition=partition)
+
+    partitions: set[int] = set()
+    for _ in range(8):
+        with store.consumer_group("cron", wide) as group:
+            partitions.update(record.partition for record in group.records(until="end", max_records=5))
+
+    assert partitions == {0, 1, 2}
+
+
 def test_a_group_without_members_can_be_deleted(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
     with store.consumer_group("short", topic) as group:
         assert values(group.records(until="end", max_records=2)) == "ab"

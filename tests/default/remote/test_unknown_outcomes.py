@@ -276,6 +276,7 @@ def test_resend_can_be_repeated_after_a_timeout(
     store: kafkalite.Store, proxy: Proxy, client: kafkalite.Store, where: str
 ) -> None:
     store.topic("failed").append_many([b"1", b"2"])
+    store.admin.alter_offsets("resend-failed", {kafkalite.TopicPartition("failed", 0): 0})  # no start to commit
     commit = CommitWriter.commit_transaction
 
     def time_out(writer: CommitWriter, *arguments: Any) -> None:

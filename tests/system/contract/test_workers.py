@@ -9,7 +9,7 @@ import pytest
 import kafkalite
 from kafkalite.errors import WorkerError
 from kafkalite.workers.pool import _Pool
-from tests.default.contract.kit import blocking_only, over
+from tests.default.contract.kit import blocking_only, only, over
 from tests.default.workers.test_pool import fill
 from tests.kit.manual_clock import until
 from tests.system.workers import worker_handlers as handlers
@@ -114,3 +114,14 @@ def test_an_overtaken_pool_handles_all_keys(
     getattr(store, kind)(name, topic).run(handlers.handle, workers=2, until="end")
 
     assert handled() == keys
+
+
+@pytest.mark.full
+@only("file", "served")
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_replaced_workers_do_not_finish_one_partition_first(store: kafkalite.Store, name: str, kind: str) -> None:
+    group = getattr(store, kind)(name, fill(store, *numbered(2, 6)))
+
+    group.run(handlers.handle, max_jobs=1, until="end")
+
+    assert {value[0] for value in values("handled")[:6]} == {"0", "1"}

@@ -52,6 +52,8 @@ def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:
         (2, 3, 0), (1, 1, 0),
     ]  # fmt: skip
     with store.consumer_group("g", "t") as group:
+        assert group.lag() == {ZERO: 1, ONE: 0}  # as on Kafka, until the member's position has passed the marker
+        assert list(group.records(until="end")) == []
         assert group.lag() == {ZERO: 0, ONE: 0}
     with store.share_group("queue", "t") as queue:
         assert len(list(queue.records(until="end"))) == 3

@@ -1,0 +1,67 @@
+"""A backlog in the client library's queue, where the records of all partitions are in the order of their arrival."""
+
+from collections import deque
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.remote.kafka import member, reader
+
+pytestmark = pytest.mark.slow
+
+PARTITIONS = 3
+RECORDS = 600
+
+
+@pytest.fixture
+def trickled(served: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fill a topic, and order the library's queue as if its records had arrived one by one."""
+    for partition in range(PARTITIONS):
+        served.topic("t", partitions=PARTITIONS).append_many([b"x"] * RECORDS, partition=partition)
+    real_fetched = reader.fetched
+    arrived: list[Any] = []
+    queue: deque[Any] = deque()
+
+    def fetched(consumer: Any, max_records: int, seconds: float) -> list[Any]:
+        arrived.extend(real_fetched(consumer, max_records, seconds))
+        if sum(message.error() is None for message in arrived) == PARTITIONS * RECORDS:
+            queue.extend(sorted(arrived, key=lambda message: message.offset()))
+            arrived.clear()
+        return [queue.popleft() for _ in range(min(max_records, len(queue)))]
+
+    monkeypatch.setattr(reader, "fetched", fetched)
+    monkeypatch.setattr(member, "fetched", fetched)
+
+
+@pytest.mark.usefixtures("trickled")
+def test_a_group_gets_full_batches_from_each_partition_in_turn(cluster: kafkalite.Store) -> None:
+    with cluster.consumer_group("g", "t", max_poll_records=400) as group:
+        batches = [list(batch.offsets) for batch in group.batches(until="end")]
+
+    assert batches == [list(range(400))] * PARTITIONS + [list(range(400, RECORDS))] * PARTITIONS
+
+
+@pytest.mark.usefixtures("trickled")
+def test_a_read_gets_one_batch_for_each_partition(cluster: kafkalite.Store) -> None:
+    batches = [list(batch.offsets) for batch in cluster.topic("t").batches()]
+
+    assert batches == [list(range(RECORDS))] * PARTITIONS
+
+
+def test_no_record_is_lost_when_partitions_pause_for_the_first_turn(
+    cluster: kafkalite.Store, served: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(member, "FIRST_TURN_PAUSE_SECONDS", 0)
+    monkeypatch.setattr(member, "READ_AHEAD_RECORDS", 1)
+    topic = served.topic("t", partitions=4)
+
+    for run in range(3):  # the first partition varies
+        for partition in range(4):
+            topic.append_many([b"x"] * RECORDS, partition=partition)
+        offsets: dict[int, list[int]] = {}
+        with cluster.consumer_group("g", "t") as group:
+            for record in group.records(until="end"):
+                offsets.setdefault(record.partition, []).append(record.offset)
+
+        assert list(offsets.values()) == [list(range(run * RECORDS, (run + 1) * RECORDS))] * 4
