@@ -171,7 +171,7 @@ def lag(engine: Engine, topic: TopicState, partition: int, offset: int, end: int
                 return end - offset
     except (CorruptRecordError, OffsetOutOfRangeError):
         return end - offset
-    return max(0, end - reader.offset)
+    return end - offset if reader.offset < end else 0  # it stops early at an open transaction
 
 
 class LogReader:

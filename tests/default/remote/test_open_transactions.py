@@ -114,3 +114,13 @@ def test_small_transactions_are_delivered_in_one_batch(store: kafkalite.Store, c
         batches = [values(batch) for batch in group.batches(until="end")]
 
     assert batches == [[b"before", b"after", b"1", b"2"]]
+
+
+def test_the_lag_before_an_open_transaction_counts_all_offsets(store: kafkalite.Store, client: Producer) -> None:
+    client.abort_transaction(60)  # its marker has offset 3
+    client.begin_transaction()
+    client.produce("t", b"open")
+    client.flush(60)
+    store.admin.alter_offsets("g", {PARTITION: 3})
+
+    assert store.admin.groups("g")[0].lag == 2
