@@ -69,6 +69,10 @@ class Fetched(NamedTuple):
         columns: Any = [column[start:end] for column in self.columns]
         return self._replace(columns=Columns(*columns))
 
+    def is_joinable(self, later: "Fetched") -> bool:
+        """Return whether later records agree with these in what a batch reports once for all its records."""
+        return self.leader_epoch == later.leader_epoch and self.is_log_append_time == later.is_log_append_time
+
 
 class KeyRange(NamedTuple):
     """The records of a key with start <= offset < end, or only the `last` ones of them."""
@@ -279,6 +283,15 @@ class MemberConfig(NamedTuple):
     """Whether the member must not stop at the end while partitions are still moving between members."""
 
 
+class Backlog(NamedTuple):
+    """The records that wait in one of a member's partitions."""
+
+    size: int
+    """Their number. It may include offsets that have no record."""
+    is_complete: bool
+    """Whether waiting would not make the next batch larger: it is full, or reaches the end of the read."""
+
+
 class Member(Protocol[P]):
     """One member of a consumer group: its partitions, their positions, and their records. For one thread.
 
@@ -336,6 +349,12 @@ class Member(Protocol[P]):
 
     def take(self, partition: P, max_records: int | None, ends: Mapping[P, int] | None) -> Fetched | None:
         """Take the next records of a ready partition. Returns None if there are none to deliver after all."""
+
+    def backlogs(self, ends: Mapping[P, int] | None, max_records: int) -> dict[P, Backlog]:
+        """Return the backlogs of all ready partitions, in the order of their turns, without waiting."""
+
+    def take_batch(self, partition: P, max_records: int, ends: Mapping[P, int] | None) -> Fetched | None:
+        """Like `take`, but return as many records as possible, regardless of the batches in which they are stored."""
 
     def shorten(self, partition: P, fetched: Fetched, count: int) -> Fetched:
         """Keep only the first `count` of the records just taken. The others come next."""

@@ -16,6 +16,7 @@ from kafkalite.aio.forwarding import as_step
 from kafkalite.aio.steps import CANCELLED, Steps
 from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
+from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.habits import AnswersHabits
 from kafkalite.backend import Subscription
@@ -173,9 +174,17 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         return _Records(self, self._ends(until, timeout), max_records, timeout)
 
     def batches(
-        self, *, until: Literal["end"] | None = None, timeout: float | None = None
+        self,
+        *,
+        until: Literal["end"] | None = None,
+        timeout: float | None = None,
+        max_records: int | None = None,
+        max_wait: float = 0.0,
     ) -> AsyncIterator[RecordBatch[K, V]]:
         """Read batches from this member's partitions. Requesting the next batch confirms all of the previous one.
+
+        With `max_records` and `max_wait`, this is the safe way to collect records for a bulk insert. Records that you
+        collect in a list of your own are confirmed before you have written them.
 
         Canceling a task that is waiting on the iterator does not skip any record.
 
@@ -184,9 +193,13 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
                 `isolation_level`, or after their replacements if compaction removes them first. `None` keeps waiting
                 for new records.
             timeout: Stop after this many seconds without a record. `None` waits forever.
+            max_records: The size of a full batch (`max.poll.records`). With `None`, batches come as they are stored or
+                fetched, or have up to `max_poll_records` if there is a `max_wait`.
+            max_wait: Seconds that a partition's records may wait for their batch to become full. Meanwhile they stay in
+                the topic. With `until="end"`, the last batch does not wait.
 
         Returns:
-            An asynchronous iterator of batches, ordered within each partition.
+            An asynchronous iterator of batches. Each has consecutive records of one partition.
 
         Raises:
             DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
@@ -196,7 +209,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         """
         self._context.check_open()
         sync._check_reading(until, None, timeout)
-        return _GroupBatches(self, self._ends(until, timeout), timeout)
+        timer = self._sync._batch_timer(max_records, max_wait)
+        return _GroupBatches(self, self._ends(until, timeout), timeout, timer)
 
     def _ends(self, until: Literal["end"] | None, timeout: float | None) -> _Ends:
         self._closer.check_open()
@@ -345,7 +359,10 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
 class _GroupBatches(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
     """A member's batches."""
 
-    def __init__(self, group: ConsumerGroup[K, V], ends: _Ends, timeout: float | None) -> None:
+    def __init__(
+        self, group: ConsumerGroup[K, V], ends: _Ends, timeout: float | None, timer: BatchTimer | None
+    ) -> None:
+        self._timer = timer
         self._group = group
         self._ends = ends
         self._timeout = timeout
@@ -357,4 +374,4 @@ class _GroupBatches(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
         return found
 
     def _next_batch(self, left: float | None) -> RecordBatch[K, V] | None:
-        return self._group._sync._next_batch(self, self._ends(), None, Deadline(left))
+        return self._group._sync._next_batch(self, self._ends(), None, Deadline(left), self._timer)

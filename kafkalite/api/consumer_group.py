@@ -27,6 +27,7 @@ from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from kafkalite.api.batches import RecordBatch, decode_batch, runs
+from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
 from kafkalite.api.groups.subscription import CHOICES, check_topics
@@ -324,18 +325,30 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 self._sends.check()
 
     def batches(
-        self, *, until: Literal["end"] | None = None, timeout: float | None = None
+        self,
+        *,
+        until: Literal["end"] | None = None,
+        timeout: float | None = None,
+        max_records: int | None = None,
+        max_wait: float = 0.0,
     ) -> Iterator[RecordBatch[K, V]]:
         """Read batches from this member's partitions. Requesting the next batch confirms all of the previous one.
+
+        With `max_records` and `max_wait`, this is the safe way to collect records for a bulk insert. Records that you
+        collect in a list of your own are confirmed before you have written them.
 
         Args:
             until: "end" stops after the records that are visible at the time of the call, according to
                 `isolation_level`, or after their replacements if compaction removes them first. `None` keeps waiting
                 for new records.
             timeout: Stop after this many seconds without a record. `None` waits forever.
+            max_records: The size of a full batch (`max.poll.records`). With `None`, batches come as they are stored or
+                fetched, or have up to `max_poll_records` if there is a `max_wait`.
+            max_wait: Seconds that a partition's records may wait for their batch to become full. Meanwhile they stay in
+                the topic. With `until="end"`, the last batch does not wait.
 
         Returns:
-            An iterator of batches, ordered within each partition.
+            An iterator of batches. Each has consecutive records of one partition.
 
         Raises:
             DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
@@ -344,8 +357,25 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             ConfigError: An argument is invalid.
         """
         _check_reading(until, None, timeout)
-        requester, ends = object(), self._ends(until, timeout)
-        return iter(lambda: self._next_batch(requester, ends, None, Deadline(timeout)), None)  # survives an error
+        timer = self._batch_timer(max_records, max_wait)
+        requester = object()
+        ends = self._ends(until, timeout)
+        # Unlike a generator, this iterator can continue after an error.
+        return iter(lambda: self._next_batch(requester, ends, None, Deadline(timeout), timer), None)
+
+    def _batch_timer(self, max_records: int | None, max_wait: float) -> BatchTimer | None:
+        """Validate these arguments of `batches`. Returns None for their defaults."""
+        if type(max_wait) not in (int, float) or not max_wait >= 0:
+            raise ConfigError(f"max_wait={max_wait!r} is not valid: pass seconds, 0 or more")
+        if max_records is None and max_wait == 0:
+            return None
+        return BatchTimer(self._batch_size(max_records), max_wait)
+
+    def _batch_size(self, max_records: int | None) -> int:
+        size = self.settings["max_poll_records"] if max_records is None else max_records
+        if type(size) is not int or size < 1:
+            raise ConfigError(f"max_records={max_records!r} is not valid: pass 1 or more")
+        return size
 
     @lifecycle.resumable
     def poll(self, timeout: float | None = 1.0, *, max_records: int | None = None) -> list[Record[K, V]]:
@@ -364,9 +394,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
         """
-        limit = self.settings["max_poll_records"] if max_records is None else max_records
-        if type(limit) is not int or limit < 1:
-            raise ConfigError(f"max_records={max_records!r} is not valid: pass 1 or more")
+        limit = self._batch_size(max_records)
         check_timeout(timeout)
         self._closer.check_open()
         batch = self._next_batch(POLL, None, limit, Deadline(timeout))
@@ -374,11 +402,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     @lifecycle.resumable
     def _next_batch(
-        self, requester: object, ends: Ends, limit: int | None, deadline: Deadline
+        self, requester: object, ends: Ends, limit: int | None, deadline: Deadline, timer: BatchTimer | None = None
     ) -> RecordBatch[K, V] | None:
         with self._closer, _Call(self):
             self._begin_request(requester)
-            if (taken := self._take_next(ends, limit, deadline)) is None:
+            if (taken := self._take_next(ends, limit, deadline, timer)) is None:
                 return None
             self._in_flight = InFlightBatch(self._taking, taken[0])
             return taken[1]
@@ -399,11 +427,13 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             return run.records
         return None  # another thread has closed the group
 
-    def _take_next(self, ends: Ends, limit: int | None, deadline: Deadline) -> tuple[Fetched, RecordBatch[K, V]] | None:
+    def _take_next(
+        self, ends: Ends, limit: int | None, deadline: Deadline, timer: BatchTimer | None = None
+    ) -> tuple[Fetched, RecordBatch[K, V]] | None:
         """Wait for the next records, whose partition is then `_taking`. Returns None at the end, or the deadline."""
-        while (partition := calls.within(deadline, self._next_partition, ends, deadline)) is not None:
+        while (partition := calls.within(deadline, self._next_partition, ends, deadline, timer)) is not None:
             try:
-                if (taken := self._take(partition, limit, ends, deadline)) is not None:
+                if (taken := self._take(partition, limit, ends, deadline, timer)) is not None:
                     return taken
             except (KafkaTimeoutError, OutcomeUnknownError):  # of a dead letter, which the next call resolves
                 if self._backend.is_remote and deadline.passed():
@@ -425,7 +455,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             return None
         return MovingEnds(self._backend.topics, calls.patiently(timeout, self._checked_member().end_offsets))
 
-    def _next_partition(self, ends: Ends, deadline: Deadline) -> Hashable:
+    def _next_partition(self, ends: Ends, deadline: Deadline, timer: BatchTimer | None) -> Hashable:
         """Wait for a partition that has records. Returns None at the end, or when the deadline passes."""
         requester = self._requester
         while True:
@@ -442,23 +472,39 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 return None
             lifecycle.before_waiting()
             partition: Hashable = member.ready(ends)
+            if partition is not None and timer is not None:
+                partition = timer.due_partition(member, ends)
+                if partition is None:
+                    self._sleep(timer.seconds_to_wait())
+                    continue
             if partition is not None:
                 return partition
+
             if member.wait(ends, deadline):
                 continue
             self._sends.check()  # at the end, the member has flushed the last sends
             if ends is None or deadline.passed() or not ends.extend(member.positions, member.owned):
                 return None
 
+    def _sleep(self, seconds: float) -> None:
+        """Sleep briefly. With asyncio this ends the step, so that a canceled task is noticed."""
+        if self._wait is None or self._backend.is_remote:  # an event loop waits only for a local store
+            clock.sleep(seconds)
+        if self._wait is not None:
+            self._wait(NO_LOGS, never, Deadline(seconds))
+
     def _take(
-        self, partition: Hashable, limit: int | None, ends: Ends, deadline: Deadline
+        self, partition: Hashable, limit: int | None, ends: Ends, deadline: Deadline, timer: BatchTimer | None
     ) -> tuple[Fetched, RecordBatch[K, V]] | None:
         """Take a partition's next records, up to the first that cannot be decoded. None if there are none."""
         member = self._checked_member()
         position = member.positions[partition]
         self._taking = partition
         try:
-            fetched = member.take(partition, limit, ends)
+            if timer is None:
+                fetched = member.take(partition, limit, ends)
+            else:
+                fetched = member.take_batch(partition, timer.max_records, ends)
         except CorruptRecordError:  # the reader has moved past the damage
             self._taking = None
             raise
@@ -820,9 +866,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 return True
             if deadline.passed():
                 break
-            clock.sleep(min(REWIND_BACKOFF_SECONDS, deadline.left()))
-            if self._wait is not None:
-                self._wait(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
+            self._sleep(min(REWIND_BACKOFF_SECONDS, deadline.left()))
         self._stop_requested = False
         return False
 

@@ -7,13 +7,15 @@ records are delivered (`has_rest`). A partition that was read to its end has no 
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
-from kafkalite.backend import Subscription
+from kafkalite.backend import Backlog, Fetched, Subscription
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.turns import first_turns
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
+from kafkalite.formats.records.runs import concatenate
 from kafkalite.local.groups.group_log import Owner
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.read import log_reader
@@ -213,6 +215,20 @@ class OwnedPartitions:
                 del turns[log_id]
         return None
 
+    def backlogs(self, ends: Mapping[int, int] | None, max_records: int) -> dict[int, Backlog]:
+        """Return the backlog of each partition that has a record before its end in `ends`."""
+        self._engine.read(self._pending.update)
+        ready = [log_id for log_id in self._turns if self._is_wanted(log_id, ends) and self.has_next(log_id)]
+        if ends is not None:  # all records before the ends are there already
+            return {log_id: Backlog(ends[log_id] - self.positions[log_id], is_complete=True) for log_id in ready}
+
+        bounds = self._engine.read(lambda snapshot: list(snapshot.bounds(ready)))
+        backlogs = {}
+        for log_id, (_, end) in zip(ready, bounds, strict=True):
+            size = max(1, end - self.positions[log_id])  # a topic that was deleted just now has no end
+            backlogs[log_id] = Backlog(size, size >= max_records)
+        return backlogs
+
     def lost(self) -> list[int]:
         """Return the partitions whose position is before the log start offset."""
         found = []
@@ -258,9 +274,40 @@ class OwnedPartitions:
             self._turns.move_to_end(log_id)
         return columns
 
-    def shortened(self, log_id: int, columns: Columns, count: int) -> Columns:
-        """Return the first `count` of these records. The partition's next turn continues after them."""
-        return self._part(self.readers[log_id], columns.offsets[0], count)
+    def filled(self, log_id: int, first: Fetched, max_records: int, ends: Mapping[int, int] | None) -> Fetched:
+        """Return the records that were just taken together with the following ones, up to `max_records` in all."""
+        parts = [first.columns]
+        room = max_records - len(first.columns.offsets)
+        end = None if ends is None else ends[log_id]
+
+        # `next_columns` reads from the position. That must move back afterward, because nothing is confirmed yet.
+        confirmed = self.positions[log_id]
+        try:
+            self.positions[log_id] = first.columns.offsets[-1] + 1
+            with suppress(KafkaliteError):  # the next batch raises it, after these records were delivered
+                while room and self._is_wanted(log_id, ends) and self.has_next(log_id):
+                    columns = self.next_columns(log_id, room, end)
+                    if columns is None:  # a transaction marker, for example
+                        continue
+                    if not first.is_joinable(self.readers[log_id].wrap(columns)):
+                        break
+                    parts.append(columns)
+                    room -= len(columns.offsets)
+                    self.positions[log_id] = columns.offsets[-1] + 1
+        finally:
+            self.positions[log_id] = confirmed
+
+        self.continue_after(log_id, parts[-1])
+        return first._replace(columns=concatenate(parts))
+
+    def continue_after(self, log_id: int, columns: Columns) -> None:
+        """Have a partition's reader continue after these records, although it may have read further."""
+        reader = self.readers[log_id]
+        assert reader.fetched is not None
+        decoded = reader.fetched.columns.offsets
+        last = columns.offsets[-1]
+        reader.has_rest = bool(decoded) and decoded[0] <= last < decoded[-1]
+        reader.log.seek(decoded[-1] + 1 if reader.has_rest else last + 1)
 
     @staticmethod
     def _part(reader: PartitionReader, start: int, max_records: int | None) -> Columns:

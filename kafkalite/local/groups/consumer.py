@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from operator import setitem
 
-from kafkalite.backend import Fetched, MemberConfig
+from kafkalite.backend import Backlog, Fetched, MemberConfig
 from kafkalite.errors import FencedMemberError, OffsetOutOfRangeError
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.assignment import OwnedPartitions
@@ -192,9 +192,20 @@ class LocalMember:
             try:
                 return self._assignment.ready(ends)
             except OffsetOutOfRangeError:
-                for lost in self._assignment.lost():
-                    with contextlib.suppress(FencedMemberError):
-                        self._assignment.reset(self.membership, lost)
+                self._reset_lost()
+
+    def backlogs(self, ends: Mapping[int, int] | None, max_records: int) -> dict[int, Backlog]:
+        while True:
+            try:
+                return self._assignment.backlogs(ends, max_records)
+            except OffsetOutOfRangeError:
+                self._reset_lost()
+
+    def _reset_lost(self) -> None:
+        """Apply `auto_offset_reset` to the partitions whose next records were removed."""
+        for lost in self._assignment.lost():
+            with contextlib.suppress(FencedMemberError):
+                self._assignment.reset(self.membership, lost)
 
     def wait(self, ends: Mapping[int, int] | None, deadline: Deadline) -> bool:
         membership = self.membership
@@ -244,8 +255,16 @@ class LocalMember:
             return None
         return assignment.readers[partition].wrap(columns)
 
+    def take_batch(self, partition: int, max_records: int, ends: Mapping[int, int] | None) -> Fetched | None:
+        first = self.take(partition, max_records, ends)
+        if first is None or len(first.columns.offsets) == max_records:
+            return first
+        return self._assignment.filled(partition, first, max_records, ends)
+
     def shorten(self, partition: int, fetched: Fetched, count: int) -> Fetched:
-        return fetched._replace(columns=self._assignment.shortened(partition, fetched.columns, count))
+        shortened = fetched.part(0, count)
+        self._assignment.continue_after(partition, shortened.columns)
+        return shortened
 
     def tracker(self, partition: int) -> Callable[[int], None]:
         file = self.membership.file  # a memory map, so the offset outlives this process

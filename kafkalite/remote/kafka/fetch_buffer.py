@@ -37,6 +37,10 @@ class FetchBuffer:
         """Return the offset of a partition's first record."""
         return self._runs[key][0].columns.offsets[0]
 
+    def end_offset(self, key: PartitionKey) -> int:
+        """Return the offset after a partition's last record."""
+        return self._runs[key][-1].columns.offsets[-1] + 1
+
     def add(self, key: PartitionKey, run: Fetched) -> None:
         """Add records after the others of their partition."""
         self._runs.setdefault(key, deque()).append(run)
@@ -63,7 +67,7 @@ class FetchBuffer:
         first = runs[0]
         parts = []
         room = max_records
-        while runs and _is_joinable(first, runs[0]):
+        while runs and first.is_joinable(runs[0]):
             run = runs[0]
             count = min(room, bisect_left(run.columns.offsets, end))
             if not count:
@@ -81,8 +85,3 @@ class FetchBuffer:
         if len(parts) == 1:
             return parts[0]
         return first._replace(columns=concatenate([part.columns for part in parts]))
-
-
-def _is_joinable(first: Fetched, later: Fetched) -> bool:
-    """Return whether two runs agree in what a batch reports once for all its records."""
-    return first.leader_epoch == later.leader_epoch and first.is_log_append_time == later.is_log_append_time

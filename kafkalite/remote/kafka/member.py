@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
 
 from kafkalite import model
-from kafkalite.backend import Admin, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
+from kafkalite.backend import Admin, Backlog, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
 from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.turns import first_turns
@@ -480,9 +480,12 @@ class KafkaMember:
         if self._first_turn is not None:
             return None
         for key in self._buffer:
-            if key not in self.paused and self._buffer.next_offset(key) < self._deliverable_end(key, ends):
+            if self._is_ready(key, ends):
                 return key
         return None
+
+    def _is_ready(self, key: PartitionKey, ends: Mapping[PartitionKey, int] | None) -> bool:
+        return key not in self.paused and self._buffer.next_offset(key) < self._deliverable_end(key, ends)
 
     def _deliverable_end(self, key: PartitionKey, ends: Mapping[PartitionKey, int] | None) -> int:
         """Return the offset before which a partition's fetched records may be delivered."""
@@ -578,6 +581,34 @@ class KafkaMember:
             max_records = self._max_poll_records
         self._delivered[partition] = self._buffer.take(partition, max_records, self._deliverable_end(partition, ends))
         return self._delivered[partition]
+
+    def backlogs(self, ends: Mapping[PartitionKey, int] | None, max_records: int) -> dict[PartitionKey, Backlog]:
+        # Only the buffered records can be counted, so empty the library's queue unless a batch is complete before that.
+        backlogs = self._buffered_backlogs(ends, max_records)
+        while not any(backlog.is_complete for backlog in backlogs.values()):
+            self._fetch(0)
+            previous = backlogs
+            backlogs = self._buffered_backlogs(ends, max_records)
+            if backlogs == previous:
+                break
+        return backlogs
+
+    def _buffered_backlogs(
+        self, ends: Mapping[PartitionKey, int] | None, max_records: int
+    ) -> dict[PartitionKey, Backlog]:
+        backlogs = {}
+        for key in self._buffer:
+            if self._is_ready(key, ends):
+                size = self._buffer.count(key)
+                fetched_end = max(self._buffer.end_offset(key), self._ends.get(key, 0))
+                is_at_end = ends is not None and fetched_end >= ends[key]
+                backlogs[key] = Backlog(size, size >= max_records or is_at_end)
+        return backlogs
+
+    def take_batch(
+        self, partition: PartitionKey, max_records: int, ends: Mapping[PartitionKey, int] | None
+    ) -> Fetched | None:
+        return self.take(partition, max_records, ends)
 
     def shorten(self, partition: PartitionKey, fetched: Fetched, count: int) -> Fetched:
         if count >= len(fetched.columns.offsets):
