@@ -185,12 +185,16 @@ class OwnedPartitions:
         return self.positions[log_id] >= ends.get(log_id, 0)
 
     def has_next(self, log_id: int) -> bool:
-        """Return whether a partition has a record. Raises `OffsetOutOfRangeError` if its position was removed."""
+        """Return whether a partition has more to read. Raises `OffsetOutOfRangeError` for a removed position."""
         reader = self.readers[log_id]
         try:
-            return reader.has_rest or reader.log.has_next()
+            if reader.has_rest or reader.log.has_next():
+                return True
         except UnknownTopicError:  # deleted just now: the group will notice
             return False
+
+        # The last offsets of the log may have lost their records. `next_columns` moves the position past them.
+        return self.positions[log_id] < reader.log.offset
 
     def ready(self, ends: Mapping[int, int] | None) -> int | None:
         """Return the next partition in turn that has a record before its end in `ends`, or None.
