@@ -77,6 +77,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
             context.store, group_id, subscription, settings, (assigned, revoked, lost), wait=nothing_yet
         )
         self._steps = Steps(context, f"member of group {group_id!r}", CALLBACKS if any(callbacks) else COMMITS)
+        self._sync._sends.is_call_canceled = self._steps.has_canceled_step
         self._closer = Closer(group_id, self._steps.current_task)
         self.group_id = group_id
         self.settings: Mapping[str, Any] = self._sync.settings
@@ -244,8 +245,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
         """Return what a step takes, or None if another task closes the group."""
         with self._closer:
-            self._closer.check_open()
-            taken = await self._steps.take(take, timeout, self._put_back)
+            taken = await self._steps.take(take, timeout, self._put_back, self._closer.check_open)
             self._closer.check_open()  # leaving gives these records to other members
             return taken
         return None

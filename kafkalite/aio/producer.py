@@ -16,6 +16,7 @@ from typing import Any, Final, Self, TypeVar, Unpack, overload
 
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
+from kafkalite.aio.task_sends import WaitingSend, take_errors_once_handled
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
@@ -24,12 +25,11 @@ from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import Delivery, PendingBatch
 from kafkalite.common import calls
-from kafkalite.common.unstored_sends import POLL_SECONDS, unstored_sends
 from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
 from kafkalite.noop import do_nothing
 from kafkalite.scalars import accepts_numpy
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import call_in_loop
 
@@ -47,41 +47,6 @@ _Waiter = tuple[object, "asyncio.Future[RecordMetadata]"]
 
 class _BufferFull(Exception):  # noqa: N818  (a signal, not an error)
     """`buffer_memory` is full."""
-
-
-class _WaitingSend:
-    """A `Send` for a call whose records are not all in batches yet. It holds back groups until the call has ended."""
-
-    def __init__(self, producer: sync.Producer, topic: object) -> None:
-        self._producer = producer
-        self._topic = topic
-        self._loop = asyncio.get_running_loop()
-        self._loop_thread = threading.get_ident()
-
-    def __enter__(self) -> None:
-        if self._producer._waits_for_acks:
-            unstored_sends.add(self)
-
-    def __exit__(self, *_: object) -> None:
-        unstored_sends.remove([self])
-
-    @property
-    def destination(self) -> str:
-        return f"topic {getattr(self._topic, 'name', self._topic)!r} of {self._producer._backend.location}"
-
-    def is_abandoned(self) -> bool:
-        return not self._loop.is_running()
-
-    def stop_lingering(self) -> None:
-        """Do nothing: there is no batch yet."""
-
-    def wait(self, deadline: Deadline) -> None:
-        if self.is_abandoned() or threading.get_ident() == self._loop_thread:  # the task cannot continue meanwhile
-            unstored_sends.remove([self])
-            return
-        self._producer._seal_all()
-        self._producer._commit(deadline)
-        clock.sleep(POLL_SECONDS)
 
 
 class _CommitScheduler:
@@ -309,25 +274,27 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
                 return await self._outcome(add(), loop)
         except _BufferFull:
             pass
-        with _WaitingSend(self._sync, handle):
+        with WaitingSend(self._sync, handle):
             return await self._outcome(await self._add(add), loop)
 
-    def _outcome(
-        self, delivery: Delivery[RecordMetadata], loop: asyncio.AbstractEventLoop
-    ) -> "asyncio.Future[RecordMetadata]":
-        """Return a future of this loop for the outcome of one record."""
-        known: asyncio.Future[RecordMetadata] = loop.create_future()
+    async def _outcome(self, delivery: Delivery[RecordMetadata], loop: asyncio.AbstractEventLoop) -> RecordMetadata:
+        """Wait for the outcome of one record."""
         batch = delivery._pending
-        if not isinstance(batch, PendingBatch) or batch.is_done:  # acks=0: there is no outcome to wait for
-            known.set_result(delivery.result())
-            return known
+        assert isinstance(batch, PendingBatch)
+        if batch.is_done and batch.error is None:  # acks=0: there is no outcome to wait for
+            return delivery.result()
 
+        known: asyncio.Future[RecordMetadata] = loop.create_future()
         waiters = self._waiters.get(batch)
         if waiters is None:
             waiters = self._waiters[batch] = []
             batch.when_done(lambda: call_in_loop(loop, self._notify, batch, None))
         waiters.append((delivery._token, known))
-        return known
+        try:
+            return await known
+        except Exception:
+            take_errors_once_handled([delivery])
+            raise
 
     async def _add(self, add: Callable[[], Delivery[T]]) -> Delivery[T]:
         """Call `add` as soon as there is memory for the record, and return its delivery."""
@@ -447,7 +414,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         handle = handle_of(topic)
         streams = [None if column is None else iter(column) for column in (values, keys, timestamps_ms, headers)]
         deliveries: list[Delivery[OffsetRanges]] = []
-        with _WaitingSend(self._sync, handle):
+        with WaitingSend(self._sync, handle):
             while True:
                 if not self._sync._has_memory():
                     await self._wait_for_memory(Deadline(self.settings["max_block_ms"] / 1000))
@@ -481,8 +448,10 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         """Wait for all deliveries, and return their offsets by partition."""
         for delivery in deliveries:
             await self._wait_for_delivery(delivery)
-        errors = [error for error in (delivery.exception() for delivery in deliveries) if error is not None]
+        outcomes = [delivery._pending.error_of(None) for delivery in deliveries]
+        errors = [error for error in outcomes if error is not None]
         if errors:
+            take_errors_once_handled(deliveries)
             raise errors[0]
         ranges = OffsetRanges()
         ranges.schedule_ids = tuple(one for delivery in deliveries for one in delivery.schedule_ids)

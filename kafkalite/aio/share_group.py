@@ -85,6 +85,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         if self._sync is None:
             self._sync = self._make()
             self._sync._acquisitions.sleep = nothing_yet
+            self._sync._acquisitions.sends.is_call_canceled = self._steps.has_canceled_step
         self._sync.__enter__()
 
     def _leave(self) -> None:
@@ -201,8 +202,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
         """Return what a step takes, or None if another task closes the group."""
         with self._closer:
-            self._closer.check_open()
-            taken = await self._steps.take(take, timeout, self._withdraw)
+            taken = await self._steps.take(take, timeout, self._withdraw, self._closer.check_open)
             self._closer.check_open()  # leaving gives these records to other members
             return taken
         return None

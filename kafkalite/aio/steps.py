@@ -91,6 +91,7 @@ class Steps:
         self._queue: list[_Step] = []
         self._unfinished_count = 0
         self._has_runner = False
+        self._canceled: set[Future[Any]] = set()
         self.one_task = self._new_one_task()
         self._thread = DedicatedThread() if self._context.is_remote else None  # its steps wait for the network
 
@@ -128,7 +129,17 @@ class Steps:
 
     async def do(self, work: Callable[[], T], *, is_exclusive: bool = False) -> T:
         """Run `work` after the earlier steps, and return its result. Canceling the task does not stop it."""
-        return await outcome(self.begin(work, is_exclusive=is_exclusive))
+        done = self.begin(work, is_exclusive=is_exclusive)
+        try:
+            return await outcome(done)
+        except CANCELLED:
+            self._canceled.add(done)
+            done.add_done_callback(self._canceled.discard)
+            raise
+
+    def has_canceled_step(self) -> bool:
+        """Return whether the task of an unfinished step has been canceled. Any thread may call this."""
+        return bool(self._canceled)
 
     def begin(self, work: Callable[[], T], *, is_exclusive: bool = False) -> "Future[T]":
         """Begin `work` after the earlier steps, without waiting for its result."""
@@ -159,10 +170,17 @@ class Steps:
         with contextlib.suppress(ClosedError):
             self.begin(work, is_exclusive=True)
 
-    async def take(self, take: Callable[[float | None], T], timeout: float | None, put_back: Callable[[], object]) -> T:
+    async def take(
+        self,
+        take: Callable[[float | None], T],
+        timeout: float | None,
+        put_back: Callable[[], object],
+        check_open: Callable[[], None],
+    ) -> T:
         """Return what a step takes; wait in the loop while there is nothing. `take` is given the seconds that are left.
 
-        If the task is canceled, `put_back` runs next, because no task received the step's result.
+        If the task is canceled, `put_back` runs next, because no task received the step's result. `check_open` is
+        called before each step, which would otherwise wait until another task's `close` has finished.
         """
         deadline = Deadline(timeout)
         callback = self._current_callback()
@@ -171,6 +189,7 @@ class Steps:
         with one_task:
             while True:
                 self._context.check_open()
+                check_open()
                 try:
                     return await self.do(functools.partial(take, deadline.timeout()), is_exclusive=True)
                 except CANCELLED:

@@ -244,6 +244,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             member = self._checked_member()
             self._interrupt()
             self._store_position(confirms=False)
+            self._sends.is_leaving = True  # `on_revoked` may commit
             on_revoked, self._on_revoked = self._on_revoked, None  # it may call `close` too
             try:
                 if self._in_doubt is None:

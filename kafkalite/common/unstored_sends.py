@@ -27,6 +27,7 @@ from kafkalite.common import calls
 from kafkalite.errors import DeliveryError, KafkaliteError, KafkaTimeoutError
 from kafkalite.log import rarely
 from kafkalite.model import Record
+from kafkalite.noop import never
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.member_file import NO_POSITIONS, MemberFile
@@ -140,6 +141,9 @@ class SendBarrier:
         """Whether a failed send has appeared or changed since the last `check`."""
         self.is_exit_clean = False
         """Whether the member's block has ended without an exception. A plain `close()` cannot tell."""
+        self.is_leaving = False
+        self.is_call_canceled: Callable[[], bool] = never
+        """With asyncio: returns whether the task that made the running call has been canceled."""
         self._owner = owner
         self._sends: OrderedDict[Send, tuple[int, bytes]] = OrderedDict()
         """The unstored and failed sends, oldest first: each one's number, and the positions when it was opened."""
@@ -152,6 +156,7 @@ class SendBarrier:
         if wake is not None:
             self._wake = weakref.WeakMethod(wake)
         self.is_exit_clean = False
+        self.is_leaving = False
         self._error = None
         self._forget(list(self._sends))  # those of an earlier membership
 
@@ -230,9 +235,18 @@ class SendBarrier:
         self.needs_check = False
         if not self.failed:
             return
-        if self._error is None:
-            self._forget([send for send in list(self.failed) if send.is_error_taken()])
+
+        # In this order: an error that cancels the member's task counts as taken only after the cancellation.
+        taken = [send for send in list(self.failed) if send.is_error_taken()]
+        if self._error is None and self._is_program_continuing():
+            self._forget(taken)
         self._raise_ignored_failures()
+
+    def _is_program_continuing(self) -> bool:
+        """Return False if the running call may be part of a shutdown that a failed send has caused."""
+        if self.is_leaving:
+            return self.is_exit_clean
+        return not self.is_call_canceled()
 
     def forget_failures_after(self, number: int) -> None:
         """Forget the failures of the sends after this one, because the work that made them has failed as a whole."""
@@ -286,6 +300,11 @@ class SendBarrier:
 
         self.check()
         while untaken := [send for send in sends if send in self.failed]:
+            if not self._is_program_continuing():
+                raise DeliveryError(
+                    f"the progress of {self._owner} was not stored, because it is stopping after a failed send to "
+                    f"{untaken[0].destination}: restart the consumer, which then gets those records again"
+                )
             if deadline.passed():
                 raise self._timeout_error(untaken[0])
             clock.sleep(POLL_SECONDS)

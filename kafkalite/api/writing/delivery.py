@@ -29,7 +29,7 @@ T = TypeVar("T")
 NO_OFFSET: Final = -1
 NOT_QUEUED: Final = -1
 
-is_in_callback: Final = ContextVar("kafkalite.is_in_callback", default=False)
+_is_in_callback: Final = ContextVar("kafkalite.is_in_callback", default=False)
 """Whether a delivery's callback is running."""
 
 
@@ -40,6 +40,7 @@ class Pending(Protocol):
     def is_done(self) -> bool: ...
     def wait(self, deadline: Deadline) -> None: ...
     def error_of(self, token: Any) -> BaseException | None: ...
+    def take_error(self, token: Any) -> None: ...
     def outcome_of(self, token: Any) -> Any: ...
     def when_done(self, call: Callable[[], None]) -> None: ...
     def call_back(self, call: Callable[[], None]) -> None: ...
@@ -106,7 +107,11 @@ class Delivery(Generic[T], metaclass=AnswersHabits):
                     f"the record was not committed within {timeout} s, and may still be: allow more time, or check why "
                     "the store is slow"
                 )
-        return pending.error_of(self._token)
+
+        error = pending.error_of(self._token)
+        if error is not None and not _is_in_callback.get():  # a callback usually just logs the error
+            pending.take_error(self._token)
+        return error
 
     def result(self, timeout: float | None = None) -> T:
         """Commit the record's batch now, and wait for the outcome.
@@ -143,13 +148,13 @@ class Delivery(Generic[T], metaclass=AnswersHabits):
         """
 
         def call() -> None:
-            outer = is_in_callback.set(True)
+            outer = _is_in_callback.set(True)
             try:
                 fn(self)
             except Exception:  # noqa: BLE001  (a user's callback may raise anything; the others still run)
                 rarely.exception("a delivery's callback failed")
             finally:
-                is_in_callback.reset(outer)
+                _is_in_callback.reset(outer)
 
         self._pending.call_back(call)
 
@@ -281,8 +286,13 @@ class PendingBatch:
 
     def error_of(self, token: object) -> BaseException | None:
         if self.error is not None:
-            self._report([self.index_of(token)])
+            self._reported.add(self.index_of(token))
         return self.error
+
+    def take_error(self, token: object) -> None:
+        """Record that the program has a record's error, so that its groups may continue."""
+        if self.send is not None and self.error is not None:
+            self.send.take_errors([self.index_of(token)])
 
     def outcome_of(self, token: object) -> RecordMetadata:
         index = self.index_of(token)
@@ -327,12 +337,7 @@ class PendingBatch:
 
     def mark_reported(self) -> None:
         """Record that the user has seen the failure of all records."""
-        self._report(range(self.count))
-
-    def _report(self, indexes: Sequence[int]) -> None:
-        self._reported.update(indexes)
-        if self.send is not None and not is_in_callback.get():  # a callback usually just logs the error
-            self.send.take_errors(indexes)
+        self._reported.update(range(self.count))
 
     def is_reported(self) -> bool:
         """Whether the user has seen the failure of every record."""
@@ -447,6 +452,11 @@ class PendingGroup:
         for batch in failed:
             batch.mark_reported()
         return failed[0].error if failed else None
+
+    def take_error(self, _token: None) -> None:
+        for batch in self._batches:
+            if batch.send is not None and batch.error is not None:
+                batch.send.take_errors(range(batch.count))
 
     def outcome_of(self, _token: None) -> OffsetRanges:
         """Return the offsets from the first record to the last, by partition."""

@@ -360,3 +360,13 @@ def test_another_threads_failure_does_not_stop_the_group(
         assert other_thread.submit(take_error).exception() is not None
 
     assert stage.committed() == len(INPUT)
+
+
+@everywhere
+@blocking_only("the callback is a plain function")
+def test_a_commit_in_on_revoked_keeps_the_input_of_the_error_that_ends_the_block(stage: Stage) -> None:
+    with suppress(UnknownTopicError), stage.member(on_revoked=lambda group, _: group.commit()) as group:
+        next(iter(group))
+        stage.failing_send().result()
+
+    assert stage.input_after_restart() == INPUT
