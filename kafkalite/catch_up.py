@@ -10,19 +10,24 @@ in favor of one after the reader's end, and the reader would see neither.
 A reader that finds offsets without records therefore asks where the replacements of removed records end
 (`Topics.replacement_ends`), and moves its own end there. The additional offsets are a new *lap*, in which it can be
 overtaken again. Plain reads, both kinds of group and worker pools all keep their ends in `MovingEnds`.
+
+The gaps of other topics are usually transaction markers. But the cleanup policy may change during a read, so a reader
+asks about them once, at its end.
 """
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from functools import partial
+from heapq import heappop, heappush
 from typing import Final, TypeVar
 
-from kafkalite.backend import Fetched, Range, Reader, Source, Topics
+from kafkalite.backend import Backend, Fetched, Range, Reader, Source, Topics
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import INT64_MAX
-from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
+from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError, UnsupportedError
 from kafkalite.model import TopicPartition
+from kafkalite.system.wakeup import Wait
 
 T = TypeVar("T")
 P = TypeVar("P")
@@ -40,6 +45,8 @@ class MovingEnds(dict[P, int]):
         self._topics = topics
         self._laps = Counter[P]()
         self._lap_starts: dict[P, int] = {}
+        self._unchecked: dict[P, int] = {}
+        """The first gap of each partition whose topic did not seem to be compacted."""
 
     def extend(self, positions: Mapping[P, int], partitions: Mapping[P, tuple[TopicState, int]]) -> bool:
         """Move the ends past the replacements of the records that were removed at these positions or later.
@@ -49,22 +56,43 @@ class MovingEnds(dict[P, int]):
         Raises:
             OffsetOutOfRangeError: A partition needs more than `MAX_LAPS`.
         """
+        compacted = {}
+        for key, position in positions.items():
+            topic, _ = partitions[key]
+            if topic.was_compacted:
+                compacted[key] = position
+            elif position < self.get(key, 0):
+                self._unchecked.setdefault(key, position)
+        return self._extend(compacted, partitions)
+
+    def extend_at_end(self, positions: Mapping[P, int], partitions: Mapping[P, tuple[TopicState, int]]) -> bool:
+        """Like `extend`, for a reader that has reached its ends. This also checks for changed cleanup policies."""
+        gaps = {key: position for key, position in self._unchecked.items() if key in partitions}
+        has_moved = self._extend({**positions, **gaps}, partitions)
+        self._unchecked.clear()
+        return has_moved
+
+    def required_ends(self, positions: Mapping[P, int], partitions: Mapping[P, tuple[TopicState, int]]) -> dict[P, int]:
+        """Return the ends that would have to move for a reader at these positions."""
         keys_by_topic = defaultdict[TopicState, dict[int, P]](dict)
         for key, position in positions.items():
-            topic, number = partitions[key]
-            if topic.is_compacted and position < self.get(key, 0):
+            if position < self.get(key, 0):
+                topic, number = partitions[key]
                 keys_by_topic[topic][number] = key
 
-        has_moved = False
+        required = {}
         for topic, keys in keys_by_topic.items():
-            starts = {number: positions[key] for number, key in keys.items()}
-            with suppress(UnknownTopicError):  # nothing is left to read
-                ends = self._topics.replacement_ends(topic, starts)
-                for number, key in keys.items():
-                    if ends.get(number, 0) > self[key]:
-                        self._move(key, TopicPartition(topic.name, number), positions[key], ends[number])
-                        has_moved = True
-        return has_moved
+            ranges = [Range(number, positions[key], self[key]) for number, key in keys.items()]
+            for number, end in _later_ends(self._topics, topic, ranges).items():
+                required[keys[number]] = end
+        return required
+
+    def _extend(self, positions: Mapping[P, int], partitions: Mapping[P, tuple[TopicState, int]]) -> bool:
+        required = self.required_ends(positions, partitions)
+        for key, end in required.items():
+            topic, number = partitions[key]
+            self._move(key, TopicPartition(topic.name, number), positions[key], end)
+        return bool(required)
 
     def _move(self, key: P, name: TopicPartition, position: int, end: int) -> None:
         if position >= self._lap_starts.get(key, 0):
@@ -80,6 +108,22 @@ class MovingEnds(dict[P, int]):
             )
 
 
+def _later_ends(topics: Topics, topic: TopicState, ranges: Sequence[Range]) -> dict[int, int]:
+    """Return, by partition, where the replacements of a range's removed records end, if that is after the range."""
+    try:
+        ends = topics.replacement_ends(topic, {number: start for number, start, _ in ranges})
+        later = {number: ends[number] for number, _, end in ranges if end is not None and ends.get(number, 0) > end}
+        if later and not topic.was_compacted and not topics.current(topic).was_compacted:
+            return {}  # a replica takes any batch that the cleaner has moved for a compacted one
+    except UnknownTopicError:  # nothing is left to read
+        return {}
+    except UnsupportedError:  # an older server
+        if topic.was_compacted:
+            raise
+        return {}
+    return later
+
+
 def has_gaps(position: int, offsets: Sequence[int]) -> bool:
     """Return whether an offset is missing between a position and the last of the records that were read from there."""
     return position + len(offsets) <= offsets[-1]
@@ -89,10 +133,16 @@ class CatchUpReader:
     """A `Reader` that returns the records of `reader`, and then continues where compaction has overtaken it.
 
     `sources` has the ranges whose ends may move. `open_reader` returns a reader that does not follow its sources.
+    `max_records` limits the records of each partition.
     """
 
     def __init__(
-        self, topics: Topics, reader: Reader, sources: Sequence[Source], open_reader: Callable[[list[Source]], Reader]
+        self,
+        topics: Topics,
+        reader: Reader,
+        sources: Sequence[Source],
+        open_reader: Callable[[list[Source]], Reader],
+        max_records: int = INT64_MAX,
     ) -> None:
         self._reader: Reader | None = reader
         self._open_reader = open_reader
@@ -113,6 +163,7 @@ class CatchUpReader:
                     self._positions[key] = start
                     self._ends[key] = end
         self._original_ends = dict(self._ends)
+        self._records_left = dict.fromkeys(self._ends, max_records)
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         """Return the next records, passed through `decode`."""
@@ -167,6 +218,9 @@ class CatchUpReader:
         offsets = fetched.columns.offsets
         if key in self._positions and has_gaps(self._positions[key], offsets):
             self._ends.extend({key: self._positions[key]}, self._partitions)
+        if key in self._positions and len(offsets) >= self._records_left[key]:
+            last_allowed = offsets[self._records_left[key] - 1]
+            self._ends[key] = min(self._ends[key], last_allowed + 1)
 
         end = self._ends.get(key, INT64_MAX)
         return fetched if offsets[-1] < end else fetched.part(0, bisect_left(offsets, end))
@@ -175,6 +229,7 @@ class CatchUpReader:
         key = fetched.source.topic.name, fetched.partition
         if key in self._positions:
             self._positions[key] = fetched.columns.offsets[-1] + 1
+            self._records_left[key] -= len(fetched.columns.offsets)
             if self._positions[key] >= self._ends[key]:
                 del self._positions[key]
         if self._is_catching_up and not self._positions:
@@ -182,34 +237,124 @@ class CatchUpReader:
         self._fetched = None
 
 
+class PolicyChangeReader:
+    """A `Reader` that returns the records of `reader`, and catches up on the topics that became compacted meanwhile.
+
+    Nearly every read has one, so it does as little as possible before the end.
+    """
+
+    __slots__ = ("_backend", "_reader", "_record_count", "_sources", "_wait")
+
+    def __init__(self, backend: Backend, reader: Reader, sources: Sequence[Source], wait: Wait | None) -> None:
+        self._backend = backend
+        self._reader = reader
+        self._sources = sources
+        self._wait = wait
+        self._record_count = 0
+        """How many records of `sources` were returned. Only counted on a connection."""
+
+    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        """Return the next records, passed through `decode`."""
+        try:
+            return self._reader.take(partial(self._count, decode) if self._backend.is_remote else decode, timeout)
+        except StopIteration:
+            if not self._may_be_overtaken() or not self._open_overtaken():
+                raise
+        return self._reader.take(decode, timeout)
+
+    def _count(self, decode: Callable[[Fetched], T], fetched: Fetched) -> T:
+        decoded = decode(fetched)
+        if any(source.topic is fetched.source.topic for source in self._sources):
+            self._record_count += len(fetched.columns.offsets)
+        return decoded
+
+    def _may_be_overtaken(self) -> bool:
+        if self._backend.is_remote:
+            sizes = (max(0, end - start) for source in self._sources for _, start, end in source.ranges if end)
+            return self._record_count < sum(sizes)
+
+        # A local reader refreshes the topic's state with each lookup.
+        for source in self._sources:  # noqa: SIM110  (faster than `any`)
+            if source.topic.was_compacted:
+                return True
+        return False
+
+    def _open_overtaken(self) -> bool:
+        """Continue with the offsets between the ends and the replacements. Return whether there are any."""
+        topics = self._backend.topics
+        overtaken = []
+        for source in self._sources:
+            later = _later_ends(topics, source.topic, source.ranges)
+            ranges = [Range(number, end, later[number]) for number, _, end in source.ranges if end and number in later]
+            if ranges:
+                overtaken.append(source._replace(ranges=ranges))
+
+        if overtaken:
+            open_reader = partial(self._backend.reader, follow=False, wait=self._wait)
+            self._reader = CatchUpReader(topics, open_reader(overtaken), overtaken, open_reader)
+        self._sources = ()
+        return bool(overtaken)
+
+
 class GroupLaps:
     """The ends of a read that several members share.
 
-    None of them sees all offsets, so only the end of a lap shows whether compaction has overtaken the group.
+    None of them sees all offsets, so only the end of a lap shows whether compaction has overtaken the group. Until
+    then, this collects the offsets whose removal does not matter any more.
+
+    `progress` returns the group's first unfinished offsets.
     """
 
-    def __init__(self, topics: Topics, ends: Mapping[TopicPartition, int]) -> None:
+    def __init__(
+        self,
+        topics: Topics,
+        states: Sequence[TopicState],
+        ends: Mapping[TopicPartition, int],
+        progress: Callable[[], Mapping[TopicPartition, int]],
+    ) -> None:
         self.ends = MovingEnds(topics, ends)
-        self._partitions: dict[TopicPartition, tuple[TopicState, int]] = {}
-        self._positions: dict[TopicPartition, int] = {}
-        """In each compacted partition, the offset before which no record was missed."""
+        self.compacted_topics = frozenset(topic.name for topic in states if topic.is_compacted)
+        self._progress = progress
+        states_by_name = {topic.name: topic for topic in states}
+        self._partitions = {name: (states_by_name[name.topic], name.partition) for name in ends}
 
-    def watch(self, topic: TopicState, partition: int, start: int) -> None:
-        """Add a partition of a compacted topic, with the group's first unfinished offset."""
-        name = TopicPartition(topic.name, partition)
-        self._partitions[name] = topic, partition
-        self._positions[name] = start
+        starts = progress() if self.compacted_topics else {}
+        self._positions = {name: starts.get(name, 0) for name in ends}
+        """In each partition, the offset before which no record was missed."""
+        self._runs = defaultdict[TopicPartition, list[tuple[int, int]]](list)
+        """Heaps of the starts and ends of the runs after those positions."""
 
     def record_delivery(self, topic: str, partition: int, offset: int) -> None:
         """Record that a record was delivered, so that its removal does not cause another lap."""
-        if self._positions:
+        if topic in self.compacted_topics:
             name = TopicPartition(topic, partition)
             if self._positions.get(name) == offset:
                 self._positions[name] = offset + 1
 
+    def record_run(self, name: TopicPartition, start: int, end: int) -> None:
+        """Record that no record was missed between two offsets. Runs may be recorded in any order."""
+        if name not in self._positions:
+            return
+        runs = self._runs[name]
+        heappush(runs, (start, end))
+        while runs and runs[0][0] <= self._positions[name]:
+            _, run_end = heappop(runs)
+            self._positions[name] = max(self._positions[name], min(run_end, self.ends[name]))
+
+    def pass_gaps(self) -> None:
+        """Move past the gaps that the group has passed without being overtaken."""
+        if not any(self._runs.values()):
+            return
+        progress = self._progress()  # first, so that the check covers every removal that the group has met
+        overtaken = self.ends.required_ends(self._positions, self._partitions)
+        for name, offset in progress.items():
+            if name not in overtaken:
+                self.record_run(name, 0, offset)
+
     def begin_next(self) -> bool:
         """Move the ends if the group was overtaken, and return whether it was. Call this when it has reached them."""
-        reached = {name: self.ends.get(name, 0) for name in self._positions}
-        is_overtaken = self.ends.extend(self._positions, self._partitions)
+        reached = dict(self.ends)
+        is_overtaken = self.ends.extend_at_end(self._positions, self._partitions)
         self._positions = reached
+        self._runs.clear()
         return is_overtaken

@@ -392,7 +392,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Canceling a task that is waiting on the iterator does not skip any record.
 
         Args:
-            n: The maximum number of records per partition.
+            n: The maximum number of records per partition. If compaction replaces unread ones, the read continues
+                toward their replacements, up to this number.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
                 partitions backward until it has found them. Omit it for any key.
 

@@ -484,7 +484,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             if member.wait(ends, deadline):
                 continue
             self._sends.check()  # at the end, the member has flushed the last sends
-            if ends is None or deadline.passed() or not ends.extend(member.positions, member.owned):
+            if ends is None or deadline.passed() or not ends.extend_at_end(member.positions, member.owned):
                 return None
 
     def _sleep(self, seconds: float) -> None:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend import Backend, Range, Reader, Source, Topics
-from kafkalite.catch_up import CatchUpReader
+from kafkalite.catch_up import CatchUpReader, PolicyChangeReader
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
 from kafkalite.model import EPOCH, Position, Until
@@ -29,9 +29,17 @@ def open_reader(backend: Backend, sources: Sequence[Source], until: Until, wait:
 def catching_up(backend: Backend, reader: Reader, sources: Sequence[Source], wait: Wait | None) -> Reader:
     """Make a reader of these sources pass their ends if compaction overtakes it."""
     compacted = [source for source in sources if source.topic.is_compacted]
-    if not compacted:
+    if compacted:
+        reader = CatchUpReader(backend.topics, reader, compacted, partial(backend.reader, follow=False, wait=wait))
+        sources = [source for source in sources if source not in compacted]
+    return PolicyChangeReader(backend, reader, sources, wait) if sources else reader
+
+
+def catching_up_tail(backend: Backend, reader: Reader, source: Source, count: int, wait: Wait | None) -> Reader:
+    """Like `catching_up`, but return at most `count` records of each partition."""
+    if not source.topic.is_compacted:
         return reader
-    return CatchUpReader(backend.topics, reader, compacted, partial(backend.reader, follow=False, wait=wait))
+    return CatchUpReader(backend.topics, reader, [source], partial(backend.reader, follow=False, wait=wait), count)
 
 
 def tail_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> dict[int, Range]:

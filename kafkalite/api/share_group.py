@@ -198,15 +198,14 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
 
     def _laps(self, member: ShareMember) -> GroupLaps:
         """Return the current ends of the group's partitions, and watch those that compaction may move."""
+
+        def start_offsets() -> dict[TopicPartition, int]:
+            return {TopicPartition(row["topic"], row["partition"]): row["start offset"] for row in member.describe()}
+
         topics = self._backend.topics
-        laps = GroupLaps(topics, member.end_offsets())
+        ends = member.end_offsets()
         states = [topics.recent(source.topic) for source in self._config.sources]
-        compacted = {topic.name: topic for topic in states if topic.is_compacted}
-        if compacted:
-            for partition in member.describe():
-                if topic := compacted.get(partition["topic"]):
-                    laps.watch(topic, partition["partition"], partition["start offset"])
-        return laps
+        return GroupLaps(topics, states, ends, start_offsets)
 
     @lifecycle.resumable
     def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:

@@ -21,7 +21,14 @@ from kafkalite.api.following import Follower
 from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.history import KeyReader
-from kafkalite.api.positions import catching_up, open_reader, resolve_range, tail_offsets, timestamp_of
+from kafkalite.api.positions import (
+    catching_up,
+    catching_up_tail,
+    open_reader,
+    resolve_range,
+    tail_offsets,
+    timestamp_of,
+)
 from kafkalite.api.writing.delays import cancellation, due_time, scheduled_records
 from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
 from kafkalite.backend import Backend, Commit, KeyRange, Range, Reader, Source
@@ -674,13 +681,15 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         route = self._encoder.partition_of if partition is None else None
         return Follower(self._handle, source, wait, history, route) if until is None else history
 
-    def _history_to_end(self, history: KeyReader, wait: Wait | None) -> Reader:
+    def _history_to_end(self, history: KeyReader, wait: Wait | None, count: int | None = None) -> Reader:
         """Return a reader of a key's history that compaction cannot cut short between two pages."""
         page = history.page
         if page.start >= page.end:
             return history
         start = page.records[0].columns.offsets[0] if page.records else page.start
         source = self._topic_source._replace(ranges=[Range(page.partition, start, page.end)], only_key=history.key)
+        if count is not None:
+            return catching_up_tail(self._backend, history, source, count, wait)
         return catching_up(self._backend, history, [source], wait)
 
     def _history(self, key: K, start: int | None, last: int | None = None) -> KeyReader | None:
@@ -734,7 +743,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         """Read the last records of each partition, or of one key.
 
         Args:
-            n: The maximum number of records per partition.
+            n: The maximum number of records per partition. If compaction replaces unread ones, the read continues
+                toward their replacements, up to this number.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
                 partitions backward until it has found them. Omit it for any key.
 
@@ -750,11 +760,13 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
     def _tail_reader(self, n: int, key: K | None, wait: Wait | None = None) -> Reader:
         if key is not None and not self._state.settings["key_index"]:
             self._current_state()
-        if key is not None and (found := self._history(key, None, n)):
-            return found
+        if key is not None and (history := self._history(key, None, n)):
+            return self._history_to_end(history, wait, n) if n else history
         source = self._topic_source._replace(only_key=None if key is None else self._encoder.raw_key(key))
         ranges = tail_offsets(self._backend, source, dict.fromkeys(range(self.partition_count), n))
-        return self._backend.reader([source._replace(ranges=list(ranges.values()))], follow=False, wait=wait)
+        source = source._replace(ranges=list(ranges.values()))
+        reader = self._backend.reader([source], follow=False, wait=wait)
+        return catching_up_tail(self._backend, reader, source, n, wait)
 
     def beginning_offsets(self) -> dict[int, int]:
         """Look up where each partition starts.

@@ -71,7 +71,7 @@ class TopicState:
     __slots__ = (
         "__weakref__", "added_start_offset", "created_ms", "earlier_end_offsets", "epoch", "extents",
         "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "max_future_ms", "max_record_bytes", "name",
-        "overrides", "settings", "topic_id",
+        "overrides", "settings", "topic_id", "was_compacted",
     )  # fmt: skip
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
@@ -79,6 +79,8 @@ class TopicState:
         self.topic_id: bytes = value["id"]
         self.created_ms: int = value["created_ms"]
         self.epoch = epoch
+        self.was_compacted = False
+        """Whether `is_compacted` is true, or ever was in this object. A read can outlast a change of the policy."""
         self.update(value)
 
     def update(self, value: Mapping[str, Any]) -> None:
@@ -96,6 +98,7 @@ class TopicState:
         self.settings: dict[str, Any] = settings  # after the limits, which an encoder caches for these settings
         self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
+        self.was_compacted |= self.is_compacted
         self.log_ids = log_ids_of(self.extents)
 
     @property

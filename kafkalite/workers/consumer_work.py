@@ -123,7 +123,8 @@ class ConsumerWork:
                 member.paused.discard(partition)
 
     def close(self) -> None:
-        """Do nothing: the counters are current."""
+        """Report the last handled records."""
+        self._link.report_handled()
 
     def _release(self, callback: "Callback | None", group: Any, partitions: list[TopicPartition]) -> None:
         """Finish the in-flight records of partitions before another worker gets them, if that was not postponed."""
@@ -158,11 +159,25 @@ class ConsumerWork:
                 member.wait(self._ends, Deadline(0))  # fetches, and commits
                 self._next_fetch = Deadline(POLL_SECONDS)
             else:
+                link.report_handled()
                 due_ms = min(self._due_ms.values(), default=None)
                 next_retry = Deadline(None if due_ms is None else max(0, due_ms - clock.boot_ms()) / 1000)
-                if not member.wait(self._ends, next_retry) and not next_retry.passed() and self._is_group_done():
+                if member.wait(self._ends, next_retry) or next_retry.passed():
+                    continue
+                if self._is_group_done() and not self._begin_lap():
                     break
         return None
+
+    def _begin_lap(self) -> bool:
+        """Continue to later ends if compaction has overtaken the group. Return whether it has."""
+        ends = self._link.next_ends(self._job.ends)
+        if ends is None:
+            return False
+        self._job = self._job._replace(ends=ends)
+        self._limits = dict(ends)
+        self._ends = None
+        self._end_checks = 0
+        return True
 
     def _is_group_done(self) -> bool:
         """Return whether the group has finished all records before the pool's ends. If not, sleep briefly."""
@@ -267,6 +282,8 @@ class ConsumerWork:
 
     def accept(self, attempt: Attempt) -> None:
         """Confirm a record."""
+        if attempt.record.topic in self._job.compacted_topics:
+            self._link.record_handled(attempt.record)
         self._release_partition(self._taken.pop(attempt), is_finished=True)
 
     def put_back(self, attempt: Attempt) -> None:

@@ -220,18 +220,15 @@ def _laps(backend: Backend, group_id: str, names: Iterable[str]) -> GroupLaps:
         for number, (start, end) in backend.topics.bounds(topic, range(topic.partition_count)).items()
         if start < end
     }
-    laps = GroupLaps(backend.topics, ends)
 
-    compacted = {topic.name: topic for topic in topics if topic.is_compacted}
-    committed: dict[tuple[str, int], int | None] = {}
-    if compacted:
-        with suppress(GroupNotFoundError):
+    def committed_offsets() -> dict[TopicPartition, int]:
+        try:
             (group,) = backend.admin.groups([group_id])
-            committed = {(info.topic, info.partition): info.committed for info in group.partitions}
-    for name, number in ends:
-        if name in compacted:
-            laps.watch(compacted[name], number, committed.get((name, number)) or 0)
-    return laps
+        except GroupNotFoundError:
+            return {}
+        return {TopicPartition(info.topic, info.partition): info.committed or 0 for info in group.partitions}
+
+    return GroupLaps(backend.topics, topics, ends, committed_offsets)
 
 
 def _wait_for_due_records(backend: Backend, topics: Iterable[TopicState]) -> None:

@@ -4,12 +4,16 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from kafkalite.formats.records.checksum import hash64
+from kafkalite.model import Record, TopicPartition
 from kafkalite.system import signals
+from kafkalite.system.clock import Deadline
 from kafkalite.workers.messages import (
+    EndsRequest,
     Failed,
+    Handled,
     HistoryRequest,
     Joined,
     LogMessage,
@@ -22,6 +26,8 @@ if TYPE_CHECKING:
     from multiprocessing.connection import _ConnectionBase
 
 Pipe: TypeAlias = "_ConnectionBase[Any, Any]"
+REPORT_SECONDS: Final = 0.05
+"""How often a busy worker reports the records that it has handled."""
 
 
 def log_id_of(topic: str, partition: int, incarnation: bytes = b"") -> int:
@@ -42,6 +48,8 @@ class SupervisorLink:
         self._member_id = ""
         self._parent_id = signals.parent_id()
         self._log_ids: dict[tuple[str, int, bytes], int] = {}
+        self._handled: dict[TopicPartition, list[list[int]]] = {}
+        self._next_report = Deadline(0)
         threading.Thread(target=self._listen, name="kafkalite-worker-listens", daemon=True).start()
 
     def _listen(self) -> None:
@@ -119,8 +127,30 @@ class SupervisorLink:
             self.send(Reads(topic, partition, self._log_ids[key]))
         return self._log_ids[key]
 
-    def ask(self, request: HistoryRequest | TurnRequest) -> Any:
-        """Ask the supervisor for a `History` or a `Turn`. Returns None if it has exited."""
+    def record_handled(self, record: Record[Any, Any]) -> None:
+        """Add a record to the next `Handled` message."""
+        runs = self._handled.setdefault(TopicPartition(record.topic, record.partition), [])
+        if runs and runs[-1][1] == record.offset:
+            runs[-1][1] += 1
+        else:
+            runs.append([record.offset, record.offset + 1])
+        if self._next_report.passed():
+            self.report_handled()
+
+    def report_handled(self) -> None:
+        """Send the `Handled` message. One that is late or lost can only cause an unnecessary lap."""
+        if self._handled:
+            self.send(Handled(self._handled))
+            self._handled = {}
+            self._next_report = Deadline(REPORT_SECONDS)
+
+    def next_ends(self, reached: dict[TopicPartition, int] | None) -> dict[TopicPartition, int] | None:
+        """Return the ends of the next lap, or None if the group is finished."""
+        ends = self.ask(EndsRequest(reached)) if reached else None
+        return None if ends == reached else ends
+
+    def ask(self, request: HistoryRequest | TurnRequest | EndsRequest) -> Any:
+        """Return the supervisor's response to a request, or None if it has exited."""
         self.send(request)
         response = self._responses.get()
         if response is None:

@@ -91,7 +91,9 @@ class Job(NamedTuple):
     max_attempts: int
     handling: Handling
     ends: dict[TopicPartition, int] | None = None
-    """With until="end": the end offsets, when the pool's lap started, of the partitions that had records."""
+    """With until="end": the end offsets, in the pool's current lap, of the partitions that had records."""
+    compacted_topics: frozenset[str] = frozenset()
+    """With until="end": the topics whose handled records the worker reports."""
 
     def attempt_text(self, number: int) -> str:
         """Name an attempt for the log. The highest limit stands for none: such a handler applies its own."""
@@ -191,6 +193,18 @@ class Failed(NamedTuple):
 
 class Retired(NamedTuple):
     """The worker has reached `max_jobs` and left the group."""
+
+
+class Handled(NamedTuple):
+    """The worker has handled these runs of records, each with its start and end offset. Compaction may remove them."""
+
+    runs: dict[TopicPartition, list[list[int]]]
+
+
+class EndsRequest(NamedTuple):
+    """The group has reached these ends. The response has the pool's ends, which compaction may have moved."""
+
+    reached: dict[TopicPartition, int]
 
 
 class Ended(NamedTuple):

@@ -37,19 +37,22 @@ from typing import Any, Final, Literal
 from kafkalite.api.groups.subscription import CHOICES
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.api.topic import Topic
+from kafkalite.common import calls
 from kafkalite.common.backoff import Backoff
 from kafkalite.errors import ConfigError, KafkaliteError, WorkerError, text_of
 from kafkalite.log import RepeatedLog, log, log_text, printable
 from kafkalite.system import clock, descriptors, disk, greenlets, signals
 from kafkalite.system.reaper import Reaper
 from kafkalite.workers.arguments import MAX_WORKERS, WORKER_NAME, check_count, check_picklable, checked_handling
-from kafkalite.workers.groups import AnyGroup, PooledConsumerGroup, PooledShareGroup, recording_signals
+from kafkalite.workers.groups import CALL_SECONDS, AnyGroup, PooledConsumerGroup, PooledShareGroup, recording_signals
 from kafkalite.workers.messages import (
     CLAIMED,
     HOLDS,
     STARTED,
     Ended,
+    EndsRequest,
     Failed,
+    Handled,
     History,
     HistoryRequest,
     Imported,
@@ -158,6 +161,12 @@ class _Pool:
 
     def __post_init__(self) -> None:
         self._job = self._group.job
+        self._laps = self._group.laps
+        if self._laps is not None:
+            self._job = self._job._replace(ends=dict(self._laps.ends), compacted_topics=self._laps.compacted_topics)
+        self._pass_gaps_at = 0.0
+        self._ends_requests: list[tuple[Any, EndsRequest]] = []
+        """The unanswered ones, each with its worker's pipe."""
         self._until_at = 0.0
         self._watch_at = 0.0
         self._renew_at = 0.0
@@ -174,7 +183,7 @@ class _Pool:
         self._is_stopping = False
         self._is_importable = False
         """Whether any worker has imported the main module."""
-        self._failure: WorkerError | None = None
+        self._failure: KafkaliteError | None = None
         self._has_reached_end = False
         self._has_joined = False
         """Whether any worker has joined the group. After that, a service outlasts an outage of its server."""
@@ -184,10 +193,8 @@ class _Pool:
         """Run until all workers have exited."""
         try:
             with recording_signals(self._signals):
-                self._run_lap()
-                while self._is_overtaken():
-                    _log.info("compaction has replaced records: restarting the workers to process the replacements")
-                    self._run_lap()
+                while not all(slot.has_ended and slot.process is None for slot in self._slots):
+                    self._round()
         finally:
             self._kill()
             self._reaper.close()
@@ -199,20 +206,6 @@ class _Pool:
             _log.warning("stopped before the end: records may be left")
             raise _interruption(self._signals[0])
         return self.status()
-
-    def _run_lap(self) -> None:
-        """Start the workers with the current ends, and supervise them until all have exited."""
-        if self._group.laps is not None:
-            self._job = self._job._replace(ends=dict(self._group.laps.ends))
-        self._has_reached_end = False
-        for slot in self._slots:
-            slot.has_ended = False
-        while not all(slot.has_ended and slot.process is None for slot in self._slots):
-            self._round()
-
-    def _is_overtaken(self) -> bool:
-        laps = self._group.laps
-        return laps is not None and not self._is_stopping and laps.begin_next()
 
     def status(self) -> PoolStatus:
         """Return the pool's current state."""
@@ -248,8 +241,14 @@ class _Pool:
             if has_events or (slot.process is not None and not slot.process.is_alive()):  # its child may hold the pipes
                 self._poll(slot)
             self._check_time(slot)
+        while self._ends_requests:
+            self._send_ends(*self._ends_requests.pop())
         if now >= self._renew_at:
             self._renew()
+        if self._laps is not None and now >= self._pass_gaps_at:
+            with suppress(KafkaliteError):  # the end of the lap checks these offsets instead
+                calls.within(clock.Deadline(CALL_SECONDS), self._laps.pass_gaps)
+            self._pass_gaps_at = clock.monotonic() + TICK_SECONDS
         self._check_until()
         if self._watch is not None and now >= self._watch_at:
             self._watch_at = now + self._watch_seconds
@@ -369,8 +368,35 @@ class _Pool:
                 self._fail(text, place, lines)
             case Retired():
                 slot.is_retired = True
+            case Handled():
+                self._record_handled(message)
+            case EndsRequest():
+                self._ends_requests.append((slot.connection, message))
             case Ended():
                 slot.has_ended = self._has_reached_end = True
+
+    def _record_handled(self, message: Handled) -> None:
+        assert self._laps is not None
+        for name, runs in message.runs.items():
+            for start, end in runs:
+                self._laps.record_run(name, start, end)
+
+    def _send_ends(self, connection: Any, request: EndsRequest) -> None:
+        """Tell a worker where the pool ends. The first request of a lap checks whether another lap is necessary."""
+        assert self._laps is not None
+        for slot in self._slots:
+            self._poll(slot)  # for the last `Handled` messages
+
+        if request.reached == self._job.ends and not self._is_stopping:
+            try:
+                self._laps.begin_next()
+            except KafkaliteError as error:
+                self._failure = error
+                self._stop()
+            self._job = self._job._replace(ends=dict(self._laps.ends))
+
+        with suppress(OSError):  # the worker has exited in the meantime
+            connection.send(self._job.ends)
 
     def _respond(self, slot: Slot, request: HistoryRequest | TurnRequest, response: Callable[[], object]) -> None:
         """Answer a question about a record, after counting the deaths of workers that have just happened."""

@@ -78,7 +78,10 @@ class ShareWork:
         if self.has_dead_letter:
             self._link.words[LETTERS] = self._letters_before + self.group.archived_count
 
-    close = maintain
+    def close(self) -> None:
+        """Publish the last counts, and report the last handled records."""
+        self.maintain()
+        self._link.report_handled()
 
     def take(self, free: int, *, may_wait: bool) -> Attempt | None:
         """Return the next record. With concurrency, acquire only as many as there are `free` seats."""
@@ -90,9 +93,12 @@ class ShareWork:
                 count = free if self._job.handling.concurrency > 1 else acquisitions.next_count()
                 try:
                     if not self._fetch(count, may_wait=may_wait):
-                        if not may_wait or self._link.is_stopping or self._is_finished():
+                        if not may_wait or self._link.is_stopping:
                             break
-                        clock.sleep(TOPIC_SECONDS)
+                        if not self._is_finished():
+                            clock.sleep(TOPIC_SECONDS)
+                        elif not self._begin_lap():
+                            break
                 except UnknownTopicError as error:
                     self._link.log(logging.WARNING, f"leaving the group: {error}")
                     self._link.stop()
@@ -105,6 +111,7 @@ class ShareWork:
 
     def _fetch(self, count: int, *, may_wait: bool) -> bool:
         """Write the acknowledgements and acquire records, as `recall` requires."""
+        self._link.report_handled()
         words = self._link.words
         with self._worker.between_tasks():
             self._recalls = words[RECALLS]
@@ -120,6 +127,14 @@ class ShareWork:
             if before == self._ends:  # no new record has ended the wait
                 clock.sleep(HEAD_START.delay(1))
         return found
+
+    def _begin_lap(self) -> bool:
+        """Continue to later ends if compaction has overtaken the group. Return whether it has."""
+        ends = self._link.next_ends(self._job.ends)
+        if ends is None:
+            return False
+        self._job = self._job._replace(ends=ends)
+        return True
 
     def _is_finished(self) -> bool:
         """Return whether no record is left before the ends. An iteration ends at a Kafka client's open transaction."""
@@ -150,6 +165,8 @@ class ShareWork:
 
     def accept(self, attempt: Attempt) -> None:
         """Accept a record."""
+        if attempt.record.topic in self._job.compacted_topics:
+            self._link.record_handled(attempt.record)
         self._acknowledge(attempt.record, AcknowledgeType.ACCEPT)
 
     def put_back(self, attempt: Attempt) -> None:

@@ -94,6 +94,66 @@ def test_an_overtaken_read_continues_to_the_replacements(store: Store, read: Rea
 
 @over(clusters=NO_CLEANER)
 @every_read
+@pytest.mark.parametrize(("before", "after"), [("delete", "compact"), ("compact", "delete")])
+def test_a_change_of_the_policy_hides_no_key(store: Store, read: Read, before: Any, after: Any) -> None:
+    topic = table(store)
+    topic.alter(cleanup_policy=before)
+
+    def compact_once() -> None:
+        topic.alter(cleanup_policy="compact")
+        replace(store, topic, [*KEYS[30:35], 1000])
+        topic.alter(cleanup_policy=after)
+
+    assert sorted(record.key for record in read(store, topic, compact_once)) == list(KEYS)
+
+
+@over(clusters=NO_CLEANER)
+@pytest.mark.parametrize("count", [0, 1, 25, 1000])
+def test_an_overtaken_tail_returns_as_many_records(store: Store, count: int) -> None:
+    topic = table(store)
+    records = topic.tail(count)
+
+    replace(store, topic, KEYS)
+
+    assert len(list(records)) == min(count, len(KEYS))
+
+
+@over(clusters=NO_CLEANER)
+@pytest.mark.parametrize("key_index", [False, True])
+def test_the_tail_of_a_key_does_not_end_at_an_outdated_value(store: Store, key_index: bool) -> None:
+    topic = table(store, key_index=key_index)
+    topic.append_many([b"outdated"] * 600 + [b"current"], keys=[7] * 601)
+    records = topic.tail(1000, key=7)
+
+    replace(store, topic, [7, 8])
+
+    *_, last = records
+    assert last.value in (b"current", b"new")
+
+
+@only(LOCAL[0])
+@pytest.mark.parametrize("is_overtaken", [False, True])
+@blocking_only("it uses the backend")
+def test_a_group_passes_a_gap_only_if_it_has_missed_nothing(store: Store, is_overtaken: bool) -> None:
+    topic = table(store)
+    replace(store, topic, [5])
+    name = kafkalite.TopicPartition("prices", 0)
+    progress = {name: 0}
+    topics = store._backend.topics
+    laps = catch_up.GroupLaps(topics, [topics.get("prices")], {name: 61}, progress.copy)
+
+    if is_overtaken:
+        replace(store, topic, [6])
+    laps.record_run(name, 7, 30)
+    progress[name] = 30
+    laps.pass_gaps()
+    replace(store, topic, [20])
+
+    assert laps.begin_next() == is_overtaken
+
+
+@over(clusters=NO_CLEANER)
+@every_read
 def test_a_read_that_has_lost_nothing_keeps_its_end(store: Store, read: Read) -> None:
     topic = table(store)
     write(topic, KEYS[30:], b"old")

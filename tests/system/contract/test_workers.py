@@ -2,6 +2,7 @@
 
 import threading
 import uuid
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -112,6 +113,21 @@ def test_an_overtaken_pool_handles_all_keys(
 
     monkeypatch.setattr(_Pool, "run", run_overtaken)
     getattr(store, kind)(name, topic).run(handlers.handle, workers=2, until="end")
+
+    assert handled() == keys
+    assert len({pid for _, _, pid in events()}) <= 2, "the workers were restarted"
+
+
+@only("file")
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_a_pool_that_rewrites_each_key_does_not_read_its_own_output(
+    store: kafkalite.Store, name: str, kind: str
+) -> None:
+    keys = [b"%02d" % number for number in range(10)]
+    topic = store.topic("prices", cleanup_policy="compact")
+    topic.append_many(keys, keys=keys)
+
+    getattr(store, kind)(name, topic).run(partial(handlers.rewrite, str(store.path)), until="end")
 
     assert handled() == keys
 

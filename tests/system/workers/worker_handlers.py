@@ -135,6 +135,16 @@ def wait_for_the_last(record: Any) -> None:
     note("handled", record)
 
 
+def rewrite(path: str, record: Any) -> None:
+    """Replace the record, and let compaction remove it."""
+    import kafkalite
+
+    with kafkalite.connect(path) as store:
+        store.topic(record.topic).append(b"new", key=record.key)
+        store.compact()
+    note("handled", record)
+
+
 def overtake_at_first(record: Any) -> None:
     """At the first record, retention removes the next ones, and their space is freed. The key is the store's path."""
     import kafkalite
