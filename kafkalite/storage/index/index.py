@@ -69,7 +69,7 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
 
-SCHEMA: Final = 12
+SCHEMA: Final = 13
 READER_SECONDS: Final = 1.0
 READER_CHECK_INTERVAL: Final = 64
 """Transactions between two checks of the readers. Until a check, a killed reader costs 30 KB a transaction."""
