@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 import dlt
+from dlt.common.destination.client import DestinationClientDwhConfiguration
 from dlt.destinations.impl.filesystem.filesystem import FilesystemClient
 from dlt.load.load import Load
 
@@ -64,7 +65,9 @@ def _lock_path(client: Any, subject: str) -> str:
         directory = Path(dlt.current.run_context().data_dir)
         location = str(client.config)
 
-    dataset = getattr(client.config, "dataset_name", None)
+    dataset = None
+    if isinstance(client.config, DestinationClientDwhConfiguration):
+        dataset = client.config.normalize_dataset_name(client.schema)  # "Shop" is stored as "shop"
     name = sha256(repr((location, dataset, subject)).encode()).hexdigest()[:32]
     return str(directory.absolute() / ".kafkalite-locks" / name)
 

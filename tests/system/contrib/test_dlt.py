@@ -501,6 +501,22 @@ def test_the_loads_of_one_folder_do_not_exclude_each_other(store: Store) -> None
 
 
 @pytest.mark.full
+def test_two_spellings_of_a_dataset_share_their_locks(store: Store) -> None:
+    store.topic("t", value=JSON).append_many([0, 1, 2])
+
+    def other_run() -> None:
+        lake("second").run(
+            source(store, "t", delete_incomplete=True), dataset_name="Shop", loader_file_format="parquet"
+        )
+
+    with overlapping(module.FilesystemClient, "complete_load", other_run) as errors:
+        run_export(store, "first")
+
+    assert "is running" in str(errors[0])
+    assert export(source(store, "t")) == [0, 1, 2]
+
+
+@pytest.mark.full
 def test_independent_exports_to_one_dataset_may_overlap(store: Store) -> None:
     for name in "tu":
         store.topic(name, value=JSON).append(name)
