@@ -9,7 +9,7 @@ A topic is a `TopicState` on both sides. On a Kafka cluster, the log id of a par
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from kafkalite.common.operation import Cancellation, Operation
 from kafkalite.common.topic_state import TopicState, matching
@@ -689,6 +689,7 @@ class Admin(Protocol):
     def clear_acls(self) -> None: ...
 
 
+@runtime_checkable
 class Backend(Protocol):
     """One handle on a store or a cluster. Threads may share it, and it works in a forked child."""
 

@@ -55,7 +55,7 @@ T = TypeVar("T")
 
 
 @accepts_numpy
-class Store(metaclass=AnswersHabits):
+class Store(metaclass=AnswersHabits, built_from=sync.Store):
     """An open store, returned by `kafkalite.aio.connect`. The tasks of one event loop at a time may share it.
 
     Closing it closes the producers, transactions and groups created from it, and waiting iterators raise `ClosedError`.

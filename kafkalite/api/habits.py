@@ -33,7 +33,8 @@ ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
         ("send", "produce"): "use topic.append(value), or producer.send(topic, value)",
     },
     "Producer": {
-        ("produce", "send_and_wait"): "use producer.send(topic, value, key=key)",
+        ("produce",): "use producer.send(topic, value, key=key)",
+        ("send_and_wait",): "use topic.append(value, key=key), which waits until the record is stored",
         ("poll",): "records are delivered in the background; use producer.flush() to wait for them",
         ("init_transactions", "begin_transaction"): "use producer.transaction() as a context manager",
     },
@@ -68,7 +69,8 @@ def missing_from_package(package: str, name: str) -> AttributeError | ImportErro
 class AnswersHabits(type):
     """The metaclass of the classes in `ADVICE`. Only a metaclass can hide the foreign names from `help`.
 
-    A class in `FACTORIES` also passes `built_from`: the type of a constructor argument that only its factory supplies.
+    `Store` and the classes in `FACTORIES` also pass `built_from`: the type of a constructor argument that only their
+    factory supplies.
     """
 
     def __new__(
@@ -102,12 +104,15 @@ class _ForeignName:
 
 
 def _refuse_direct_calls(initialize: Callable[..., None], class_name: str, built_from: type) -> Callable[..., None]:
+    if class_name in FACTORIES:
+        advice = f"call connect(), and then {FACTORIES[class_name]}"
+    else:
+        advice = "call kafkalite.connect(path), or kafkalite.aio.connect(path) for asyncio"
+
     @functools.wraps(initialize)
     def checked(self: object, /, *args: object, **kwargs: object) -> None:
-        if built_from not in map(type, args):
-            raise TypeError(
-                f"a {class_name} cannot be created directly: call connect(), and then {FACTORIES[class_name]}"
-            )
+        if not any(isinstance(argument, built_from) for argument in args):
+            raise TypeError(f"a {class_name} cannot be created directly: {advice}")
         initialize(self, *args, **kwargs)
 
     return checked

@@ -62,7 +62,7 @@ def given_store_settings(
 
 
 @lifecycle.guarded(exempt=("location", "admin"))
-class Store(metaclass=AnswersHabits):
+class Store(metaclass=AnswersHabits, built_from=Backend):
     """An open store, returned by `kafkalite.connect`. It is a context manager, and is thread-safe.
 
     Stores that a process opens at the same path share one engine. A store keeps working in a forked child, and can be

@@ -35,6 +35,13 @@ def test_calling_a_class_names_the_method_of_the_store(package: Any, class_name:
 
 
 @both_packages
+def test_calling_the_store_class_names_connect(package: Any) -> None:
+    for args, kwargs in [((), {}), (("shop.klite",), {}), ((), {"path": "shop.klite"})]:
+        with pytest.raises(TypeError, match=rf"{package.__name__}\.connect\("):
+            package.Store(*args, **kwargs)
+
+
+@both_packages
 def test_a_foreign_class_names_ours(package: Any) -> None:
     with pytest.raises(AttributeError, match=r"store\.producer\("):
         package.KafkaProducer()
@@ -52,6 +59,7 @@ def test_a_foreign_method_names_ours_and_is_not_listed(store: Store) -> None:
             (store, "execute", "store.sql"),
             (topic, "send", "topic.append"),
             (producer, "produce", "producer.send"),
+            (producer, "send_and_wait", "topic.append"),
             (store.consumer_group("billing", topic), "subscribe", "store.consumer_group"),
             (store.share_group("mailers", topic), "subscribe", "store.share_group"),
         ]:
