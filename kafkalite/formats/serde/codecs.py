@@ -7,6 +7,7 @@
 This module is imported when a typed serde is first used. It imports Pydantic only for a type that comes from Pydantic.
 """
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from enum import Enum
@@ -36,6 +37,7 @@ from kafkalite.formats.serde.hints import (
 from kafkalite.scalars import plain
 
 TYPE_FIELD: Final = "type"
+_NAME: Final = re.compile(r"(?![A-Z_]{2,}$)\w+(\[.*\])?")
 MIN_PYDANTIC: Final = (2, 11)
 """The first release that can read a field by its name and by its alias, whatever the model's configuration."""
 
@@ -279,6 +281,11 @@ def stored_name(tp: Any) -> str:
     return _chosen_name(tp) or str(class_of(tp).__name__)
 
 
+def is_class_name(tag: str) -> bool:
+    """Return whether a tag is reserved for classes: it is a capitalized name, but not a constant such as "BUY"."""
+    return tag.lstrip("_")[:1].isupper() and _NAME.fullmatch(tag) is not None
+
+
 def _chosen_name(tp: Any) -> str | None:
     """Return the `__stored_name__` of a class. A subclass is another kind of event, so it does not inherit it."""
     name = vars(generic_of(class_of(tp))).get("__stored_name__")
@@ -292,16 +299,40 @@ def _check_stored_names(tp: Any, union: TaggedUnion | None) -> None:
     classes = list(filter(is_typed_class, members(tp)))
     tagged_by_name = [member.tp for member in union.members if not member.is_declared] if union else []
     for cls in classes:
-        if _chosen_name(cls) and len(classes) > 1 and cls not in tagged_by_name:
+        name = _chosen_name(cls)
+        if name is None:
+            continue
+        if cls in tagged_by_name and not is_class_name(name):
+            raise TypeError(
+                f"{type_name(cls)}.__stored_name__ is {name!r}, which a reader of a single class would not recognize "
+                "as another class: use a capitalized name such as 'OrderPaid', or if no such reader remains, replace "
+                f"it with the field `type: Literal[{name!r}]`"
+            )
+        # With a discriminator in another field, the name still identifies the records from before that was added.
+        if len(classes) > 1 and declared_types(cls):
             raise TypeError(
                 f"{type_name(cls)} has its own discriminator, so __stored_name__ would be ignored: remove it, and keep "
                 "the old name in the Literal field or the Struct's tag"
             )
 
 
+def declared_types(tp: Any) -> tuple[Any, ...]:
+    """Return the values of a class's own `type` field, if that is a Literal or a Struct's tag."""
+    fields = json_fields(tp) or {}
+    return _tags(fields.get(TYPE_FIELD))
+
+
 def unknown_class_fix(tag: Any) -> str:
     """Return the advice for a record whose tag is the name of no class."""
-    return f"Read the topic as a union with that class, or if it was renamed, give it __stored_name__ = {tag!r:.100}"
+    return f"If it is a class, add it to a union, or if it was renamed, give it __stored_name__ = {tag!r:.100}"
+
+
+def unknown_type_fix(tag: Any) -> str:
+    """Return the advice for a union that meets an unknown `type`, which may also be an ordinary field."""
+    return (
+        f"{unknown_class_fix(tag)}. If `type` was a field of the topic's first class, keep that field, and give each "
+        "class a Literal field such as `kind`"
+    )
 
 
 def _union_metadata(tp: Any) -> list[Any]:
@@ -322,7 +353,7 @@ def _named_member(tp: Any, fields: Mapping[str, Any]) -> UnionMember:
     if TYPE_FIELD in fields:
         raise TypeError(
             f"{type_name(tp)} has its own field `type`, where the class name would be stored: make it a Literal, "
-            "rename it, or give each class another Literal field with its own value"
+            "or give each class another Literal field with its own value"
         )
     if is_typed_dict(class_of(tp)):
         raise TypeError(f"a {type_name(tp)} is a plain dict at run time: give it a Literal field named `type`")
@@ -361,7 +392,7 @@ def _union_codec(union: TaggedUnion, is_sorted: bool) -> Codec:
             problem = f"Invalid value {tag!r}, expected one of {list(by_tag)} - at `$.{field}`"
             if all(member.is_declared for member in union.members):
                 raise ValueError(problem)
-            raise ValueError(f"{problem}. {unknown_class_fix(tag)}")
+            raise ValueError(f"{problem}. {unknown_type_fix(tag)}")
         return by_tag[tag]
 
     def inherited(value: Any) -> tuple[Codec, bytes]:

@@ -6,9 +6,11 @@
 Such a topic has both kinds of records, and during a deploy it has both kinds of readers. `UntaggedReader` lets a union
 read the first kind, and `TaggedReader` lets a single class read the second. They inspect the classes only when they
 meet such a record.
+
+A tag has the same bytes as an ordinary first field named `type`. So a reader refuses an unknown `type` that has the
+form of a class name, and ignores any other, as in {"type":"click"}.
 """
 
-import re
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, Final, NamedTuple
@@ -23,8 +25,6 @@ TAG_START: Final = b'{"type":"'
 """How a union starts the record of a class that has no discriminator of its own."""
 _TAG_END: Final = TAG_START + b"\xff"
 """Sorts after every such record, because UTF-8 never has this byte."""
-_CLASS_NAME: Final = re.compile(r"(?![A-Z_]{2,}$)_*[A-Z]\w*(\[.*\])?")
-"""A capitalized name, but not a constant such as "BUY"."""
 
 _split_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
@@ -34,11 +34,20 @@ class _Candidate(NamedTuple):
 
     member: codecs.UnionMember
     field_names: set[str]
+    declared_types: tuple[Any, ...]
     decode: Callable[[bytes], Any]
+
+    @property
+    def has_ordinary_type(self) -> bool:
+        """Whether the class has a field named `type` that is not a discriminator."""
+        return codecs.TYPE_FIELD in self.field_names and not self.declared_types
 
 
 class UntaggedReader:
-    """Decodes the records of a union that have no tag: as the class `untagged`, or else as the only one that fits."""
+    """Decodes the records from before a union had its discriminator.
+
+    Their class is the one that an earlier union has stored, or else `untagged`, or else the only one that fits.
+    """
 
     def __init__(self, tp: Any, untagged: Any) -> None:
         self._tp = tp
@@ -53,7 +62,12 @@ class UntaggedReader:
     def _candidates(self) -> list[_Candidate]:
         assert self._union is not None
         return [
-            _Candidate(member, _field_names(member.tp), codecs.make_codec(member.tp, True, False).decode)
+            _Candidate(
+                member,
+                _field_names(member.tp),
+                codecs.declared_types(member.tp),
+                codecs.make_codec(member.tp, True, False).decode,
+            )
             for member in self._union.members
         ]
 
@@ -63,17 +77,55 @@ class UntaggedReader:
             fields = _split_fields(data)
         except (msgspec.MsgspecError, ValueError, RecursionError):
             return None
-        if self._union is None or self._union.field in fields:
+        if self._union is None:
             return None
-        return fields
+        if self._union.field not in fields:
+            return fields
+
+        # Classes that have gained a Literal `type` store it where their names were.
+        if self._union.field == codecs.TYPE_FIELD:
+            tag = _type_of(fields)
+            named = self._named_by(tag)
+            if named is not None and tag not in named.member.tags:
+                return fields
+        return None
 
     def decode(self, data: bytes, fields: dict[str, msgspec.Raw]) -> Any:
         """Decode an untagged record. Raises `ValueError` unless its class is certain."""
-        assert self._union is not None
-        for candidate in self._candidates:
-            if class_of(candidate.member.tp) is self._untagged:
-                return self._decode_as(candidate, data, fields)
+        first = next(
+            (candidate for candidate in self._candidates if class_of(candidate.member.tp) is self._untagged), None
+        )
+        possible_firsts = self._candidates if first is None else [first]
+        type_owners = [candidate for candidate in possible_firsts if candidate.has_ordinary_type]
+        tag = _type_of(fields)
+        named = self._named_by(tag)
 
+        # Unless the topic's first class has written `type` as an ordinary field, an earlier union has.
+        if not type_owners:
+            if named is not None:
+                return self._decode_named(named, data, fields)
+            is_declared = any(tag in candidate.declared_types for candidate in self._candidates)
+            if data.startswith(TAG_START) and codecs.is_class_name(tag) and not is_declared:
+                raise ValueError(f"{_ambiguous_type(tag)}. {codecs.unknown_type_fix(tag)}")
+        if first is not None:
+            return self._decode_as(first, data, fields)
+        return self._decode_only_fit(data, fields, named)
+
+    def _named_by(self, tag: str) -> _Candidate | None:
+        """Return the class for which a union writes, or once wrote, this value of `type`."""
+        named = [candidate for candidate in self._candidates if tag in candidate.declared_types]
+        if not named:
+            named = [candidate for candidate in self._candidates if tag == codecs.stored_name(candidate.member.tp)]
+        return named[0] if len(named) == 1 else None
+
+    def _decode_named(self, candidate: _Candidate, data: bytes, fields: dict[str, msgspec.Raw]) -> Any:
+        if _type_of(fields) not in candidate.declared_types and not candidate.has_ordinary_type:
+            fields = {name: raw for name, raw in fields.items() if name != codecs.TYPE_FIELD}
+            data = msgspec.json.encode(fields)
+        return self._decode_as(candidate, data, fields)
+
+    def _decode_only_fit(self, data: bytes, fields: dict[str, msgspec.Raw], named: _Candidate | None) -> Any:
+        assert self._union is not None
         # Decoding ignores unknown fields, so a class with few fields would accept the records of all others. Only a
         # field that no class has counts as one that was removed.
         known_names: set[str] = set()
@@ -86,11 +138,12 @@ class UntaggedReader:
         for candidate in self._candidates:
             tp = candidate.member.tp
             missing_names = required_names - candidate.field_names
-            if missing_names and not _keeps_extra_fields(tp):
+            if missing_names and candidate is not named and not _keeps_extra_fields(tp):
                 problems.append(f"{type_name(tp)} has no field {min(missing_names)!r:.60}")
                 continue
+            decode = self._decode_named if candidate is named else self._decode_as
             try:
-                fits.append((tp, self._decode_as(candidate, data, fields)))
+                fits.append((tp, decode(candidate, data, fields)))
             except Exception as error:  # noqa: BLE001  (__post_init__ may raise anything)
                 problems.append(f"{type_name(tp)}: {codecs.explain(error)}")
         if len(fits) == 1:
@@ -121,8 +174,9 @@ class UntaggedReader:
 class TaggedReader:
     """Checks the tags that a union wrote, for a single class, which would otherwise ignore them as unknown fields."""
 
-    def __init__(self, tp: Any) -> None:
+    def __init__(self, tp: Any, untagged: Any) -> None:
         self._tp = tp
+        self._reads_all = untagged is not None
 
     @cached_property
     def _ignores_tags(self) -> bool:
@@ -136,19 +190,32 @@ class TaggedReader:
         return max(datas, default=b"") >= TAG_START and min(datas) < _TAG_END and self._ignores_tags
 
     def without_tag(self, data: bytes) -> bytes:
-        """Remove the class's own tag from a record. Raises `ValueError` for the tag of another class."""
+        """Remove the class's own tag from a record. Raises `ValueError` for what may be the tag of another class."""
         if not data.startswith(TAG_START) or not self._ignores_tags:
             return data
         fields = _split_fields(data)
         tag = msgspec.json.decode(fields.pop(codecs.TYPE_FIELD), type=str)
         if tag == codecs.stored_name(self._tp):
             return msgspec.json.encode(fields)
-        if not _CLASS_NAME.fullmatch(tag):  # an ordinary field of another program, as in {"type":"click"}
+        if self._reads_all or not codecs.is_class_name(tag):
             return data
+        name = type_name(self._tp)
         raise ValueError(
-            f"it was written as the class {tag!r:.100}. {codecs.unknown_class_fix(tag)}. To read all records as "
-            f"{type_name(self._tp)}, give it the field `type: str`"
+            f"{_ambiguous_type(tag)}. If it is a field, read all records as {name} with "
+            f"kafkalite.json({name}, untagged={name}). {codecs.unknown_class_fix(tag)}"
         )
+
+
+def _ambiguous_type(tag: str) -> str:
+    return f"it is ambiguous: it was written as the class {tag!r:.100}, or `type` is an ordinary field"
+
+
+def _type_of(fields: dict[str, msgspec.Raw]) -> str:
+    """Return the `type` of a record, or an empty string if that is missing or is not valid text."""
+    try:
+        return msgspec.json.decode(fields[codecs.TYPE_FIELD], type=str)
+    except (KeyError, msgspec.MsgspecError, ValueError):
+        return ""
 
 
 def _keeps_extra_fields(tp: Any) -> bool:

@@ -250,7 +250,8 @@ def json(tp: "TypeForm[T]", /, *, untagged: type | None = None) -> Serde[T]:
         tp: The type of the keys or values.
         untagged: For a union, the class of the records that were written while the topic had only one class, and that
             therefore have no `type` field. By default, such a record is read as the only class that it fits, and
-            raises `DeserializationError` if it fits several.
+            raises `DeserializationError` if it fits several. For a single class, pass that class to declare that no
+            union writes to the topic, so that a field such as `"type":"Feature"` is not taken for another class.
 
     Returns:
         A serde to pass as `key=` or `value=`.
@@ -311,7 +312,7 @@ def _make_codec(serde: TypedSerde[Any]) -> Converter:
         partial(validation.check_key, codec),
         codecs.explain,
         finds_nan=not all(map(needs_pydantic, members(serde.tp))),
-        tagged_reader=evolution.TaggedReader(serde.tp) if is_typed_class(serde.tp) else None,
+        tagged_reader=evolution.TaggedReader(serde.tp, serde.untagged) if is_typed_class(serde.tp) else None,
         untagged_reader=evolution.UntaggedReader(serde.tp, serde.untagged) if has_several_classes else None,
     )
 

@@ -180,7 +180,14 @@ def test_a_record_of_a_renamed_class_says_how_to_read_it() -> None:
 
 
 @pytest.mark.parametrize(
-    ("tag", "name", "message"), [(True, "Trip", "would be ignored"), (None, 5, "is 5"), (None, "Refund", "both have")]
+    ("tag", "name", "message"),
+    [
+        (True, "Trip", "would be ignored"),
+        (None, 5, "is 5"),
+        (None, "Refund", "both have"),
+        (None, "trip.ended", "would not recognize"),
+        (None, "TRIP", "would not recognize"),
+    ],
 )
 def test_an_unusable_stored_name_is_refused(tag: Any, name: Any, message: str) -> None:
     ride = struct("Ride", tag=tag, km=float)
@@ -188,3 +195,59 @@ def test_an_unusable_stored_name_is_refused(tag: Any, name: Any, message: str) -
 
     with pytest.raises(ConfigError, match=message):
         resolve(ride | struct("Refund", tag=tag, cents=int))
+
+
+@pytest.mark.parametrize("field", ["kind", "type"])
+def test_stored_names_decide_after_the_classes_gain_a_discriminator(define: Define, field: str) -> None:
+    paid = define("Paid", cents=int, **{field: Literal["p"]})
+    refund = define("Refund", cents=int, **{field: Literal["r"]})
+
+    for union in paid | refund, kafkalite.json(paid | refund, untagged=paid):
+        assert read(union, b'{"type":"Refund","cents":1}') == [refund(cents=1, **{field: "r"})]
+        with pytest.raises(DeserializationError, match="'Chargeback'"):
+            read(union, b'{"type":"Chargeback","cents":1}')
+
+
+def test_a_class_with_a_new_discriminator_can_be_renamed() -> None:
+    paid = dataclass("Paid", kind=Literal["p"])
+    repaid = dataclass("Repaid", kind=Literal["r"])
+    repaid.__stored_name__ = "Refund"
+
+    assert read(paid | repaid, b'{"type":"Refund"}') == [repaid("r")]
+
+
+@pytest.mark.parametrize("method", ["Card", "Überweisung"])
+def test_a_single_class_can_declare_that_type_is_an_ordinary_field(method: str) -> None:
+    paid = dataclass("Paid", cents=int)
+    record = msgspec.json.encode({"type": method, "cents": 1})
+
+    with pytest.raises(DeserializationError, match=r"ambiguous.*json\(Paid, untagged=Paid\).*__stored_name__"):
+        read(paid, record)
+    assert read(kafkalite.json(paid, untagged=paid), record) == [paid(1)]
+
+
+@pytest.mark.parametrize("method", ["card", "Card", "Refund"])
+def test_a_first_class_with_its_own_type_field_joins_a_union(define: Define, method: str) -> None:
+    paid = define("Paid", type=str, kind=Literal["p"])
+    union = kafkalite.json(paid | define("Refund", kind=Literal["r"]), untagged=paid)
+
+    assert read(union, msgspec.json.encode({"type": method})) == [paid(type=method, kind="p")]
+
+
+def test_untagged_does_not_get_the_records_of_an_unknown_class() -> None:
+    paid = dataclass("Paid")
+
+    with pytest.raises(
+        DeserializationError, match="keep that field, and give each class a Literal field such as `kind`"
+    ):
+        read(kafkalite.json(paid | dataclass("Refund"), untagged=paid), b'{"type":"card"}')
+
+
+def test_a_new_class_with_a_type_field_does_not_get_the_records_of_others() -> None:
+    paid = dataclass("Paid", kind=Literal["p"])
+    refund = dataclass("Refund", kind=Literal["r"])
+    union = paid | refund | dataclass("Fee", type=str, kind=Literal["f"])
+
+    with pytest.raises(DeserializationError, match="fits Refund and Fee"):
+        read(union, b'{"type":"Refund"}')
+    assert read(kafkalite.json(union, untagged=paid), b'{"type":"Refund"}') == [refund("r")]
