@@ -77,19 +77,31 @@ def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) 
     if not has_transactions:
         return found
 
-    def find(snapshot: Snapshot) -> tuple[list[tuple[bytes, bytes]], list[tuple[int, int]]]:
-        return snapshot.open_transactions(), list(ending_transactions(engine, snapshot, topic, partitions))
+    def find(snapshot: Snapshot) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
+        return list(_open_transactions(snapshot, topic)), list(ending_transactions(engine, snapshot, topic, partitions))
 
-    rows, begins = retrying(engine.read, find)
-    open_begins = [begin for row in rows for begin in _transaction(*row, topic)[1].items()]
+    open_begins, ending_begins = retrying(engine.read, find)
     if open_begins and _abort_abandoned(engine):
         return stable_bounds(engine, topic, partitions)
 
-    for number, begin in begins + open_begins:
+    for number, begin in open_begins + ending_begins:
         if number in found:
             start, end = found[number]
             found[number] = start, max(start, min(end, begin))
     return found
+
+
+def _open_transactions(snapshot: Snapshot, topic: TopicState) -> Iterator[tuple[int, int]]:
+    """Yield a partition and a first offset for each open transaction that has records in a topic."""
+    for key, value in snapshot.open_transactions():
+        producer_id, begins = _transaction(key, value, topic)
+        for number, begin in begins.items():
+            if number >= topic.partition_count:  # the partition was added just now
+                continue
+            # A repaired store may have lost the last state of a transaction whose records have their outcome.
+            producer = snapshot.producer(topic.log_id(number), producer_id)
+            if producer is not None and producer.is_in_transaction:
+                yield number, begin
 
 
 def _has_transactional_ids(snapshot: Snapshot) -> bool:
