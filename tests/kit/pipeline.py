@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
@@ -20,16 +20,29 @@ from tests.kit.procs import KILL, Child
 STAGES: Final = 3
 PATIENCE_S: Final = 300.0
 """Apache Kafka reassigns the partitions of a killed member only after its session timeout."""
+MAX_RUN_S: Final = 3.0
+"""A stage that will be killed is slowed down to take up to this long. Otherwise it would never reach a commit."""
 STAGE: Final = """
-import sys, kafkalite
-location, kind, group_id, source, output, report_at = sys.argv[1:]
+import sys, time, kafkalite
+location, kind, group_id, source, output, report_at, pause = sys.argv[1:]
 with kafkalite.connect(location) as store:
     with store.producer() as producer, getattr(store, kind)(group_id, source) as group:
         for count, record in enumerate(group):
             producer.send(output, record.value, key=record.key)
             if count == int(report_at):
                 print("busy", flush=True)
+            if int(report_at) >= 0:
+                time.sleep(float(pause))
 """
+
+
+@contextmanager
+def impatient_server(store: kafkalite.Store) -> Iterator[str]:
+    """Serve a store, and yield its URL. A killed member's session ends after 6 s instead of 45 s."""
+    with kafkalite.serve(
+        store, port=0, group_consumer_session_timeout_ms=6000, group_consumer_heartbeat_interval_ms=500
+    ) as server:
+        yield f"kafka://{server.bootstrap}"
 
 
 def carry(
@@ -38,9 +51,18 @@ def carry(
     """Pass flights through the pipeline, and return how often each line has arrived."""
     run_id = uuid4().hex
     max_run = len(flights) // (kills + STAGES)  # so that every kill meets a stage that has work left
+    pause = MAX_RUN_S / max_run
 
     def start(stage: int, report_at: int) -> Child:
-        arguments = [location, kind, f"{run_id}-{stage}", f"stage-{stage}", f"stage-{stage + 1}", str(report_at)]
+        arguments = [
+            location,
+            kind,
+            f"{run_id}-{stage}",
+            f"stage-{stage}",
+            f"stage-{stage + 1}",
+            str(report_at),
+            str(pause),
+        ]
         return Child([sys.executable, "-c", STAGE, *arguments])
 
     def kill_repeatedly(stage: int) -> None:
