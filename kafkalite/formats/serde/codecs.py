@@ -324,7 +324,11 @@ def declared_types(tp: Any) -> tuple[Any, ...]:
 
 def unknown_class_fix(tag: Any) -> str:
     """Return the advice for a record whose tag is the name of no class."""
-    return f"If it is a class, add it to a union, or if it was renamed, give it __stored_name__ = {tag!r:.100}"
+    if isinstance(tag, str) and is_class_name(tag):
+        declaration = f"__stored_name__ = {tag!r:.100}"
+    else:
+        declaration = f"the field `type: Literal[{tag!r:.100}]`"
+    return f"If it is a class, add it to a union, or if it was renamed, give it {declaration}"
 
 
 def unknown_type_fix(tag: Any) -> str:

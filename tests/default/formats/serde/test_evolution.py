@@ -13,6 +13,7 @@ import pytest
 import kafkalite
 from kafkalite.errors import ConfigError, DeserializationError
 from kafkalite.formats.serde import resolve
+from kafkalite.formats.serde.codecs import unknown_class_fix
 
 Define = Callable[..., Any]
 
@@ -251,3 +252,7 @@ def test_a_new_class_with_a_type_field_does_not_get_the_records_of_others() -> N
     with pytest.raises(DeserializationError, match="fits Refund and Fee"):
         read(union, b'{"type":"Refund"}')
     assert read(kafkalite.json(union, untagged=paid), b'{"type":"Refund"}') == [refund("r")]
+
+
+def test_the_advice_for_a_lowercase_tag_is_not_a_stored_name() -> None:
+    assert unknown_class_fix("card").endswith("`type: Literal['card']`")
