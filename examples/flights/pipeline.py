@@ -139,7 +139,9 @@ def _die_once(store: kafkalite.Store) -> None:
         store.topic("kills", value=int).append(os.getpid(), expected_end_offset=0)
     except kafkalite.OffsetConflictError:
         return
-    os.kill(os.getpid(), getattr(signal, "SIGKILL", signal.SIGTERM))  # on Windows, SIGTERM kills
+    if kill := getattr(signal, "SIGKILL", None):
+        signal.raise_signal(kill)
+    os._exit(1)  # Windows has no such signal
 
 
 if __name__ == "__main__":

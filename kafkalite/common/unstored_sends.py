@@ -1,7 +1,6 @@
 """The sends of this process that are not stored yet. A group's progress never passes one of them.
 
-    for record in group:
-        producer.send(enriched, enrich(record.value))
+A typical loop reads each record from a group, and sends a result with a producer.
 
 If the group stored its position while the output was still in the producer's buffer, a crash would lose that output. So
 a position or an acknowledgement is stored only after every earlier send of its process, to any store. Kafka Streams has
