@@ -463,7 +463,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             member = self._checked_member()
             if self._in_doubt is not None and not self._wait_for_rewind(deadline):
                 return None
-            self._sends.check()
+            if self._sends.failed or self._sends.needs_check:  # saves a call for each request
+                self._sends.check()
             member.sync()
             if self._in_flight is not None:  # a callback asked for records, and now the loop asks for more
                 self._store_position(confirms=self._requester in (POLL, ANY_REQUESTER))

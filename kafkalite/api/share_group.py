@@ -292,7 +292,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         if item.error is not None:
             raise item.error
         record: ShareRecord[K, V] = item.record
-        if reading.laps is not None:
+        if reading.laps is not None and reading.laps.compacted_topics:  # saves a call for each record
             reading.laps.record_delivery(record.topic, record.partition, record.offset)
         return record
 
