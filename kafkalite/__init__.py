@@ -62,8 +62,8 @@ if TYPE_CHECKING:
     from kafkalite.api.transaction import Transaction
     from kafkalite.common.backoff import Backoff
     from kafkalite.local.vacuum import vacuum
-    from kafkalite.server.controlled import ControlledServer
-    from kafkalite.server.server import Server, serve
+    from kafkalite.network.server.controlled import ControlledServer
+    from kafkalite.network.server.server import Server, serve
     from kafkalite.storage.copy.repartition import repartition
     from kafkalite.storage.repair.repair import check_store as check
     from kafkalite.storage.repair.repair import repair
@@ -127,12 +127,12 @@ __all__ = [
 _LAZY = {
     "Backoff": "kafkalite.common.backoff",
     "ConsumerGroup": "kafkalite.api.consumer_group",
-    "ControlledServer": "kafkalite.server.controlled",
+    "ControlledServer": "kafkalite.network.server.controlled",
     "DeadLetter": "kafkalite.api.dead_letters",
     "Defer": "kafkalite.api.retries",
     "DoNotRetry": "kafkalite.api.retries",
     "RetryAfter": "kafkalite.api.retries",
-    "Server": "kafkalite.server.server",
+    "Server": "kafkalite.network.server.server",
     "ShareGroup": "kafkalite.api.share_group",
     "Transaction": "kafkalite.api.transaction",
     "check": "kafkalite.storage.repair.repair",
@@ -141,7 +141,7 @@ _LAZY = {
     "repair": "kafkalite.storage.repair.repair",
     "repartition": "kafkalite.storage.copy.repartition",
     "vacuum": "kafkalite.local.vacuum",
-    "serve": "kafkalite.server.server",
+    "serve": "kafkalite.network.server.server",
 }
 """Names that are imported on first use (PEP 562): importing groups and maintenance would double the import time."""
 _ALIASES = {"check": "check_store"}

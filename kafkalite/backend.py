@@ -1,8 +1,8 @@
 """The protocols that the API requires of a backend, and the values that they exchange.
 
-`local/` implements these protocols on an engine, and `remote/` on a Kafka connection. The API validates arguments and
-serializes records, so a backend receives only valid values and bytes. A backend raises `UnsupportedError` for an
-unsupported operation before it sends anything.
+`local/` implements these protocols on an engine, and `network/client/` on a Kafka connection. The API validates
+arguments and serializes records, so a backend receives only valid values and bytes. A backend raises `UnsupportedError`
+for an unsupported operation before it sends anything.
 
 A topic is a `TopicState` on both sides. On a Kafka cluster, the log id of a partition is its number.
 """

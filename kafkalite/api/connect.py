@@ -63,7 +63,7 @@ def connect(
     """
     if isinstance(target, str) and target.startswith(URL_SCHEME):
         with Extra("connecting to kafka://", "kafka"):
-            from kafkalite.remote.backend import open_remote  # noqa: PLC0415  (needs an extra)
+            from kafkalite.network.client.backend import open_remote  # noqa: PLC0415  (needs an extra)
         wanted = given_store_settings(durability, settings, None)
         return Store(open_remote(target, resolved("cluster", {}, config), wanted), read_only=read_only)
     wanted = given_store_settings(durability, settings, config)

@@ -24,7 +24,7 @@ from kafkalite.log import end_repeated
 from kafkalite.system import health, log_lines
 
 if TYPE_CHECKING:
-    from kafkalite.server.monitoring import BrokerState
+    from kafkalite.network.server.monitoring import BrokerState
     from kafkalite.sql import QueryRunner
 
 FILE_VARIABLE: Final = "KAFKALITE_CONFIG_FILE"
@@ -134,7 +134,7 @@ def monitoring(
         return
     with Extra("--http-port", "metrics", error=CommandFailedError):
         from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (it needs the extra)
-        from kafkalite.server.http.monitoring_port import MonitoringPort  # noqa: PLC0415  (as above)
+        from kafkalite.network.server.http.monitoring_port import MonitoringPort  # noqa: PLC0415  (as above)
     try:
         server = MonitoringPort((host, port), tls, state, StoreCollector, super_users_of(settings))
     except OSError as error:

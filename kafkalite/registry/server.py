@@ -16,15 +16,15 @@ from urllib.parse import parse_qsl, urlsplit
 from kafkalite import KafkaliteError, Store
 from kafkalite.errors import RecordTooLargeError, UnsupportedError
 from kafkalite.log import RepeatedLog
+from kafkalite.network.server.http.gate import gate_of
+from kafkalite.network.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
+from kafkalite.network.server.security.authorizer import ClientIdentity
+from kafkalite.network.server.security.tls import server_context
 from kafkalite.registry.api import Outcome, Request, look_up_schema, register, route
 from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
 from kafkalite.registry.schema import parse_json
 from kafkalite.registry.schema_log import TOPIC, SchemaLog
 from kafkalite.registry.subjects import RegistryState
-from kafkalite.server.http.gate import gate_of
-from kafkalite.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
-from kafkalite.server.security.authorizer import ClientIdentity
-from kafkalite.server.security.tls import server_context
 
 PORT: Final = 8081
 """The default port of Confluent's registry."""

@@ -26,7 +26,7 @@ import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.config import MIB
-from kafkalite.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.apis.fetch import FETCH
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from tests.benchmarks import report
 from tests.default.server.kit import BY_NAME, fetch_request

@@ -28,8 +28,8 @@ from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.compression import ZSTD
-from kafkalite.protocol.api import Api
-from kafkalite.protocol.apis import commit, fetch, list_offsets, lookup, produce, share, share_fetch
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis import commit, fetch, list_offsets, lookup, produce, share, share_fetch
 from tests.benchmarks import report
 from tests.default.server.kit import produce_request, sent
 from tests.kit import v2_batches

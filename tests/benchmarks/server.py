@@ -26,7 +26,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import kafkalite
-from kafkalite.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.apis.fetch import FETCH
 from tests.benchmarks import report
 from tests.benchmarks.experiments import percentile
 from tests.default.server.kit import BY_NAME, fetch_request

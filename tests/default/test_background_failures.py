@@ -10,7 +10,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError
-from kafkalite.server.server import serve
+from kafkalite.network.server.server import serve
 from tests.kit.manual_clock import ManualClock, until
 
 Open = Callable[..., kafkalite.Store]

@@ -10,9 +10,9 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.protocol.apis import APIS
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.server.apis import ENDPOINTS
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.network.server.apis import ENDPOINTS
 from tests.conftest import OpenStore
 from tests.default.server.security.test_permissions import request_of
 from tests.kit import large_store

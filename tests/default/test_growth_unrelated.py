@@ -17,14 +17,17 @@ from kafkalite.api.store import engine_of
 from kafkalite.common.topic_state import TopicState
 from kafkalite.local import backend
 from kafkalite.local.transactions.transactional_id import TransactionalIdClaim
-from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
-from kafkalite.protocol.apis.describe_topic_partitions import (
+from kafkalite.network.protocol.apis.consumer_group_heartbeat import (
+    CONSUMER_GROUP_HEARTBEAT,
+    ConsumerGroupHeartbeatRequest,
+)
+from kafkalite.network.protocol.apis.describe_topic_partitions import (
     DESCRIBE_TOPIC_PARTITIONS,
     DescribeTopicPartitionsRequest,
 )
-from kafkalite.server.apis import describe_topic_partitions
-from kafkalite.server.groups import consumer_groups
-from kafkalite.server.security.authorizer import ClientIdentity, Rules
+from kafkalite.network.server.apis import describe_topic_partitions
+from kafkalite.network.server.groups import consumer_groups
+from kafkalite.network.server.security.authorizer import ClientIdentity, Rules
 from kafkalite.storage import engine, stats
 from kafkalite.storage.delay_timer import MAX_SECONDS
 from kafkalite.storage.stats import PartitionWatch

@@ -7,7 +7,7 @@ import pytest
 import kafkalite
 from kafkalite.formats.records.control import MARKER_SIZE
 from kafkalite.formats.records.envelope import parse
-from kafkalite.server.server import serve
+from kafkalite.network.server.server import serve
 from kafkalite.storage.internal_logs import TRANSACTION_LOG
 from kafkalite.storage.journal.frame import HEADER_SIZE, RELOCATED, Frame
 from kafkalite.storage.journal.place import resolve

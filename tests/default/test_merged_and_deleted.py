@@ -19,14 +19,14 @@ from kafkalite.backup import Uploader, restore
 from kafkalite.common.scheduled import Scheduled
 from kafkalite.formats.records import batch, compression
 from kafkalite.mirror import Mirror
-from kafkalite.protocol.apis.fetch import FetchPartition, FetchTopic
-from kafkalite.protocol.apis.list_offsets import (
+from kafkalite.network.protocol.apis.fetch import FetchPartition, FetchTopic
+from kafkalite.network.protocol.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from kafkalite.server.logs.partition_log import PartitionLogs
+from kafkalite.network.server.logs.partition_log import PartitionLogs
 from kafkalite.sql.runner import QueryRunner
 from kafkalite.storage.journal import frame
 from tests.conftest import OpenStore

@@ -12,7 +12,7 @@ import kafkalite
 from kafkalite.backup import Uploader
 from kafkalite.errors import ClosedError
 from kafkalite.metrics import FAMILIES, StoreCollector
-from kafkalite.server.http import broker_metrics
+from kafkalite.network.server.http import broker_metrics
 
 ROOT = Path(__file__).parents[2]
 DASHBOARD = ROOT / "examples" / "grafana" / "kafkalite.json"

@@ -14,8 +14,8 @@ from kafkalite.cli.journal_walk import JournalDamage, open_journal
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import control, envelope, native
 from kafkalite.local.read import log_reader
-from kafkalite.server.logs.leader_epoch import epoch_end_offset
-from kafkalite.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
+from kafkalite.network.server.logs.leader_epoch import epoch_end_offset
+from kafkalite.network.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
 from kafkalite.storage import delayed
 from kafkalite.storage.stats import PartitionWatch
 from kafkalite.system import lifecycle

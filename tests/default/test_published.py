@@ -59,7 +59,7 @@ ENDINGS: dict[str, list[Any]] = {
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_the_last_stable_offset_waits_for_the_marker_to_be_published(store: kafkalite.Store, ending: str) -> None:
     pytest.importorskip("crc32c", reason="the server needs the wire extra")
-    from kafkalite.server.logs.partition_log import LATEST, PartitionLogs
+    from kafkalite.network.server.logs.partition_log import LATEST, PartitionLogs
 
     orders, engine = store.topic("orders"), engine_of(store)
     orders.append(b"before")

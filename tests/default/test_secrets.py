@@ -13,7 +13,7 @@ import kafkalite
 from kafkalite.cli import cli
 from kafkalite.cli.commands import console
 from kafkalite.errors import ConfigError
-from kafkalite.protocol.apis.sasl_authenticate import SaslAuthenticateRequest
+from kafkalite.network.protocol.apis.sasl_authenticate import SaslAuthenticateRequest
 
 SECRET = "hunter2"
 KEY = f"-----BEGIN PRIVATE KEY-----\n{SECRET}\n-----END PRIVATE KEY-----"

@@ -4,9 +4,9 @@ import contextlib
 from collections.abc import Iterator
 from unittest.mock import patch
 
-from kafkalite.protocol.apis.commit import COMMIT
-from kafkalite.server import server
-from kafkalite.server.apis import ENDPOINTS
+from kafkalite.network.protocol.apis.commit import COMMIT
+from kafkalite.network.server import server
+from kafkalite.network.server.apis import ENDPOINTS
 
 
 @contextlib.contextmanager

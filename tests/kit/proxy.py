@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Literal, NamedTuple, Self
 
-from kafkalite.protocol.apis.commit import COMMIT
+from kafkalite.network.protocol.apis.commit import COMMIT
 from tests.kit import do_nothing
 
 HANDSHAKE_BYTES = 64

@@ -28,8 +28,8 @@ from kafkalite.common.operation import Append
 from kafkalite.formats.records import compression, dead_letter, envelope, kafka_v2
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.mirror import Mirror
-from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.network.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from kafkalite.registry import Registry
 from kafkalite.sql import QueryRunner
 from kafkalite.storage import catalog

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import kafkalite
-from kafkalite.replication.member import ClusterMember, parse_peers
-from kafkalite.replication.secret import Secret
-from kafkalite.replication.status import HostStatus, request_status, summarize
+from kafkalite.network.replication.member import ClusterMember, parse_peers
+from kafkalite.network.replication.secret import Secret
+from kafkalite.network.replication.status import HostStatus, request_status, summarize
 from kafkalite.system import disk
 from tests.kit.ports import reserve_host_ports
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.formats.records.envelope import LENGTH_OVERHEAD, MAGIC_V2, PREFIX
-from kafkalite.protocol.apis import APIS
+from kafkalite.network.protocol.apis import APIS
 from kafkalite.system import clock
 from tests.kit import v2_batches
 from tests.kit.apache_kafka import apache_kafka

@@ -6,7 +6,7 @@ from typing import NoReturn
 from unittest.mock import patch
 
 from kafkalite.errors import KafkaTimeoutError, OutcomeUnknownError
-from kafkalite.remote.connection import Retries
+from kafkalite.network.client.connection import Retries
 from kafkalite.storage.flush import Flusher
 from kafkalite.system.clock import Deadline
 

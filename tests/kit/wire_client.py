@@ -9,8 +9,8 @@ from kafkalite.formats.codec.fields import Struct
 from kafkalite.formats.codec.message import decode, encode
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.formats.records.checksum import crc32c
-from kafkalite.protocol.api import API_VERSIONS, Api
-from kafkalite.protocol.request_header import RequestHeader
+from kafkalite.network.protocol.api import API_VERSIONS, Api
+from kafkalite.network.protocol.request_header import RequestHeader
 from kafkalite.system import clock
 
 TIMEOUT_S = 60.0

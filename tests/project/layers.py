@@ -1,7 +1,8 @@
 """The import rules of kafkalite: the tables, and the program that checks them.
 
-A package here is a package or a module directly in `kafkalite/`. `LAYERS` lists them from the bottom up. A package
-imports only packages of lower layers, and none of their private names. Modules never import each other in a cycle.
+A package here is a package or a module directly in `kafkalite/` or in `kafkalite/network/`. `LAYERS` lists them from
+the bottom up. A package imports only packages of lower layers, and none of their private names. Modules never import
+each other in a cycle.
 `kafkalite` itself only re-exports the public names, so it may import any package.
 
 An import counts wherever it is, also in a function or under TYPE_CHECKING. The exception is `MUTUAL_TYPES`.
@@ -28,14 +29,14 @@ LAYERS: Final = (
     "formats",
     "system",
     "common",
-    "backend protocol",
+    "backend network network.protocol",
     "catch_up",
-    "storage remote",
+    "storage network.client",
     "local",
     "api",
     "aio workers",
-    "server backup",
-    "replication",
+    "network.server backup",
+    "network.replication",
     "kafkalite",
     "sql registry mirror metrics tasks",
     "console contrib",
@@ -76,8 +77,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "crc32c": {"formats.records": "the checksum of Kafka's v2 batches (extra `wire`)"},
     "cramjam": {"formats.records": "snappy, of batches that Kafka clients send (extra `wire`)"},
     "lz4": {"formats.records": "as `cramjam`"},
-    "scramp": {"server.security.authentication": "SCRAM (extra `wire`), imported when a client uses it"},
-    "re2": {"server.groups.patterns": "the regular expressions of clients (extra `wire`)"},
+    "scramp": {"network.server.security.authentication": "SCRAM (extra `wire`), imported when a client uses it"},
+    "re2": {"network.server.groups.patterns": "the regular expressions of clients (extra `wire`)"},
     "watchfiles": {"tasks.reloading": "notices changed files (extra `cli`)"},
     "cronsim": {"tasks.cron": "cron expressions"},
     "msgspec": {
@@ -87,7 +88,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.decoded": "writes decoded values as JSON",
         "formats.tables": "infers fields, and decodes those that a query needs",
         "api.writing.tables": "columns of JSON, and the stored types",
-        "protocol.signatures": "the typed arguments and results of the Admin API",
+        "network.protocol.signatures": "the typed arguments and results of the Admin API",
         "sql": "the definitions, checkpoints and state of persistent queries",
         "console": "validates requests, and formats JSON without changing its numbers",
     },
@@ -117,7 +118,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "aio.store": "as `formats.serde`",
     },
     "pydantic": {"formats.serde.codecs": "converts the user's models, imported only for one of them"},
-    "confluent_kafka": {"remote": "the client of Kafka clusters (extra `kafka`)"},
+    "confluent_kafka": {"network.client": "the client of Kafka clusters (extra `kafka`)"},
     "fastavro": {
         "registry.avro": "checks Avro schemas (extra `registry`)",
         "formats.avro": "reads values in Avro, imported when a topic has them",
@@ -131,9 +132,9 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "prometheus_client": {
         "metrics": "a collector of it (extra `metrics`)",
         "cli.commands.metrics": "serves metrics",
-        "server.http.metrics_server": "their port",
-        "server.http.broker_metrics": "the metrics of a running server",
-        "server.http.monitoring_port": "their port",
+        "network.server.http.metrics_server": "their port",
+        "network.server.http.broker_metrics": "the metrics of a running server",
+        "network.server.http.monitoring_port": "their port",
     },
     "rich_click": {"cli": "the command line (extra `cli`)"},
     "click": {"cli": "shell completion and exits, which rich_click does not export"},
@@ -167,8 +168,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "cli.service": "as `cli.configuration`",
         "cli.sql_shell.shell": "reads XDG_STATE_HOME",
         "cli.commands.user": "reads KAFKALITE_PASSWORD, since a password must not be an argument",
-        "replication.etcd": "reads the variables of etcdctl, of which one has a password",
-        "replication.etcd_process": "as `signal`",
+        "network.replication.etcd": "reads the variables of etcdctl, of which one has a password",
+        "network.replication.etcd_process": "as `signal`",
     },
     "mmap": {
         "system.disk": "as `os`",
@@ -200,18 +201,18 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "cli.configuration": "reads the configuration file",
         "cli.commands.console": "writes the page that gives the token to the browser",
         "cli.sql_shell.shell": "creates the history file",
-        "replication.secret": "reads the secret, a PEM file",
-        "replication.etcd_process": "writes the certificate for etcd, and keeps its log",
+        "network.replication.secret": "reads the secret, a PEM file",
+        "network.replication.etcd_process": "writes the certificate for etcd, and keeps its log",
     },
     "shutil": {
         "cli.sql_shell.result_output": "reads the width of the terminal",
-        "replication.etcd_process": "finds the program etcd, and rotates its log",
-        "replication.secret": "finds the program openssl",
+        "network.replication.etcd_process": "finds the program etcd, and rotates its log",
+        "network.replication.secret": "finds the program openssl",
     },
     "tempfile": {
         "storage.opening": "derives the index of a read-only copy",
         "formats.protobuf.compiler": "protoc sees only a directory with the schema",
-        "replication.secret": "openssl needs the parts of a secret as files",
+        "network.replication.secret": "openssl needs the parts of a secret as files",
         "local.backend": "makes the temporary directory of a `:memory:` store",
         "cli.commands.bench": "makes the store that it measures",
         "cli.commands.console": "a private directory for the page that gives the token to the browser",
@@ -221,23 +222,23 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "system.platforms.windows": "processes wake each other with datagrams",
         "system.loop.event_loop": "receives them",
         "system.network": "hides the differences between platforms",
-        "remote.connection": "sends the extension APIs",
-        "server": "clients connect to it",
-        "replication": "hosts connect to each other",
+        "network.client.connection": "sends the extension APIs",
+        "network.server": "clients connect to it",
+        "network.replication": "hosts connect to each other",
         "console": "browsers connect to it",
     },
     "subprocess": {
         "tasks.reloading": "runs the command again",
         "formats.protobuf.compiler": "a hostile schema can kill protoc, so a child runs it",
         "storage.repair.check": "a damaged index can kill its reader, so a child reads it",
-        "replication.etcd_process": "starts etcd",
+        "network.replication.etcd_process": "starts etcd",
         "system.reaper": "starts itself",
-        "replication.secret": "starts openssl, which makes keys",
+        "network.replication.secret": "starts openssl, which makes keys",
     },
     "signal": {
         "tasks.reloading": "SIGTERM stops it as Ctrl-C does",
         "system.lifecycle": "recognizes the frames of signal handlers",
-        "replication.etcd_process": "ends an etcd that is not its child",
+        "network.replication.etcd_process": "ends an etcd that is not its child",
         "system.reaper": "a script, which cannot import `signals`",
         "system.signals": "hides the differences between platforms",
         "workers.pool": "names the signal that ended a worker",
@@ -319,7 +320,9 @@ def violations(tree: Path, rules: Rules = RULES) -> list[str]:
 
 def package_of(module: str) -> str:
     """The package of a module. Modules are named inside the package: `groups.admin`."""
-    return module.partition(".")[0]
+    parts = module.split(".")
+    depth = 2 if parts[0] == "network" else 1
+    return ".".join(parts[:depth])
 
 
 class _Checker:

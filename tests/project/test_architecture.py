@@ -21,11 +21,8 @@ PACKAGE = ROOT / "kafkalite"
 SOURCES = {path.relative_to(PACKAGE).as_posix(): path.read_text() for path in PACKAGE.rglob("*.py")}
 PUBLIC_CLASSES = ("Store", "Admin", "Topic", "Producer", "Transaction", "ConsumerGroup", "ShareGroup", "QueryResult")
 OPTIONAL = (
-    "protocol",
-    "remote",
-    "server",
+    "network",
     "backup",
-    "replication",
     "sql",
     "registry",
     "mirror",
@@ -53,9 +50,10 @@ def test_only_connect_chooses_a_backend() -> None:
         name
         for name, source in SOURCES.items()
         for node in ast.walk(ast.parse(source))
-        if isinstance(node, ast.ImportFrom) and re.match(r"kafkalite\.(remote|local\.backend)", node.module or "")
+        if isinstance(node, ast.ImportFrom)
+        and re.match(r"kafkalite\.(network\.client|local\.backend)", node.module or "")
     }
-    assert {name for name in importers if not name.startswith(("local/", "remote/"))} == {"api/connect.py"}
+    assert {name for name in importers if not name.startswith(("local/", "network/client/"))} == {"api/connect.py"}
 
 
 def test_private_names_cross_only_between_api_aio_and_workers() -> None:

@@ -20,8 +20,8 @@ EXEMPT = {
     "formats/protobuf/compiler.py": "temporary files of protoc, in a process that has connected",
     "console/": "only the command line runs this, and `main` fills them",
     "cli/": "likewise",
-    "replication/secret.py": "likewise",
-    "replication/etcd_process.py": "likewise",
+    "network/replication/secret.py": "likewise",
+    "network/replication/etcd_process.py": "likewise",
 }
 
 

@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from kafkalite.server.apis import ENDPOINTS
+from kafkalite.network.server.apis import ENDPOINTS
 from tests.kit.differential import suite
 from tests.kit.differential.known import KNOWN, Reason, explanation
 

@@ -10,7 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import aio, config, errors
-from kafkalite.server.server import serve
+from kafkalite.network.server.server import serve
 from kafkalite.system import background
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.wire_client import WireClient

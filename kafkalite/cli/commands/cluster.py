@@ -16,14 +16,14 @@ from kafkalite.cli.commands.serve import SecurityOptions, start_registry
 from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
 from kafkalite.cli.service import ServiceCommand, http_port_option, monitoring
 from kafkalite.log import Outage
-from kafkalite.replication.etcd import existing_etcd
-from kafkalite.replication.etcd_process import own_etcd
-from kafkalite.replication.host import Host
-from kafkalite.replication.member import parse_peers
-from kafkalite.replication.recovery import recover as recover_cluster
-from kafkalite.replication.replacing import replace_host
-from kafkalite.replication.secret import Secret, make_secret
-from kafkalite.replication.status import request_cluster_status, summarize
+from kafkalite.network.replication.etcd import existing_etcd
+from kafkalite.network.replication.etcd_process import own_etcd
+from kafkalite.network.replication.host import Host
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.recovery import recover as recover_cluster
+from kafkalite.network.replication.replacing import replace_host
+from kafkalite.network.replication.secret import Secret, make_secret
+from kafkalite.network.replication.status import request_cluster_status, summarize
 from kafkalite.system import disk
 
 RETRY_SECONDS = 0.5

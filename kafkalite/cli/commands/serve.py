@@ -25,9 +25,9 @@ from kafkalite.cli.service import (
     super_users_of,
 )
 from kafkalite.config import resolved
-from kafkalite.server.configs import find_setting
-from kafkalite.server.http.probe import Probe
-from kafkalite.server.server import tls_of
+from kafkalite.network.server.configs import find_setting
+from kafkalite.network.server.http.probe import Probe
+from kafkalite.network.server.server import tls_of
 from kafkalite.system import disk, signals
 
 if TYPE_CHECKING:

@@ -1,9 +1,9 @@
 """Leadership: who may append to a replicated store.
 
-Only the leader process appends (`kafkalite.replication`). It writes a commit to the journal, sends it to the followers,
-and waits until all in-sync replicas have it on disk. Only then does it commit the index rows. So on every host the
-index ends exactly where the published journal ends. Anything after that in the journal has no effect and can be
-truncated. A store that is not replicated has no `Leadership`.
+Only the leader process appends (`kafkalite.network.replication`). It writes a commit to the journal, sends it to the
+followers, and waits until all in-sync replicas have it on disk. Only then does it commit the index rows. So on every
+host the index ends exactly where the published journal ends. Anything after that in the journal has no effect and can
+be truncated. A store that is not replicated has no `Leadership`.
 """
 
 from collections.abc import Sequence

@@ -11,7 +11,7 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.errors import AuthenticationError, ConfigError, UnsupportedError
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
 from tests.default.contract.kit import CLUSTERS, LOCAL, SERVERS, only, over
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient

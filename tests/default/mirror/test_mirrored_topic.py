@@ -14,8 +14,8 @@ from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.errors import TopicSettingsError
 from kafkalite.mirror import Mirror, Status, mirror, progress
-from kafkalite.server.logs.partition_log import Appended, PartitionLogs, ProducedBatch
-from kafkalite.server.logs.transactions import TransactionalProducer
+from kafkalite.network.server.logs.partition_log import Appended, PartitionLogs, ProducedBatch
+from kafkalite.network.server.logs.transactions import TransactionalProducer
 from tests.conftest import OpenStore
 from tests.default.mirror.test_mirror import offsets, rows
 from tests.kit import v2_batches

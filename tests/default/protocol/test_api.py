@@ -6,8 +6,8 @@ import pytest
 from kafka.protocol.metadata import ApiVersionsRequest, ApiVersionsResponse, MetadataRequest, MetadataResponse
 
 from kafkalite.errors import InvalidRequestError
-from kafkalite.protocol.apis import api_versions, metadata
-from kafkalite.protocol.request_header import decode_header
+from kafkalite.network.protocol.apis import api_versions, metadata
+from kafkalite.network.protocol.request_header import decode_header
 
 
 @pytest.mark.parametrize(

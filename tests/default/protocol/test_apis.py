@@ -21,10 +21,10 @@ from kio.serial import entity_reader, entity_writer
 
 from kafkalite.formats.codec.fields import Array, Struct, fields_of
 from kafkalite.formats.codec.message import decode, encode
-from kafkalite.protocol.api import Api
-from kafkalite.protocol.apis import APIS
-from kafkalite.protocol.apis.api_versions import ApiVersionsResponse
-from kafkalite.protocol.extension import FIRST_KEY
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.api_versions import ApiVersionsResponse
+from kafkalite.network.protocol.extension import FIRST_KEY
 from kafkalite.system.platform import native
 from tests.kit.messages import generated
 

@@ -11,10 +11,10 @@ from kafkalite.errors import ConfigError, InvalidRequestError
 from kafkalite.formats.codec.decoder import MAX_ITEMS
 from kafkalite.formats.codec.encoder import MAX_STRING_SIZE, put_varint
 from kafkalite.formats.codec.message import decode, encode
-from kafkalite.protocol.apis import APIS
-from kafkalite.protocol.apis.fetch import FETCH, FetchableTopicResponse, FetchResponse, PartitionData
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.fetch import FETCH, FetchableTopicResponse, FetchResponse, PartitionData
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.network.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from tests.kit.messages import generated
 
 VERSIONS = [(api, version) for api in APIS.values() for version in (api.first, api.last)]

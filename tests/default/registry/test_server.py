@@ -26,8 +26,8 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 import kafkalite
 from kafkalite.errors import ConfigError
+from kafkalite.network.server.http import http_server
 from kafkalite.registry import Registry
-from kafkalite.server.http import http_server
 from tests.kit.manual_clock import until
 from tests.kit.races import holding_write
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.remote.kafka import member, reader
+from kafkalite.network.client.kafka import member, reader
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ import pytest
 import kafkalite
 from kafkalite.backend import Commit, Topics
 from kafkalite.errors import RecordTooLargeError
-from kafkalite.remote.native import extensions
+from kafkalite.network.client.native import extensions
 from tests.default.remote.test_extensions import TIMEOUT, append, connected, writer_of
 
 pytestmark = pytest.mark.real_time

@@ -38,15 +38,15 @@ from kafkalite.formats.records import batch, envelope, native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve
-from kafkalite.protocol.apis.admin import ADMIN, MAX_ITEMS, AdminRequest
-from kafkalite.protocol.apis.lookup import LOOKUP, LookupRequest
-from kafkalite.protocol.signatures import signature_of
-from kafkalite.remote import connection as connection_module
-from kafkalite.remote.connection import ClusterConnection
-from kafkalite.remote.native import extensions
-from kafkalite.remote.native.commit import CommitWriter
-from kafkalite.remote.native.server import ServerAdmin, ServerTopics
-from kafkalite.server.apis.admin import METHODS
+from kafkalite.network.client import connection as connection_module
+from kafkalite.network.client.connection import ClusterConnection
+from kafkalite.network.client.native import extensions
+from kafkalite.network.client.native.commit import CommitWriter
+from kafkalite.network.client.native.server import ServerAdmin, ServerTopics
+from kafkalite.network.protocol.apis.admin import ADMIN, MAX_ITEMS, AdminRequest
+from kafkalite.network.protocol.apis.lookup import LOOKUP, LookupRequest
+from kafkalite.network.protocol.signatures import signature_of
+from kafkalite.network.server.apis.admin import METHODS
 from kafkalite.storage import catalog_changes
 from kafkalite.storage.journal import upload_state
 from tests.conftest import OpenStore

@@ -11,9 +11,9 @@ import pytest
 import kafkalite
 from kafkalite import config
 from kafkalite.errors import UnsupportedError
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.remote.connection import BrokerLink, ClusterConnection
-from kafkalite.server.apis import metadata
+from kafkalite.network.client.connection import BrokerLink, ClusterConnection
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.server.apis import metadata
 
 Forge = Callable[..., None]
 

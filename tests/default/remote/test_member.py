@@ -9,7 +9,7 @@ from confluent_kafka import Producer
 
 import kafkalite
 from kafkalite.errors import ConfigError, FencedMemberError, RecordTooLargeError
-from kafkalite.remote.kafka.member import KafkaMember
+from kafkalite.network.client.kafka.member import KafkaMember
 from tests.kit.lag import backlog
 
 

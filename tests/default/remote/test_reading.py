@@ -6,7 +6,7 @@ import pytest
 from confluent_kafka import KafkaError
 
 import kafkalite
-from kafkalite.remote.kafka import reader
+from kafkalite.network.client.kafka import reader
 
 
 def test_stale_high_watermark_does_not_end_a_read(cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,7 +26,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.remote.kafka.cluster import KafkaCluster
+from kafkalite.network.client.kafka.cluster import KafkaCluster
 
 QUICK = {"socket.connection.setup.timeout.ms": 1000}
 

@@ -19,11 +19,11 @@ import kafkalite.aio
 import kafkalite.tasks
 from kafkalite.common import calls
 from kafkalite.errors import KafkaTimeoutError, OutcomeUnknownError
-from kafkalite.remote import connection
-from kafkalite.remote.kafka import member
-from kafkalite.remote.kafka.topics import RemoteTopicStates
-from kafkalite.remote.native.server import ServerTopics
-from kafkalite.server.apis import fetch
+from kafkalite.network.client import connection
+from kafkalite.network.client.kafka import member
+from kafkalite.network.client.kafka.topics import RemoteTopicStates
+from kafkalite.network.client.native.server import ServerTopics
+from kafkalite.network.server.apis import fetch
 from kafkalite.system.clock import Deadline
 from tests.default.tasks.kit import declare
 from tests.kit.table import check_each
@@ -225,7 +225,9 @@ def silenced(server: kafkalite.Server) -> Iterator[None]:
 def test_calls_keep_to_their_timeouts(
     served: kafkalite.Store, server: kafkalite.Server, package: Any, fault: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kafkalite.remote.native.server.METADATA_SECONDS", 3600)  # so that `send` does not block
+    monkeypatch.setattr(
+        "kafkalite.network.client.native.server.METADATA_SECONDS", 3600
+    )  # so that `send` does not block
     names = calls_with_timeouts(*([kafkalite, kafkalite.tasks] if package is kafkalite else [package]))
     rows, url = [row for row in ROWS if row[0] in names], f"kafka://{server.bootstrap}"
 

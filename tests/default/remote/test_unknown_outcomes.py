@@ -13,11 +13,11 @@ import kafkalite
 import kafkalite.aio
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError, TopicPartition
 from kafkalite.backend import Commit
-from kafkalite.remote.failure import client_code
-from kafkalite.remote.kafka import member as member_module
-from kafkalite.remote.kafka.cluster import AdminClient, ConsumerClient
-from kafkalite.remote.kafka.share_consumer import ShareConsumer
-from kafkalite.remote.native.commit import CommitWriter
+from kafkalite.network.client.failure import client_code
+from kafkalite.network.client.kafka import member as member_module
+from kafkalite.network.client.kafka.cluster import AdminClient, ConsumerClient
+from kafkalite.network.client.kafka.share_consumer import ShareConsumer
+from kafkalite.network.client.native.commit import CommitWriter
 from tests.conftest import OpenStore
 from tests.default.remote.test_extensions import TIMEOUT, append, connection, topic, values, writer
 from tests.kit import do_nothing
@@ -163,7 +163,7 @@ def test_a_kafka_transaction_that_timed_out_is_applied_once(
         book(
             plain,
             group,
-            lambda: patch("kafkalite.remote.kafka.cluster.ProducerClient.commit_transaction", time_out),
+            lambda: patch("kafkalite.network.client.kafka.cluster.ProducerClient.commit_transaction", time_out),
             10,
         )
     assert booked(served) == PAYMENTS
@@ -177,7 +177,7 @@ def test_a_kafka_transaction_whose_records_timed_out_can_be_retried(plain: kafka
             sent.errors.append(confluent_kafka.KafkaError(client_code(code)))
 
     topic = plain.topic("t", partitions=2)
-    with patch("kafkalite.remote.kafka.writer._Client.send", send), pytest.raises(KafkaTimeoutError):  # noqa: PT012, SIM117
+    with patch("kafkalite.network.client.kafka.writer._Client.send", send), pytest.raises(KafkaTimeoutError):  # noqa: PT012, SIM117
         with plain.transaction() as transaction:
             transaction.send(topic, b"0", partition=0)
             transaction.send(topic, b"1", partition=1)

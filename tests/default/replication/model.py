@@ -14,8 +14,9 @@ A read that a leader answers has all that was published when it began (rule 10).
 
 `TimedWorld` continues such a world with time, and checks progress instead (rule 12).
 
-Leaders and takeovers run the product's code, `kafkalite.replication.in_sync`. `broken` names a rule that the world
-breaks, mostly by changing what that code has decided: then it must come to harm, or the model would prove nothing.
+Leaders and takeovers run the product's code, `kafkalite.network.replication.in_sync`. `broken` names a rule that the
+world breaks, mostly by changing what that code has decided: then it must come to harm, or the model would prove
+nothing.
 """
 
 import itertools
@@ -23,8 +24,8 @@ import random
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kafkalite.replication.in_sync import FollowerProgress, InSync, LeaderWatch, after_takeover
-from kafkalite.replication.record import LeadershipRecord
+from kafkalite.network.replication.in_sync import FollowerProgress, InSync, LeaderWatch, after_takeover
+from kafkalite.network.replication.record import LeadershipRecord
 from kafkalite.storage.journal.segment import JournalEnd
 
 MIN_IN_SYNC = 2

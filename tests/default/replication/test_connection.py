@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kafkalite.replication.connection import (
+from kafkalite.network.replication.connection import (
     ACK,
     DATA,
     HELLO,
@@ -19,8 +19,8 @@ from kafkalite.replication.connection import (
     ReplicationConnection,
     json_body,
 )
-from kafkalite.replication.node import negotiate
-from kafkalite.replication.versions import own_versions
+from kafkalite.network.replication.node import negotiate
+from kafkalite.network.replication.versions import own_versions
 from tests.kit.manual_clock import ManualClock, until
 
 Pair = tuple[ReplicationConnection, ReplicationConnection]

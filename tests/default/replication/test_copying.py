@@ -13,8 +13,8 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, StoreFullError, StoreNotFoundError
-from kafkalite.replication import copying
-from kafkalite.replication.connection import Message
+from kafkalite.network.replication import copying
+from kafkalite.network.replication.connection import Message
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import place_at
 from kafkalite.system import disk

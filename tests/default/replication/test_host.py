@@ -12,13 +12,13 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, UnsupportedError
-from kafkalite.replication import host as host_module
-from kafkalite.replication.connection import COPY, HELLO, Message, connect, json_body
-from kafkalite.replication.etcd import VersionedValue
-from kafkalite.replication.host import Host
-from kafkalite.replication.record import LeadershipRecord
-from kafkalite.replication.status import request_status
-from kafkalite.replication.versions import own_versions
+from kafkalite.network.replication import host as host_module
+from kafkalite.network.replication.connection import COPY, HELLO, Message, connect, json_body
+from kafkalite.network.replication.etcd import VersionedValue
+from kafkalite.network.replication.host import Host
+from kafkalite.network.replication.record import LeadershipRecord
+from kafkalite.network.replication.status import request_status
+from kafkalite.network.replication.versions import own_versions
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_host_ports
 

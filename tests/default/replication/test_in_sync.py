@@ -1,7 +1,7 @@
 """The rules of the in-sync replicas at their boundaries. `model` runs them together, in random order."""
 
-from kafkalite.replication.in_sync import FollowerProgress, InSync, LeaderWatch, after_takeover
-from kafkalite.replication.record import LeadershipRecord
+from kafkalite.network.replication.in_sync import FollowerProgress, InSync, LeaderWatch, after_takeover
+from kafkalite.network.replication.record import LeadershipRecord
 from kafkalite.storage.journal.segment import JournalEnd
 
 END = JournalEnd(20, 0)

@@ -15,9 +15,9 @@ import pytest
 
 from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import NotEnoughReplicasError, NotLeaderError, StoreFullError
-from kafkalite.replication import leader as leader_module
-from kafkalite.replication import node as node_module
-from kafkalite.replication.connection import (
+from kafkalite.network.replication import leader as leader_module
+from kafkalite.network.replication import node as node_module
+from kafkalite.network.replication.connection import (
     ACK,
     COPY,
     DATA,
@@ -38,14 +38,14 @@ from kafkalite.replication.connection import (
     connect,
     json_body,
 )
-from kafkalite.replication.etcd import EtcdUnavailableError, VersionedValue
-from kafkalite.replication.host import _brokers
-from kafkalite.replication.leader import Leader
-from kafkalite.replication.member import ClusterMember, parse_peers
-from kafkalite.replication.node import ReplicationNode
-from kafkalite.replication.record import LeadershipRecord
-from kafkalite.replication.versions import own_versions
-from kafkalite.replication.watchdog import Watchdog
+from kafkalite.network.replication.etcd import EtcdUnavailableError, VersionedValue
+from kafkalite.network.replication.host import _brokers
+from kafkalite.network.replication.leader import Leader
+from kafkalite.network.replication.member import ClusterMember, parse_peers
+from kafkalite.network.replication.node import ReplicationNode
+from kafkalite.network.replication.record import LeadershipRecord
+from kafkalite.network.replication.versions import own_versions
+from kafkalite.network.replication.watchdog import Watchdog
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.replica.follower import FollowerJournal

@@ -4,8 +4,8 @@ import contextlib
 import socket
 import threading
 
-from kafkalite.replication.connection import HEAD, MAGIC, STATUS, Message, ReplicationConnection, connect
-from kafkalite.replication.port import MAX_UNAUTHENTICATED, Port
+from kafkalite.network.replication.connection import HEAD, MAGIC, STATUS, Message, ReplicationConnection, connect
+from kafkalite.network.replication.port import MAX_UNAUTHENTICATED, Port
 from tests.kit.manual_clock import ManualClock, until
 
 

@@ -5,10 +5,10 @@ from unittest.mock import Mock
 import pytest
 
 from kafkalite.errors import ConfigError
-from kafkalite.replication import recovery
-from kafkalite.replication.etcd import VersionedValue
-from kafkalite.replication.member import parse_peers
-from kafkalite.replication.recovery import recover
+from kafkalite.network.replication import recovery
+from kafkalite.network.replication.etcd import VersionedValue
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.recovery import recover
 
 
 def test_hosts_with_different_stores_are_not_mixed(monkeypatch: pytest.MonkeyPatch) -> None:

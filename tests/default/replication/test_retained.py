@@ -12,7 +12,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError
-from kafkalite.replication import copying, leader, scrubber
+from kafkalite.network.replication import copying, leader, scrubber
 from kafkalite.storage.copy import retained
 from kafkalite.storage.index import checkpoint
 from kafkalite.storage.journal import segment

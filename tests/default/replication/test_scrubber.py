@@ -12,9 +12,9 @@ import pytest
 import kafkalite
 from kafkalite.api.store import Store, engine_of
 from kafkalite.errors import CorruptRecordError
-from kafkalite.replication import scrubber
-from kafkalite.replication.scrubber import Scrubber, verify
-from kafkalite.server.cluster_metadata import Replication
+from kafkalite.network.replication import scrubber
+from kafkalite.network.replication.scrubber import Scrubber, verify
+from kafkalite.network.server.cluster_metadata import Replication
 from kafkalite.storage.journal import segment
 from kafkalite.system import disk
 from tests.default.server.kit import fetch

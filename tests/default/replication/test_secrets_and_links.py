@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from kafkalite.errors import ConfigError, StoreLocationError
-from kafkalite.replication.etcd import existing_etcd
-from kafkalite.replication.etcd_process import EtcdProcess
-from kafkalite.replication.member import parse_peers
-from kafkalite.replication.secret import BEGIN, Secret
+from kafkalite.network.replication.etcd import existing_etcd
+from kafkalite.network.replication.etcd_process import EtcdProcess
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.secret import BEGIN, Secret
 from tests.conftest import OpenStore
 from tests.default.replication.test_copying import transfer
 from tests.kit.ports import reserve_host_ports

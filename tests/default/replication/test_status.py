@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from kafkalite.cli.commands import cluster
-from kafkalite.replication.versions import own_versions
+from kafkalite.network.replication.versions import own_versions
 
 
 def host(name: str, role: str = "follower", **changes: Any) -> dict[str, Any]:

@@ -6,12 +6,12 @@ from unittest.mock import Mock
 import pytest
 
 from kafkalite.errors import ConfigError, KafkaliteError, NotEnoughReplicasError
-from kafkalite.replication import recovery, replacing
-from kafkalite.replication.etcd import VersionedValue
-from kafkalite.replication.member import parse_peers
-from kafkalite.replication.record import LeadershipRecord
-from kafkalite.replication.status import summarize
-from kafkalite.replication.versions import PROTOCOL, own_versions, refusal
+from kafkalite.network.replication import recovery, replacing
+from kafkalite.network.replication.etcd import VersionedValue
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.record import LeadershipRecord
+from kafkalite.network.replication.status import summarize
+from kafkalite.network.replication.versions import PROTOCOL, own_versions, refusal
 from kafkalite.version import __version__
 from tests.default.replication.test_status import host
 

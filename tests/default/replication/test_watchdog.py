@@ -11,8 +11,8 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreFailedError
-from kafkalite.replication import watchdog as watchdog_module
-from kafkalite.replication.watchdog import STALL_SECONDS, Watchdog
+from kafkalite.network.replication import watchdog as watchdog_module
+from kafkalite.network.replication.watchdog import STALL_SECONDS, Watchdog
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.system import disk

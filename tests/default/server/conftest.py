@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 import kafkalite
-from kafkalite.server.server import Server, serve
+from kafkalite.network.server.server import Server, serve
 from tests.kit.wire_client import WireClient
 
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")

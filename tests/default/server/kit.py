@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from kafkalite.protocol.apis.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
-from kafkalite.protocol.apis.produce import (
+from kafkalite.network.protocol.apis.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
+from kafkalite.network.protocol.apis.produce import (
     PRODUCE,
     PartitionProduceData,
     PartitionProduceResponse,

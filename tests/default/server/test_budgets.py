@@ -20,16 +20,16 @@ from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records import batch, compression, envelope, kafka_v2, native, native_check
 from kafkalite.formats.records.compression import ZSTD
 from kafkalite.local.share_groups import member
-from kafkalite.protocol.apis import share_fetch
-from kafkalite.protocol.apis.fetch import FETCH, FetchPartition, FetchTopic
-from kafkalite.protocol.apis.lookup import LOOKUP, LookupRequest
-from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.protocol.apis.share import SHARE, OffsetRange, ShareRequest, ShareSettings, ShareTopic
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server import limits
-from kafkalite.server.apis import fetch as fetch_api
-from kafkalite.server.call import Call
-from kafkalite.server.server import Server
+from kafkalite.network.protocol.apis import share_fetch
+from kafkalite.network.protocol.apis.fetch import FETCH, FetchPartition, FetchTopic
+from kafkalite.network.protocol.apis.lookup import LOOKUP, LookupRequest
+from kafkalite.network.protocol.apis.produce import PRODUCE
+from kafkalite.network.protocol.apis.share import SHARE, OffsetRange, ShareRequest, ShareSettings, ShareTopic
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server import limits
+from kafkalite.network.server.apis import fetch as fetch_api
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.server import Server
 from kafkalite.storage.access.quotas import PRODUCER, alter_quotas
 from kafkalite.system import clock, gil
 from tests.default.server.kit import BY_NAME, fetch_request, produce, produce_request, sent

@@ -3,14 +3,14 @@
 import pytest
 
 import kafkalite
-from kafkalite.protocol.apis import APIS
-from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.protocol.apis.fetch import FETCH
-from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.server import request_stream
-from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.server import Server, serve
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.network.protocol.apis.produce import PRODUCE
+from kafkalite.network.server import request_stream
+from kafkalite.network.server.apis import ENDPOINTS
+from kafkalite.network.server.server import Server, serve
 from tests.default.server.kit import BY_NAME, fetch_request, produce, produce_request, sent
 from tests.kit.wire_client import SIZE, WireClient
 

@@ -11,11 +11,11 @@ import kafkalite
 from kafkalite import ControlledServer
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, GroupNotFoundError
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.controlled import API_KEYS, ERROR_APIS, TOPIC_APIS
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.produce import PRODUCE
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.apis import ENDPOINTS
+from kafkalite.network.server.controlled import API_KEYS, ERROR_APIS, TOPIC_APIS
 from kafkalite.system import clock
 from tests.default.server.kit import BY_NAME, fetch, produce, produce_request, sent
 from tests.default.server.security.test_permissions import codes, request_of

@@ -1,7 +1,7 @@
 """Kafka's codes for errors."""
 
 from kafkalite import errors
-from kafkalite.server.error_code import code_of
+from kafkalite.network.server.error_code import code_of
 
 RETRIED = {7, 19, 56}
 """REQUEST_TIMED_OUT, NOT_ENOUGH_REPLICAS and KAFKA_STORAGE_ERROR, after which clients send a request again."""

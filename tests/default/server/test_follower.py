@@ -11,22 +11,22 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import KafkaliteError, NotEnoughReplicasError, NotLeaderError, OutcomeUnknownError
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records.envelope import TRANSACTIONAL
-from kafkalite.protocol.api import Api
-from kafkalite.protocol.apis.admin import ADMIN
-from kafkalite.protocol.apis.commit import COMMIT
-from kafkalite.protocol.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
-from kafkalite.protocol.apis.incremental_alter_configs import (
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis.admin import ADMIN
+from kafkalite.network.protocol.apis.commit import COMMIT
+from kafkalite.network.protocol.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
+from kafkalite.network.protocol.apis.incremental_alter_configs import (
     INCREMENTAL_ALTER_CONFIGS,
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.protocol.apis.lookup import LOOKUP
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.server.cluster_metadata import Brokers, ForwardedRequest, Replication
-from kafkalite.server.server import Server
+from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.network.protocol.apis.lookup import LOOKUP
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.network.protocol.apis.produce import PRODUCE
+from kafkalite.network.server.cluster_metadata import Brokers, ForwardedRequest, Replication
+from kafkalite.network.server.server import Server
 from kafkalite.storage.index import index
 from tests.conftest import OpenStore
 from tests.default.server.kit import BY_NAME, produce_request, sent

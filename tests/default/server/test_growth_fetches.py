@@ -5,10 +5,10 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.local.groups.group_log import Committed
-from kafkalite.protocol.apis.fetch import FETCH
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.groups import offsets
-from kafkalite.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
+from kafkalite.network.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.groups import offsets
+from kafkalite.network.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
 from kafkalite.system import clock, wakeup
 from tests.default.server.apis.test_fetch import until_a_fetch_waits
 from tests.default.server.kit import BY_NAME, fetch_request

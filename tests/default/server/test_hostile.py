@@ -9,14 +9,17 @@ import pytest
 
 import kafkalite
 from kafkalite.formats.codec.fields import Struct
-from kafkalite.protocol.apis import APIS
-from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
-from kafkalite.protocol.apis.fetch import FetchRequest
-from kafkalite.protocol.apis.produce import ProduceRequest
-from kafkalite.protocol.apis.sasl_authenticate import SASL_AUTHENTICATE
-from kafkalite.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.server import Server
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.consumer_group_heartbeat import (
+    CONSUMER_GROUP_HEARTBEAT,
+    ConsumerGroupHeartbeatRequest,
+)
+from kafkalite.network.protocol.apis.fetch import FetchRequest
+from kafkalite.network.protocol.apis.produce import ProduceRequest
+from kafkalite.network.protocol.apis.sasl_authenticate import SASL_AUTHENTICATE
+from kafkalite.network.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.network.server.apis import ENDPOINTS
+from kafkalite.network.server.server import Server
 from tests.kit.messages import generated
 from tests.kit.wire_client import WireClient
 

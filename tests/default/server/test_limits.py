@@ -14,27 +14,30 @@ from kafkalite.api.store import engine_of
 from kafkalite.formats.codec.encoder import put_varint
 from kafkalite.formats.codec.fields import Array, Struct, fields_of
 from kafkalite.formats.records import compression, envelope, kafka_v2
-from kafkalite.protocol.apis import APIS
-from kafkalite.protocol.apis.api_versions import API_VERSIONS
-from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
-from kafkalite.protocol.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
-from kafkalite.protocol.apis.fetch import FETCH
-from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.protocol.apis.join_group import JOIN_GROUP
-from kafkalite.protocol.apis.list_offsets import LIST_OFFSETS
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.protocol.apis.offset_commit import OFFSET_COMMIT
-from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
-from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server import listener, request_stream
-from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.groups import admission
-from kafkalite.server.logs import partition_log, topics
-from kafkalite.server.logs.partition_log import FetchRange, PartitionLogs, ProducedBatch
-from kafkalite.server.logs.transactions import TransactionalProducer
-from kafkalite.server.server import Server, serve
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS
+from kafkalite.network.protocol.apis.consumer_group_heartbeat import (
+    CONSUMER_GROUP_HEARTBEAT,
+    ConsumerGroupHeartbeatRequest,
+)
+from kafkalite.network.protocol.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
+from kafkalite.network.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.network.protocol.apis.join_group import JOIN_GROUP
+from kafkalite.network.protocol.apis.list_offsets import LIST_OFFSETS
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.network.protocol.apis.offset_commit import OFFSET_COMMIT
+from kafkalite.network.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
+from kafkalite.network.protocol.apis.produce import PRODUCE
+from kafkalite.network.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server import listener, request_stream
+from kafkalite.network.server.apis import ENDPOINTS
+from kafkalite.network.server.groups import admission
+from kafkalite.network.server.logs import partition_log, topics
+from kafkalite.network.server.logs.partition_log import FetchRange, PartitionLogs, ProducedBatch
+from kafkalite.network.server.logs.transactions import TransactionalProducer
+from kafkalite.network.server.server import Server, serve
 from kafkalite.storage import batch_reads
 from kafkalite.system.loop.threads import READS, SCANS
 from tests.default.formats.records.test_batch import whole
@@ -48,7 +51,7 @@ from tests.kit.wire_client import SIZE, WireClient
 
 pytestmark = pytest.mark.slow(wine=True)
 
-metadata = importlib.import_module("kafkalite.server.apis.metadata")  # its handler has the same name
+metadata = importlib.import_module("kafkalite.network.server.apis.metadata")  # its handler has the same name
 MESSAGE_TOO_LARGE, LEADER_NOT_AVAILABLE, POLICY_VIOLATION, GROUP_MAX_SIZE_REACHED = 10, 5, 44, 81
 
 
@@ -162,8 +165,8 @@ def test_a_fetch_has_a_limit_of_batches(
 def test_what_exceeds_the_budget_of_a_lookup_gets_a_retriable_error(
     store: kafkalite.Store, client: WireClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(importlib.import_module("kafkalite.server.apis.list_offsets"), "MAX_SEARCH_SECONDS", -1)
-    monkeypatch.setattr(importlib.import_module("kafkalite.server.apis.offset_fetch"), "MAX_RESPONSE_BYTES", 1)
+    monkeypatch.setattr(importlib.import_module("kafkalite.network.server.apis.list_offsets"), "MAX_SEARCH_SECONDS", -1)
+    monkeypatch.setattr(importlib.import_module("kafkalite.network.server.apis.offset_fetch"), "MAX_RESPONSE_BYTES", 1)
     assert codes(client.call(LIST_OFFSETS, sample(store, LIST_OFFSETS.key))) == {7}
     client.call(OFFSET_COMMIT, sample(store, OFFSET_COMMIT.key))
     request = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=name, topics=None) for name in "gh"])

@@ -6,8 +6,8 @@ import pytest
 
 import kafkalite
 from kafkalite import Store
-from kafkalite.protocol.apis.fetch import FETCH
-from kafkalite.server.broker import Broker
+from kafkalite.network.protocol.apis.fetch import FETCH
+from kafkalite.network.server.broker import Broker
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.waiting import LogWatcher
 from kafkalite.system.wakeup import Interest

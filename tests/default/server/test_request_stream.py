@@ -10,7 +10,7 @@ import pytest
 import trustme
 
 from kafkalite.config import MIB
-from kafkalite.server.request_stream import MIN_BYTES_PER_SECOND, SIZE, TRANSFER_SECONDS, Buffers, RequestStream
+from kafkalite.network.server.request_stream import MIN_BYTES_PER_SECOND, SIZE, TRANSFER_SECONDS, Buffers, RequestStream
 
 pytestmark = pytest.mark.real_time
 LARGE = 100 * MIB

@@ -12,8 +12,8 @@ from kafkalite import Store, accelerator
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, envelope, native
-from kafkalite.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
-from kafkalite.server.server import Server
+from kafkalite.network.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
+from kafkalite.network.server.server import Server
 from tests.default.local.read.test_log_reader_isolation import put
 from tests.default.local.read.test_runs import mixed_log, singles
 from tests.default.server import kit
@@ -114,7 +114,7 @@ def test_kafka_clients_read_a_run_from_its_middle(store: Store, server: Server) 
 def test_a_fetch_does_not_wait_for_bytes_that_a_run_saves(
     store: Store, client: WireClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr("kafkalite.server.apis.fetch._wait_for_change")
+    monkeypatch.delattr("kafkalite.network.server.apis.fetch._wait_for_change")
     topic = store.topic("events")
     for _ in range(100):
         topic.append(b"v")

@@ -12,11 +12,11 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, UnsupportedError
-from kafkalite.protocol.apis.fetch import FETCH
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.server.groups.classic_events import ClassicResponse
-from kafkalite.server.groups.classic_groups import ClassicGroups
+from kafkalite.network.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.produce import PRODUCE
+from kafkalite.network.server.groups.classic_events import ClassicResponse
+from kafkalite.network.server.groups.classic_groups import ClassicGroups
 from tests.conftest import OpenStore
 from tests.default.server.kit import BY_NAME, fetch_request, produce_request, sent
 from tests.kit.wire_client import WireClient

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from kafkalite.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatResponse
+from kafkalite.network.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatResponse
 from tests.kit.differential.logs import missing
 from tests.kit.differential.probe import Fields, Probe, Topic, versions
 

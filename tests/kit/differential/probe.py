@@ -16,10 +16,10 @@ from typing import Any, Final, NamedTuple
 from kafkalite.formats.codec.fields import MISSING, NO_UUID, Array, Blob, Struct, Text, Type, fields_of
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.formats.records.checksum import crc32c
-from kafkalite.protocol.api import Api
-from kafkalite.protocol.apis import APIS
-from kafkalite.protocol.apis.join_group import JoinGroupResponse
-from kafkalite.protocol.apis.list_groups import ListedGroup
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.join_group import JoinGroupResponse
+from kafkalite.network.protocol.apis.list_groups import ListedGroup
 from tests.kit.wire_client import WireClient
 
 BY_NAME: Final = {api.request.__name__.removesuffix("Request"): api for api in APIS.values()}

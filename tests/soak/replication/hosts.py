@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 import kafkalite
-from kafkalite.replication.member import parse_peers
-from kafkalite.replication.secret import Secret, make_secret
-from kafkalite.replication.status import request_status, summarize
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.secret import Secret, make_secret
+from kafkalite.network.replication.status import request_status, summarize
 from kafkalite.storage.journal import segment
 from tests.soak.replication import network, skewed_host
 from tests.soak.replication.network import ADDRESSES, NAMES, REPLICATION_PORT

@@ -13,7 +13,7 @@ from typing import Any
 import obstore
 
 from kafkalite.__main__ import main
-from kafkalite.replication import leader, node, watchdog
+from kafkalite.network.replication import leader, node, watchdog
 from kafkalite.system import disk
 
 TIMEOUTS = {

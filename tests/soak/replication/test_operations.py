@@ -23,10 +23,10 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
 import kafkalite
-from kafkalite.remote.connection import METADATA_MAX_AGE
-from kafkalite.replication.etcd_process import own_etcd
-from kafkalite.replication.member import parse_peers
-from kafkalite.replication.secret import Secret
+from kafkalite.network.client.connection import METADATA_MAX_AGE
+from kafkalite.network.replication.etcd_process import own_etcd
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.secret import Secret
 from kafkalite.system import disk
 from tests.kit.ports import reserve_host_ports
 from tests.kit.replicas import MAX_OUTAGE_S, NAMES, Replicas

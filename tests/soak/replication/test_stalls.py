@@ -21,7 +21,7 @@ import pytest
 import kafkalite
 from kafkalite.backup import restore
 from kafkalite.errors import NotEnoughReplicasError
-from kafkalite.replication.status import request_status
+from kafkalite.network.replication.status import request_status
 from tests.kit.manual_clock import until
 from tests.kit.replicas import NAMES, Replicas
 

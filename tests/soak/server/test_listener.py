@@ -8,9 +8,9 @@ import time
 from pathlib import Path
 
 import kafkalite
-from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.protocol.apis.fetch import FETCH
-from kafkalite.protocol.apis.produce import PRODUCE
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.apis.produce import PRODUCE
 from tests.default.server.kit import BY_NAME, fetch_request, produce_request, sent
 from tests.kit import LONG_SECONDS
 from tests.kit.apache_kafka import running

@@ -30,7 +30,7 @@ from confluent_kafka import KafkaException, Producer
 import kafkalite
 from kafkalite.errors import StoreBusyError
 from kafkalite.mirror import mirror
-from kafkalite.remote import connection
+from kafkalite.network.client import connection
 from kafkalite.sql.catalog import Catalog
 from kafkalite.sql.persistent import Run
 from kafkalite.system import disk

@@ -15,7 +15,7 @@ from typing import NamedTuple
 import pytest
 
 import kafkalite
-from kafkalite.server.server import Server
+from kafkalite.network.server.server import Server
 from kafkalite.system.clock import Deadline
 from tests.conftest import has
 from tests.default.server.kit import fetch

@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 import kafkalite
-from kafkalite.server.server import Server
+from kafkalite.network.server.server import Server
 from tests.kit import apache_kafka
 from tests.kit.procs import Child
 from tests.system.clients.table import PROGRAMS

@@ -124,7 +124,7 @@ def test_reserved_space_is_allocated_and_reads_as_zeros(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(disk.CAN_REPLICATE, reason="this platform can replicate")
 def test_a_platform_without_replication_refuses_it(tmp_path: Path) -> None:
-    from kafkalite.replication.host import Host
+    from kafkalite.network.replication.host import Host
 
     with pytest.raises(UnsupportedError, match="only on Linux and macOS"):
         Host(tmp_path / "store", "a", "a=127.0.0.1:9092,b=127.0.0.1:9192,c=127.0.0.1:9292")

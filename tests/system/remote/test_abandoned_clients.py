@@ -19,7 +19,7 @@ def silent() -> Iterator[str]:
 
 COLLECTING = """
 import concurrent.futures, gc, sys, threading
-from kafkalite.remote.kafka.cluster import AdminClient
+from kafkalite.network.client.kafka.cluster import AdminClient
 from kafkalite.system import background
 
 is_garbage, is_collected = threading.Event(), threading.Event()
@@ -59,7 +59,7 @@ def state(client):
 """
 REFUSED = """
 import gc, sys, kafkalite
-from kafkalite.remote.kafka.cluster import AdminClient
+from kafkalite.network.client.kafka.cluster import AdminClient
 
 login = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "admin", "sasl.password": "wrong"}
 try:
@@ -86,7 +86,7 @@ import atexit, sys, threading
 kept = []
 atexit.register(lambda: print(*map(state, kept)))  # it is called after kafkalite's function
 import kafkalite
-from kafkalite.remote.kafka.cluster import KafkaCluster
+from kafkalite.network.client.kafka.cluster import KafkaCluster
 
 def pending():
     cluster = KafkaCluster("kafka://" + sys.argv[1], {})

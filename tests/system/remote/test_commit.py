@@ -10,7 +10,7 @@ import pytest
 import kafkalite
 from kafkalite.backend import Commit, MemberOffsets, Topics
 from kafkalite.errors import FencedMemberError
-from kafkalite.remote.native import extensions
+from kafkalite.network.client.native import extensions
 from tests.conftest import OpenStore
 from tests.default.remote.test_extensions import TIMEOUT, append, conditional, connected, values, writer_of
 from tests.kit.forks import Forked

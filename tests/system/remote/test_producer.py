@@ -9,9 +9,9 @@ import pytest
 import kafkalite
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError
 from kafkalite.errors import SequenceError
-from kafkalite.protocol.apis.find_coordinator import Coordinator
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.apis import find_coordinator
+from kafkalite.network.protocol.apis.find_coordinator import Coordinator
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.apis import find_coordinator
 from tests.conftest import OpenStore
 from tests.kit import procs
 from tests.kit.manual_clock import until

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.replication import node as node_module
+from kafkalite.network.replication import node as node_module
 from tests.kit.ports import reserve_port
 from tests.system.replication.kit import Hosts
 

@@ -6,10 +6,10 @@ import pytest
 
 from kafkalite.backend import Commit, Topics
 from kafkalite.common.operation import Cancellation
-from kafkalite.protocol.api import Api
-from kafkalite.protocol.apis.commit import COMMIT
-from kafkalite.remote.connection import BrokerLink
-from kafkalite.remote.native import extensions
+from kafkalite.network.client.connection import BrokerLink
+from kafkalite.network.client.native import extensions
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis.commit import COMMIT
 from tests.default.remote.test_extensions import TIMEOUT, append, conditional, connected, writer_of
 from tests.kit.manual_clock import until
 from tests.system.replication.kit import Hosts, needs_etcd

@@ -14,14 +14,14 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError, StoreFullError
-from kafkalite.replication import copying, leader, scrubber, watchdog
-from kafkalite.replication import host as host_module
-from kafkalite.replication import node as node_module
-from kafkalite.replication.etcd import Etcd
-from kafkalite.replication.member import parse_peers
-from kafkalite.replication.record import EPOCHS_AHEAD, FLOOR, RECORD, LeadershipRecord
-from kafkalite.replication.recovery import recover
-from kafkalite.replication.status import request_status
+from kafkalite.network.replication import copying, leader, scrubber, watchdog
+from kafkalite.network.replication import host as host_module
+from kafkalite.network.replication import node as node_module
+from kafkalite.network.replication.etcd import Etcd
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.record import EPOCHS_AHEAD, FLOOR, RECORD, LeadershipRecord
+from kafkalite.network.replication.recovery import recover
+from kafkalite.network.replication.status import request_status
 from kafkalite.storage import opening
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal import segment

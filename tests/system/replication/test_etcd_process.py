@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 from kafkalite.errors import ConfigError
-from kafkalite.replication import etcd_process
-from kafkalite.replication import host as host_module
-from kafkalite.replication.etcd import Etcd, EtcdUnavailableError
-from kafkalite.replication.etcd_process import EtcdProcess, own_etcd
-from kafkalite.replication.host import NEW_HOST, Host
-from kafkalite.replication.member import ClusterMember, parse_peers
-from kafkalite.replication.record import RECORD, LeadershipRecord
-from kafkalite.replication.secret import Secret, make_secret
-from kafkalite.replication.status import peer_problems, request_status
+from kafkalite.network.replication import etcd_process
+from kafkalite.network.replication import host as host_module
+from kafkalite.network.replication.etcd import Etcd, EtcdUnavailableError
+from kafkalite.network.replication.etcd_process import EtcdProcess, own_etcd
+from kafkalite.network.replication.host import NEW_HOST, Host
+from kafkalite.network.replication.member import ClusterMember, parse_peers
+from kafkalite.network.replication.record import RECORD, LeadershipRecord
+from kafkalite.network.replication.secret import Secret, make_secret
+from kafkalite.network.replication.status import peer_problems, request_status
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_host_ports
 from tests.system.replication.kit import needs_etcd

@@ -10,45 +10,54 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ConfigError, NotLeaderError, StoreFullError
-from kafkalite.protocol.api import Api
-from kafkalite.protocol.apis.alter_client_quotas import (
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis.alter_client_quotas import (
     ALTER_CLIENT_QUOTAS,
     AlterClientQuotasRequest,
     AlteredEntry,
     OpData,
 )
-from kafkalite.protocol.apis.create_acls import CREATE_ACLS, AclCreation, CreateAclsRequest
-from kafkalite.protocol.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
-from kafkalite.protocol.apis.delete_acls import DELETE_ACLS, DeleteAclsFilter, DeleteAclsRequest
-from kafkalite.protocol.apis.describe_client_quotas import EntityData
-from kafkalite.protocol.apis.describe_configs import DESCRIBE_CONFIGS, DescribeConfigsRequest, DescribeConfigsResource
-from kafkalite.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
-from kafkalite.protocol.apis.describe_quorum import DESCRIBE_QUORUM, DescribeQuorumRequest, PartitionData, TopicData
-from kafkalite.protocol.apis.incremental_alter_configs import (
+from kafkalite.network.protocol.apis.create_acls import CREATE_ACLS, AclCreation, CreateAclsRequest
+from kafkalite.network.protocol.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
+from kafkalite.network.protocol.apis.delete_acls import DELETE_ACLS, DeleteAclsFilter, DeleteAclsRequest
+from kafkalite.network.protocol.apis.describe_client_quotas import EntityData
+from kafkalite.network.protocol.apis.describe_configs import (
+    DESCRIBE_CONFIGS,
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+)
+from kafkalite.network.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.network.protocol.apis.describe_quorum import (
+    DESCRIBE_QUORUM,
+    DescribeQuorumRequest,
+    PartitionData,
+    TopicData,
+)
+from kafkalite.network.protocol.apis.incremental_alter_configs import (
     INCREMENTAL_ALTER_CONFIGS,
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.protocol.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
-from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.protocol.apis.list_transactions import LIST_TRANSACTIONS, ListTransactionsRequest
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.protocol.apis.offset_commit import (
+from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.network.protocol.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
+from kafkalite.network.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
+from kafkalite.network.protocol.apis.list_transactions import LIST_TRANSACTIONS, ListTransactionsRequest
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.network.protocol.apis.offset_commit import (
     OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.replication import leader
-from kafkalite.replication import node as node_module
-from kafkalite.replication.host import Host
-from kafkalite.replication.status import request_cluster_status
-from kafkalite.server.apis.describe_quorum import METADATA as METADATA_LOG
-from kafkalite.server.configs import BROKER
+from kafkalite.network.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.replication import leader
+from kafkalite.network.replication import node as node_module
+from kafkalite.network.replication.host import Host
+from kafkalite.network.replication.status import request_cluster_status
+from kafkalite.network.server.apis.describe_quorum import METADATA as METADATA_LOG
+from kafkalite.network.server.configs import BROKER
 from kafkalite.storage.replica.follower import FollowerJournal
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.lag import backlog

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from kafkalite.replication.connection import accept, connect, connect_to_trusted
+from kafkalite.network.replication.connection import accept, connect, connect_to_trusted
 
 pytestmark = pytest.mark.needs("root", "loopbacks")
 STRANGER = 4001

@@ -10,8 +10,8 @@ import pytest
 
 import kafkalite
 from kafkalite.metrics import StoreCollector
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.server.http.monitoring_port import MonitoringPort
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.server.http.monitoring_port import MonitoringPort
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_host_ports
 from tests.kit.probes import get, scrape

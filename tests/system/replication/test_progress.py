@@ -9,7 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.backup import restore
-from kafkalite.replication import node as node_module
+from kafkalite.network.replication import node as node_module
 from kafkalite.system import disk
 from tests.kit.manual_clock import until
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs

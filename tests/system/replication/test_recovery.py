@@ -7,11 +7,11 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ConfigError, NotEnoughReplicasError
-from kafkalite.replication import node
-from kafkalite.replication.etcd import Etcd
-from kafkalite.replication.member import parse_peers
-from kafkalite.replication.record import FLOOR, RECORD
-from kafkalite.replication.recovery import recover
+from kafkalite.network.replication import node
+from kafkalite.network.replication.etcd import Etcd
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.record import FLOOR, RECORD
+from kafkalite.network.replication.recovery import recover
 from tests.default.server.kit import produce, sent
 from tests.kit.manual_clock import until
 from tests.system.replication.kit import Hosts, create_topic, needs_etcd

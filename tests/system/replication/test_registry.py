@@ -10,8 +10,8 @@ import pytest
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 
 import kafkalite
+from kafkalite.network.replication.secret import make_secret
 from kafkalite.registry import Registry
-from kafkalite.replication.secret import make_secret
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_host_ports
 from tests.system.replication.kit import Hosts, needs_etcd

@@ -6,10 +6,10 @@ import shutil
 import pytest
 
 import kafkalite
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.replication.etcd import Etcd
-from kafkalite.replication.member import parse_peers
-from kafkalite.replication.replacing import replace_host
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.replication.etcd import Etcd
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.replacing import replace_host
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_host_ports
 from tests.system.replication.kit import Hosts, needs_etcd

@@ -15,11 +15,11 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ConfigError
-from kafkalite.replication.connection import HELLO, Message, accept, connect
-from kafkalite.replication.etcd import EtcdUnavailableError, existing_etcd
-from kafkalite.replication.host import Host
-from kafkalite.replication.secret import Secret, make_secret
-from kafkalite.replication.status import request_cluster_status
+from kafkalite.network.replication.connection import HELLO, Message, accept, connect
+from kafkalite.network.replication.etcd import EtcdUnavailableError, existing_etcd
+from kafkalite.network.replication.host import Host
+from kafkalite.network.replication.secret import Secret, make_secret
+from kafkalite.network.replication.status import request_cluster_status
 from tests.default.server.kit import produce, sent
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_host_ports

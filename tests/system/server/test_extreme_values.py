@@ -22,9 +22,9 @@ from kafkalite.formats.codec.fields import Array, Blob, Chunks, Fixed, Struct, T
 from kafkalite.formats.records import kafka_v2
 from kafkalite.formats.records.envelope import MAGIC_V2, seal
 from kafkalite.mirror import Mirror
-from kafkalite.protocol.apis import APIS
-from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.server import Server, serve
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.server.apis import ENDPOINTS
+from kafkalite.network.server.server import Server, serve
 from kafkalite.system import clock
 from tests.default.formats.records.test_batch import whole
 from tests.kit.wire_client import WireClient

@@ -20,13 +20,13 @@ import pytest
 import kafkalite
 from kafkalite.formats.codec.fields import NO_UUID, Array, Struct, fields_of
 from kafkalite.formats.records import kafka_v2
-from kafkalite.protocol.api import Api
-from kafkalite.protocol.apis import APIS
-from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.logs.topics import MAX_PARTITIONS_PER_REQUEST
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.network.server.apis import ENDPOINTS
+from kafkalite.network.server.logs.topics import MAX_PARTITIONS_PER_REQUEST
 from tests.default.server.kit import fetch, produce, sent
 from tests.default.server.security.test_authentication import log_in
 from tests.default.server.security.test_permissions import request_of

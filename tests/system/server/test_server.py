@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import StoreBusyError
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
 from tests.default.server.test_server import is_open
 from tests.kit import procs
 from tests.kit.wire_client import WireClient

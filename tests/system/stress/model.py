@@ -28,9 +28,15 @@ from kafkalite.formats.records import envelope
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.mirror import Mirror
-from kafkalite.server.groups.share_member import ServedMember
-from kafkalite.server.logs.partition_log import Appended, FetchedPartition, FetchRange, PartitionLogs, ProducedBatch
-from kafkalite.server.logs.transactions import TransactionalProducer
+from kafkalite.network.server.groups.share_member import ServedMember
+from kafkalite.network.server.logs.partition_log import (
+    Appended,
+    FetchedPartition,
+    FetchRange,
+    PartitionLogs,
+    ProducedBatch,
+)
+from kafkalite.network.server.logs.transactions import TransactionalProducer
 from tests.kit.wire_client import one_record_batch
 
 STEPS: Final = 220

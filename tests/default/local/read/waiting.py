@@ -37,7 +37,7 @@ def on_wait(action: Callable[[], object], *, once: bool = True) -> Iterator[None
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Sleeper, "sleep", sleep)
-        if remote := sys.modules.get("kafkalite.remote.kafka.reader"):  # importing it requires an extra
+        if remote := sys.modules.get("kafkalite.network.client.kafka.reader"):  # importing it requires an extra
             real_fetched = remote.fetched
             patch.setattr(remote, "fetched", fetched)
         yield

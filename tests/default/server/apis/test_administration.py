@@ -6,47 +6,62 @@ import pytest
 
 import kafkalite
 from kafkalite.formats.codec.fields import NO_UUID
-from kafkalite.protocol.apis.alter_configs import ALTER_CONFIGS, AlterConfigsRequest
-from kafkalite.protocol.apis.alter_configs import AlterableConfig as Config
-from kafkalite.protocol.apis.alter_configs import AlterConfigsResource as Resource
-from kafkalite.protocol.apis.create_partitions import (
+from kafkalite.network.protocol.apis.alter_configs import ALTER_CONFIGS, AlterConfigsRequest
+from kafkalite.network.protocol.apis.alter_configs import AlterableConfig as Config
+from kafkalite.network.protocol.apis.alter_configs import AlterConfigsResource as Resource
+from kafkalite.network.protocol.apis.create_partitions import (
     CREATE_PARTITIONS,
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from kafkalite.protocol.apis.create_topics import (
+from kafkalite.network.protocol.apis.create_topics import (
     CREATE_TOPICS,
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from kafkalite.protocol.apis.delete_records import (
+from kafkalite.network.protocol.apis.delete_records import (
     DELETE_RECORDS,
     DeleteRecordsPartition,
     DeleteRecordsRequest,
     DeleteRecordsTopic,
 )
-from kafkalite.protocol.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
-from kafkalite.protocol.apis.describe_cluster import DESCRIBE_CLUSTER, DescribeClusterRequest
-from kafkalite.protocol.apis.describe_configs import DESCRIBE_CONFIGS, DescribeConfigsRequest, DescribeConfigsResource
-from kafkalite.protocol.apis.describe_log_dirs import DESCRIBE_LOG_DIRS, DescribableLogDirTopic, DescribeLogDirsRequest
-from kafkalite.protocol.apis.describe_producers import DESCRIBE_PRODUCERS, DescribeProducersRequest, TopicRequest
-from kafkalite.protocol.apis.describe_quorum import DESCRIBE_QUORUM, DescribeQuorumRequest, PartitionData
-from kafkalite.protocol.apis.describe_quorum import TopicData as QuorumTopicData
-from kafkalite.protocol.apis.describe_topic_partitions import DESCRIBE_TOPIC_PARTITIONS, DescribeTopicPartitionsRequest
-from kafkalite.protocol.apis.describe_topic_partitions import TopicRequest as Named
-from kafkalite.protocol.apis.elect_leaders import ELECT_LEADERS, ElectLeadersRequest, TopicPartitions
-from kafkalite.protocol.apis.incremental_alter_configs import (
+from kafkalite.network.protocol.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
+from kafkalite.network.protocol.apis.describe_cluster import DESCRIBE_CLUSTER, DescribeClusterRequest
+from kafkalite.network.protocol.apis.describe_configs import (
+    DESCRIBE_CONFIGS,
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+)
+from kafkalite.network.protocol.apis.describe_log_dirs import (
+    DESCRIBE_LOG_DIRS,
+    DescribableLogDirTopic,
+    DescribeLogDirsRequest,
+)
+from kafkalite.network.protocol.apis.describe_producers import (
+    DESCRIBE_PRODUCERS,
+    DescribeProducersRequest,
+    TopicRequest,
+)
+from kafkalite.network.protocol.apis.describe_quorum import DESCRIBE_QUORUM, DescribeQuorumRequest, PartitionData
+from kafkalite.network.protocol.apis.describe_quorum import TopicData as QuorumTopicData
+from kafkalite.network.protocol.apis.describe_topic_partitions import (
+    DESCRIBE_TOPIC_PARTITIONS,
+    DescribeTopicPartitionsRequest,
+)
+from kafkalite.network.protocol.apis.describe_topic_partitions import TopicRequest as Named
+from kafkalite.network.protocol.apis.elect_leaders import ELECT_LEADERS, ElectLeadersRequest, TopicPartitions
+from kafkalite.network.protocol.apis.incremental_alter_configs import (
     INCREMENTAL_ALTER_CONFIGS,
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from kafkalite.protocol.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
-from kafkalite.server.apis.describe_quorum import METADATA
-from kafkalite.server.server import Server
+from kafkalite.network.protocol.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
+from kafkalite.network.server.apis.describe_quorum import METADATA
+from kafkalite.network.server.server import Server
 from tests.default.server.kit import produce, sent
 from tests.kit.wire_client import WireClient
 

@@ -13,7 +13,7 @@ from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.compression import NONE, ZSTD
 from kafkalite.local.transactions.transaction_log import transactional_ids
-from kafkalite.protocol.apis.commit import (
+from kafkalite.network.protocol.apis.commit import (
     COMMIT,
     CommitBatch,
     CommitCancellation,
@@ -24,8 +24,11 @@ from kafkalite.protocol.apis.commit import (
     Status,
     TransactionalClaim,
 )
-from kafkalite.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT, ConsumerGroupHeartbeatRequest
-from kafkalite.server.logs.commits import PendingCommit
+from kafkalite.network.protocol.apis.consumer_group_heartbeat import (
+    CONSUMER_GROUP_HEARTBEAT,
+    ConsumerGroupHeartbeatRequest,
+)
+from kafkalite.network.server.logs.commits import PendingCommit
 from kafkalite.storage.access.quotas import CLIENT_ID, PRODUCER, alter_quotas
 from tests.default.server.kit import fetch, produce, sent
 from tests.kit.wire_client import WireClient

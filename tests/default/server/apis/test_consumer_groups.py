@@ -11,31 +11,34 @@ import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.errors import NotEnoughReplicasError
-from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.protocol.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
-from kafkalite.protocol.apis.consumer_group_heartbeat import (
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.apis.consumer_group_describe import (
+    CONSUMER_GROUP_DESCRIBE,
+    ConsumerGroupDescribeRequest,
+)
+from kafkalite.network.protocol.apis.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT,
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from kafkalite.protocol.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
-from kafkalite.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
-from kafkalite.protocol.apis.join_group import JOIN_GROUP
-from kafkalite.protocol.apis.leave_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
-from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.protocol.apis.offset_commit import (
+from kafkalite.network.protocol.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
+from kafkalite.network.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.network.protocol.apis.join_group import JOIN_GROUP
+from kafkalite.network.protocol.apis.leave_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
+from kafkalite.network.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
+from kafkalite.network.protocol.apis.offset_commit import (
     OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from kafkalite.protocol.apis.offset_fetch import (
+from kafkalite.network.protocol.apis.offset_fetch import (
     OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
-from kafkalite.protocol.error_codes import ErrorCode
+from kafkalite.network.protocol.error_codes import ErrorCode
 from tests.default.server.apis.test_groups import join as join_classic
 from tests.default.server.apis.test_groups import join_request, sync
 from tests.default.server.security.test_authentication import PASSWORD, log_in

@@ -4,8 +4,8 @@ import pytest
 
 import kafkalite
 from kafkalite.formats.records import batch
-from kafkalite.protocol.apis.fetch import FETCH, FetchPartition, FetchTopic
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.fetch import FETCH, FetchPartition, FetchTopic
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
 from tests.default.server.kit import BY_NAME, fetch, fetch_request, produce, sent
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient

@@ -9,32 +9,32 @@ import kafkalite
 from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.local.groups import admin
 from kafkalite.mirror.group_offsets import GroupOffsetSync
-from kafkalite.protocol.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
-from kafkalite.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
-from kafkalite.protocol.apis.heartbeat import HEARTBEAT, HeartbeatRequest
-from kafkalite.protocol.apis.join_group import JOIN_GROUP, JoinGroupRequest, JoinGroupRequestProtocol
-from kafkalite.protocol.apis.leave_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
-from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.protocol.apis.offset_commit import (
+from kafkalite.network.protocol.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
+from kafkalite.network.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.network.protocol.apis.heartbeat import HEARTBEAT, HeartbeatRequest
+from kafkalite.network.protocol.apis.join_group import JOIN_GROUP, JoinGroupRequest, JoinGroupRequestProtocol
+from kafkalite.network.protocol.apis.leave_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
+from kafkalite.network.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
+from kafkalite.network.protocol.apis.offset_commit import (
     OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from kafkalite.protocol.apis.offset_delete import (
+from kafkalite.network.protocol.apis.offset_delete import (
     OFFSET_DELETE,
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from kafkalite.protocol.apis.offset_fetch import (
+from kafkalite.network.protocol.apis.offset_fetch import (
     OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
-from kafkalite.protocol.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupRequestAssignment
-from kafkalite.server.server import Server
+from kafkalite.network.protocol.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupRequestAssignment
+from kafkalite.network.server.server import Server
 from tests.kit.wire_client import WireClient
 
 INVALID = ""
@@ -216,7 +216,7 @@ def test_offsets_of_a_topic_that_is_deleted_meanwhile_are_left_out(
         store.delete_topic("gone")
         return found
 
-    module = importlib.import_module("kafkalite.server.apis.offset_fetch")
+    module = importlib.import_module("kafkalite.network.server.apis.offset_fetch")
     monkeypatch.setattr(module, "read_offsets", read_offsets)
     assert committed(client) == [(3, "m")]
 

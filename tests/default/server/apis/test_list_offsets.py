@@ -3,7 +3,7 @@
 import pytest
 
 import kafkalite
-from kafkalite.protocol.apis.list_offsets import (
+from kafkalite.network.protocol.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsRequest,

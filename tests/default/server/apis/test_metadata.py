@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.protocol.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.server.server import Server, serve
+from kafkalite.network.protocol.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.network.server.server import Server, serve
 from tests.kit.wire_client import WireClient
 
 

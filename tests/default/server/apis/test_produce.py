@@ -3,8 +3,8 @@
 import pytest
 
 import kafkalite
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
 from tests.default.server.kit import BY_NAME, produce, produce_request, sent
 from tests.kit.wire_client import WireClient
 

@@ -11,8 +11,8 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, InvalidTimestampError, TopicSettingsError
 from kafkalite.formats.records import compression, envelope
-from kafkalite.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
-from kafkalite.server.server import Server, serve
+from kafkalite.network.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
+from kafkalite.network.server.server import Server, serve
 from kafkalite.system import clock
 from tests.kit.settings_script import BROKER, DELETE, GROUP, HOUR, PARTS, RECORDED, SET, TOPIC, Script
 from tests.kit.wire_client import WireClient

@@ -9,9 +9,9 @@ import pytest
 import kafkalite
 from kafkalite import Acl, Store
 from kafkalite.errors import FencedMemberError, InvalidRecordStateError, InvalidRequestError, StorePermissionError
-from kafkalite.protocol.apis.share import SHARE, OffsetRange, ShareAction, ShareRequest
-from kafkalite.remote.connection import BrokerLink
-from kafkalite.server.apis import share
+from kafkalite.network.client.connection import BrokerLink
+from kafkalite.network.protocol.apis.share import SHARE, OffsetRange, ShareAction, ShareRequest
+from kafkalite.network.server.apis import share
 from kafkalite.system.clock import Deadline
 from tests.conftest import OpenStore
 

@@ -16,26 +16,29 @@ from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import GroupNotEmptyError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import seal
-from kafkalite.protocol.apis import alter_share_group_offsets, delete_share_group_offsets
-from kafkalite.protocol.apis.alter_share_group_offsets import ALTER_SHARE_GROUP_OFFSETS, AlterShareGroupOffsetsRequest
-from kafkalite.protocol.apis.delete_share_group_offsets import (
+from kafkalite.network.protocol.apis import alter_share_group_offsets, delete_share_group_offsets
+from kafkalite.network.protocol.apis.alter_share_group_offsets import (
+    ALTER_SHARE_GROUP_OFFSETS,
+    AlterShareGroupOffsetsRequest,
+)
+from kafkalite.network.protocol.apis.delete_share_group_offsets import (
     DELETE_SHARE_GROUP_OFFSETS,
     DeleteShareGroupOffsetsRequest,
 )
-from kafkalite.protocol.apis.describe_share_group_offsets import (
+from kafkalite.network.protocol.apis.describe_share_group_offsets import (
     DESCRIBE_SHARE_GROUP_OFFSETS,
     DescribeShareGroupOffsetsRequest,
     RequestGroup,
     RequestTopic,
 )
-from kafkalite.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.protocol.apis.share_acknowledge import (
+from kafkalite.network.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
+from kafkalite.network.protocol.apis.share_acknowledge import (
     SHARE_ACKNOWLEDGE,
     AcknowledgePartition,
     AcknowledgeTopic,
     ShareAcknowledgeRequest,
 )
-from kafkalite.protocol.apis.share_fetch import (
+from kafkalite.network.protocol.apis.share_fetch import (
     SHARE_FETCH,
     AcknowledgementBatch,
     FetchPartition,
@@ -43,12 +46,12 @@ from kafkalite.protocol.apis.share_fetch import (
     ForgottenTopic,
     ShareFetchRequest,
 )
-from kafkalite.protocol.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
-from kafkalite.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.groups import share_groups
-from kafkalite.server.logs.leader_epoch import NOT_LEADING
-from kafkalite.server.server import Server, serve
+from kafkalite.network.protocol.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
+from kafkalite.network.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.groups import share_groups
+from kafkalite.network.server.logs.leader_epoch import NOT_LEADING
+from kafkalite.network.server.server import Server, serve
 from kafkalite.system import clock
 from tests.default.server.logs.test_transactions import Producer
 from tests.kit.settings_script import GROUP, Script
@@ -248,7 +251,7 @@ def test_kafka_clients_and_embedded_workers_share_one_queue(
 def _few(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both ways to wait: with more partitions than this, fewer things are looked at."""
     monkeypatch.setattr(
-        importlib.import_module("kafkalite.server.apis.share_fetch"), "MAX_LOOP_PARTITIONS", request.param
+        importlib.import_module("kafkalite.network.server.apis.share_fetch"), "MAX_LOOP_PARTITIONS", request.param
     )
 
 

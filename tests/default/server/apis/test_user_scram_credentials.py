@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.protocol.apis.alter_user_scram_credentials import (
+from kafkalite.network.protocol.apis.alter_user_scram_credentials import (
     ALTER_USER_SCRAM_CREDENTIALS,
     AlterUserScramCredentialsRequest,
     ScramCredentialDeletion,

@@ -14,8 +14,8 @@ from kafkalite.errors import ConfigError, GroupNotEmptyError, InvalidGroupIdErro
 from kafkalite.local.groups import admin
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.groups.classic_events import (
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.groups.classic_events import (
     AssignmentProtocol,
     ClassicHeartbeat,
     ClassicJoin,
@@ -25,7 +25,7 @@ from kafkalite.server.groups.classic_events import (
     JoinResult,
     LeavingMember,
 )
-from kafkalite.server.groups.classic_groups import ClassicGroups, new_member_id
+from kafkalite.network.server.groups.classic_groups import ClassicGroups, new_member_id
 from kafkalite.system import clock
 from tests.default.storage.kit import Fault, abandon, reboot
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.groups.classic_events import (
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.groups.classic_events import (
     AssignmentProtocol,
     ClassicGroupState,
     ClassicHeartbeat,
@@ -24,7 +24,7 @@ from kafkalite.server.groups.classic_events import (
     LeavingMember,
     SyncResult,
 )
-from kafkalite.server.groups.classic_state_machine import ClassicGroup
+from kafkalite.network.server.groups.classic_state_machine import ClassicGroup
 
 RANGE = (AssignmentProtocol("range", b"topics"),)
 

@@ -15,11 +15,11 @@ from kafkalite.errors import StoreBusyError
 from kafkalite.local.groups import admin
 from kafkalite.local.groups.assignors import range_assignor
 from kafkalite.local.groups.group_log import Committed, groups_with_clients
-from kafkalite.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.error_code import RefusalError
-from kafkalite.server.groups import patterns
-from kafkalite.server.groups.consumer_groups import ConsumerGroups, HeartbeatOutcome, TopicAccess
+from kafkalite.network.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.error_code import RefusalError
+from kafkalite.network.server.groups import patterns
+from kafkalite.network.server.groups.consumer_groups import ConsumerGroups, HeartbeatOutcome, TopicAccess
 from kafkalite.storage import group_config
 from tests.default.local.groups.kit import FIRST, SECOND, filled, offsets
 from tests.kit.manual_clock import ManualClock, until

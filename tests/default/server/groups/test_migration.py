@@ -13,13 +13,18 @@ from kafkalite.errors import ConfigError, GroupNotEmptyError
 from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.local.groups.group_log import Committed
 from kafkalite.model import TopicPartition
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.error_code import RefusalError
-from kafkalite.server.groups.classic_events import AssignmentProtocol, ClassicHeartbeat, ClassicJoin, ClassicSync
-from kafkalite.server.groups.classic_groups import ClassicGroups, new_member_id
-from kafkalite.server.groups.consumer_groups import ConsumerGroups
-from kafkalite.server.groups.coordinator import GroupsByProtocol
-from kafkalite.server.groups.migration import Migration
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.error_code import RefusalError
+from kafkalite.network.server.groups.classic_events import (
+    AssignmentProtocol,
+    ClassicHeartbeat,
+    ClassicJoin,
+    ClassicSync,
+)
+from kafkalite.network.server.groups.classic_groups import ClassicGroups, new_member_id
+from kafkalite.network.server.groups.consumer_groups import ConsumerGroups
+from kafkalite.network.server.groups.coordinator import GroupsByProtocol
+from kafkalite.network.server.groups.migration import Migration
 from tests.default.local.groups.kit import filled
 from tests.default.server.groups.test_classic_groups import serving
 from tests.kit.manual_clock import ManualClock

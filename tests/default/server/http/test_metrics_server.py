@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry
 import kafkalite
 from kafkalite.errors import ConfigError
 from kafkalite.metrics import StoreCollector
-from kafkalite.server.http.metrics_server import serve_metrics
+from kafkalite.network.server.http.metrics_server import serve_metrics
 
 
 def test_metrics_need_a_login_and_describe_on_the_cluster(store: kafkalite.Store) -> None:

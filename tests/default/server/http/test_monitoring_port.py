@@ -13,12 +13,12 @@ from kafkalite.config import resolved
 from kafkalite.errors import StoreFailedError
 from kafkalite.log import log
 from kafkalite.metrics import StoreCollector
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.server.http import broker_metrics
-from kafkalite.server.http import probe as probe_module
-from kafkalite.server.http.monitoring_port import MonitoringPort
-from kafkalite.server.http.probe import Probe
-from kafkalite.server.monitoring import BrokerState, Counters
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.network.server.http import broker_metrics
+from kafkalite.network.server.http import probe as probe_module
+from kafkalite.network.server.http.monitoring_port import MonitoringPort
+from kafkalite.network.server.http.probe import Probe
+from kafkalite.network.server.monitoring import BrokerState, Counters
 from kafkalite.system import clock, health
 from tests.default.storage.test_flush import BadDisk
 from tests.kit.manual_clock import until

@@ -62,7 +62,7 @@ def test_a_letter_may_have_more_headers_than_a_record(open_store: OpenStore) -> 
 def test_a_worker_with_minimal_permissions_knows_the_current_retention(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kafkalite.remote.native.server.METADATA_SECONDS", -1)
+    monkeypatch.setattr("kafkalite.network.client.native.server.METADATA_SECONDS", -1)
     served = open_store(":memory:")
     jobs, dead = served.topic("jobs"), served.topic("dead", cleanup_policy="compact")
     rights: list[Any] = [("READ", "TOPIC", "jobs"), ("READ", "GROUP", "g"), ("WRITE", "TOPIC", "dead")]

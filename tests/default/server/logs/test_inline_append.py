@@ -4,7 +4,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.protocol.apis.produce import PRODUCE
+from kafkalite.network.protocol.apis.produce import PRODUCE
 from tests.conftest import OpenStore
 from tests.default.server.kit import BY_NAME, fetch, produce, produce_request, sent
 from tests.default.storage.kit import held_by_thread

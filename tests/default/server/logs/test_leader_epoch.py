@@ -6,20 +6,20 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.protocol.apis.list_offsets import (
+from kafkalite.network.protocol.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.protocol.apis.offset_for_leader_epoch import (
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.offset_for_leader_epoch import (
     OFFSET_FOR_LEADER_EPOCH,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
-from kafkalite.server.server import serve
+from kafkalite.network.server.server import serve
 from tests.default.storage.kit import abandon, reboot
 from tests.kit.wire_client import WireClient
 

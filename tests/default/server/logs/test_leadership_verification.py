@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite.config import resolved
 from kafkalite.errors import NotLeaderError
-from kafkalite.server.cluster_metadata import Brokers, Replication
+from kafkalite.network.server.cluster_metadata import Brokers, Replication
 from tests.conftest import OpenStore
 
 pytestmark = pytest.mark.real_time
@@ -21,7 +21,7 @@ def verify() -> Mock:
 
 @pytest.fixture
 def client(open_store: OpenStore, verify: Mock, monkeypatch: pytest.MonkeyPatch) -> Iterator[kafkalite.Store]:
-    monkeypatch.setattr("kafkalite.remote.native.server.METADATA_SECONDS", 3600)
+    monkeypatch.setattr("kafkalite.network.client.native.server.METADATA_SECONDS", 3600)
     store = open_store(":memory:")
     store.topic("t", partitions=1, key_index=True).append(b"old", key=b"k")
     addresses: dict[int, tuple[str, int]] = {}

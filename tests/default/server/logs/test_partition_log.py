@@ -27,8 +27,8 @@ from kafkalite.formats.records.envelope import (
 )
 from kafkalite.local.read import log_reader
 from kafkalite.mirror import Mirror
-from kafkalite.server.error_code import RefusalError, code_of
-from kafkalite.server.logs.partition_log import (
+from kafkalite.network.server.error_code import RefusalError, code_of
+from kafkalite.network.server.logs.partition_log import (
     EARLIEST,
     LATEST,
     MAX_TIMESTAMP,

@@ -9,12 +9,12 @@ import pytest
 import kafkalite
 from kafkalite import errors
 from kafkalite.api.store import engine_of
-from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.server.error_code import code_of
-from kafkalite.server.logs import producer_order
-from kafkalite.server.logs.partition_log import Appended, PartitionLogs, ProducedBatch
-from kafkalite.server.logs.producer_order import ProducerOrder, Sequenced
-from kafkalite.server.server import Server
+from kafkalite.network.protocol.apis.produce import PRODUCE
+from kafkalite.network.server.error_code import code_of
+from kafkalite.network.server.logs import producer_order
+from kafkalite.network.server.logs.partition_log import Appended, PartitionLogs, ProducedBatch
+from kafkalite.network.server.logs.producer_order import ProducerOrder, Sequenced
+from kafkalite.network.server.server import Server
 from kafkalite.system import clock
 from tests.default.server.kit import BY_NAME, produce, produce_request, sent
 from tests.kit.table import check_each

@@ -4,7 +4,7 @@ import pytest
 
 from kafkalite import errors
 from kafkalite.api.store import engine_of
-from kafkalite.server.logs.partition_log import PartitionLogs, ProducedBatch
+from kafkalite.network.server.logs.partition_log import PartitionLogs, ProducedBatch
 from tests.default.storage.copy import test_repartition
 from tests.default.storage.copy.test_repartition import Site
 from tests.kit.wire_client import one_record_batch

@@ -9,8 +9,8 @@ import pytest
 import kafkalite
 from kafkalite import GroupMetadata, StoreFullError
 from kafkalite.formats.records.dead_letter import letter_headers
-from kafkalite.protocol.apis.commit import CommitData
-from kafkalite.remote.native import commit
+from kafkalite.network.client.native import commit
+from kafkalite.network.protocol.apis.commit import CommitData
 from tests.conftest import OpenStore
 from tests.default.storage.test_space import BOUND, VALUE, fill
 

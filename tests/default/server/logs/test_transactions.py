@@ -11,38 +11,42 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import OffsetConflictError, ProducerFencedError
 from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.local.transactions.transaction_log import transactional_ids
-from kafkalite.protocol.api import Api
-from kafkalite.protocol.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN, AddOffsetsToTxnRequest
-from kafkalite.protocol.apis.add_partitions_to_txn import (
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN, AddOffsetsToTxnRequest
+from kafkalite.network.protocol.apis.add_partitions_to_txn import (
     ADD_PARTITIONS_TO_TXN,
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
 )
-from kafkalite.protocol.apis.describe_producers import DESCRIBE_PRODUCERS, DescribeProducersRequest, TopicRequest
-from kafkalite.protocol.apis.describe_transactions import DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest
-from kafkalite.protocol.apis.end_txn import END_TXN, EndTxnRequest
-from kafkalite.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
-from kafkalite.protocol.apis.list_offsets import (
+from kafkalite.network.protocol.apis.describe_producers import (
+    DESCRIBE_PRODUCERS,
+    DescribeProducersRequest,
+    TopicRequest,
+)
+from kafkalite.network.protocol.apis.describe_transactions import DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest
+from kafkalite.network.protocol.apis.end_txn import END_TXN, EndTxnRequest
+from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
+from kafkalite.network.protocol.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from kafkalite.protocol.apis.list_transactions import LIST_TRANSACTIONS, ListTransactionsRequest
-from kafkalite.protocol.apis.offset_fetch import (
+from kafkalite.network.protocol.apis.list_transactions import LIST_TRANSACTIONS, ListTransactionsRequest
+from kafkalite.network.protocol.apis.offset_fetch import (
     OFFSET_FETCH,
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
-from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.protocol.apis.txn_offset_commit import (
+from kafkalite.network.protocol.apis.produce import PRODUCE
+from kafkalite.network.protocol.apis.txn_offset_commit import (
     TXN_OFFSET_COMMIT,
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from kafkalite.server.server import Server, serve
+from kafkalite.network.server.server import Server, serve
 from kafkalite.system import clock
 from tests.default.server.apis.test_consumer_groups import beat, join
 from tests.default.server.kit import fetch, produce_request, sent

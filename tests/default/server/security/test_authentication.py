@@ -20,17 +20,17 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError
 from kafkalite.log import MAX_SIMILAR
-from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.protocol.apis.fetch import FETCH
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.protocol.apis.sasl_authenticate import (
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.sasl_authenticate import (
     SASL_AUTHENTICATE,
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
 )
-from kafkalite.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
-from kafkalite.server import connection, request_stream
-from kafkalite.server.security import authentication
+from kafkalite.network.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
+from kafkalite.network.server import connection, request_stream
+from kafkalite.network.server.security import authentication
 from kafkalite.storage.access import users
 from kafkalite.system import clock
 from tests.default.server.kit import BY_NAME, fetch_request, produce, sent

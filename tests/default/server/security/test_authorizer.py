@@ -9,8 +9,8 @@ from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.common.acls import CLUSTER
 from kafkalite.errors import ConfigError
-from kafkalite.server.security import authorizer
-from kafkalite.server.security.authorizer import MAX_CACHED_NAME_LENGTH, Authorizer, ClientIdentity, Rules
+from kafkalite.network.server.security import authorizer
+from kafkalite.network.server.security.authorizer import MAX_CACHED_NAME_LENGTH, Authorizer, ClientIdentity, Rules
 from kafkalite.storage.access.quotas import alter_quotas
 
 BOB = ClientIdentity("User:bob", "10.0.0.7")

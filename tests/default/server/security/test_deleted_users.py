@@ -9,16 +9,16 @@ from scramp import ScramClient
 import kafkalite
 from kafkalite import Server, Store
 from kafkalite.errors import AuthenticationError
-from kafkalite.protocol.apis.alter_user_scram_credentials import (
+from kafkalite.network.protocol.apis.alter_user_scram_credentials import (
     ALTER_USER_SCRAM_CREDENTIALS,
     AlterUserScramCredentialsRequest,
     ScramCredentialUpsertion,
 )
-from kafkalite.protocol.apis.fetch import FETCH
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
-from kafkalite.server import listener
-from kafkalite.server.security import authentication
+from kafkalite.network.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
+from kafkalite.network.server import listener
+from kafkalite.network.server.security import authentication
 from kafkalite.storage.access import users
 from tests.default.server.kit import BY_NAME, fetch_request
 from tests.default.server.security.test_authentication import FAILED, authenticate, is_closed, log_in
@@ -98,7 +98,7 @@ def test_a_request_in_flight_cannot_add_the_user_again(
         store.admin.delete_user("bob")
         users.change_user(*arguments)
 
-    monkeypatch.setattr("kafkalite.server.apis.alter_user_scram_credentials.change_user", delete_first)
+    monkeypatch.setattr("kafkalite.network.server.apis.alter_user_scram_credentials.change_user", delete_first)
     upsertion = ScramCredentialUpsertion(name="bob", mechanism=1, iterations=4096, salt=b"s", salted_password=bytes(32))
 
     response = bob.call(

@@ -13,29 +13,32 @@ from kafkalite.api.store import engine_of
 from kafkalite.common.acls import CLUSTER
 from kafkalite.formats.codec.fields import MISSING, NO_UUID, Array, FieldSpec, Fixed, Struct, Text, fields_of
 from kafkalite.model import ResourceType
-from kafkalite.protocol.api import Api
-from kafkalite.protocol.apis import APIS
-from kafkalite.protocol.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
-from kafkalite.protocol.apis.add_partitions_to_txn import ADD_PARTITIONS_TO_TXN
-from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.protocol.apis.commit import COMMIT
-from kafkalite.protocol.apis.consumer_group_describe import CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest
-from kafkalite.protocol.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
-from kafkalite.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
-from kafkalite.protocol.apis.describe_share_group_offsets import (
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
+from kafkalite.network.protocol.apis.add_partitions_to_txn import ADD_PARTITIONS_TO_TXN
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.apis.commit import COMMIT
+from kafkalite.network.protocol.apis.consumer_group_describe import (
+    CONSUMER_GROUP_DESCRIBE,
+    ConsumerGroupDescribeRequest,
+)
+from kafkalite.network.protocol.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
+from kafkalite.network.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.network.protocol.apis.describe_share_group_offsets import (
     DESCRIBE_SHARE_GROUP_OFFSETS,
     DescribeShareGroupOffsetsRequest,
     RequestGroup,
 )
-from kafkalite.protocol.apis.list_groups import LIST_GROUPS
-from kafkalite.protocol.apis.list_transactions import LIST_TRANSACTIONS
-from kafkalite.protocol.apis.offset_commit import OFFSET_COMMIT
-from kafkalite.protocol.apis.offset_fetch import OFFSET_FETCH
-from kafkalite.protocol.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
-from kafkalite.protocol.apis.txn_offset_commit import TXN_OFFSET_COMMIT
-from kafkalite.protocol.error_codes import ErrorCode
-from kafkalite.server.apis import ENDPOINTS
-from kafkalite.server.security.permissions import AUTHORIZATION_ERRORS
+from kafkalite.network.protocol.apis.list_groups import LIST_GROUPS
+from kafkalite.network.protocol.apis.list_transactions import LIST_TRANSACTIONS
+from kafkalite.network.protocol.apis.offset_commit import OFFSET_COMMIT
+from kafkalite.network.protocol.apis.offset_fetch import OFFSET_FETCH
+from kafkalite.network.protocol.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
+from kafkalite.network.protocol.apis.txn_offset_commit import TXN_OFFSET_COMMIT
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.apis import ENDPOINTS
+from kafkalite.network.server.security.permissions import AUTHORIZATION_ERRORS
 from tests.default.server.kit import sent
 from tests.kit.wire_client import WireClient
 

@@ -10,25 +10,25 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records import envelope, native
-from kafkalite.protocol.apis.alter_client_quotas import (
+from kafkalite.network.protocol.apis.alter_client_quotas import (
     ALTER_CLIENT_QUOTAS,
     AlterClientQuotasRequest,
     AlteredEntry,
     OpData,
 )
-from kafkalite.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
-from kafkalite.protocol.apis.commit import COMMIT, CommitBatch, CommitData, CommitRequest
-from kafkalite.protocol.apis.describe_client_quotas import (
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.apis.commit import COMMIT, CommitBatch, CommitData, CommitRequest
+from kafkalite.network.protocol.apis.describe_client_quotas import (
     DESCRIBE_CLIENT_QUOTAS,
     ComponentData,
     DescribeClientQuotasRequest,
     EntityData,
 )
-from kafkalite.protocol.apis.fetch import FETCH
-from kafkalite.protocol.apis.lookup import LOOKUP, LookupRequest
-from kafkalite.protocol.apis.produce import PRODUCE
-from kafkalite.server.security import throttle
-from kafkalite.server.security.throttle import Throttle
+from kafkalite.network.protocol.apis.fetch import FETCH
+from kafkalite.network.protocol.apis.lookup import LOOKUP, LookupRequest
+from kafkalite.network.protocol.apis.produce import PRODUCE
+from kafkalite.network.server.security import throttle
+from kafkalite.network.server.security.throttle import Throttle
 from kafkalite.storage.access.quotas import CONSUMER, PRODUCER, alter_quotas, quotas_of
 from kafkalite.system import clock, disk
 from tests.default.server.kit import BY_NAME, fetch_request, produce_request, sent

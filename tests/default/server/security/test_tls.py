@@ -12,8 +12,8 @@ import trustme
 
 import kafkalite
 from kafkalite.errors import ConfigError
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest
-from kafkalite.server.security.tls import server_context
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.server.security.tls import server_context
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import SIZE, WireClient
 

@@ -55,7 +55,7 @@ def fill(store: Store, *, shares_batch: bool = False) -> Topic[Any, Any]:
 def verify(store: Store) -> None:
     engine = engine_of(store)
     for _ in ("before a cleaning", "after it"):
-        logs = pytest.importorskip("kafkalite.server.logs.partition_log")
+        logs = pytest.importorskip("kafkalite.network.server.logs.partition_log")
         assert logs.PartitionLogs(engine).list_offset(engine.topic("t"), 0, logs.MAX_TIMESTAMP)[:2] == (5, 90)
         assert store.check().problems == []
         cleaner_of(engine).clean()

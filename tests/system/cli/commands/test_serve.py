@@ -15,7 +15,7 @@ import pytest
 import trustme
 
 import kafkalite
-from kafkalite.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from tests.kit.manual_clock import until
 from tests.kit.procs import Child
 from tests.kit.wire_client import WireClient

@@ -9,7 +9,7 @@ import pytest
 import trustme
 
 from kafkalite.errors import ConfigError
-from kafkalite.server.security.tls import server_context
+from kafkalite.network.server.security.tls import server_context
 from tests.default.server.security.test_tls import issue
 
 __all__ = ["issue"]  # fixtures

@@ -1,0 +1,296 @@
+"""Groups, users and ACLs of any Kafka cluster, through its admin API."""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final, NoReturn, get_args
+
+from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
+from confluent_kafka import admin as kafka
+
+from kafkalite import config, model
+from kafkalite.backend import Topics
+from kafkalite.common.acls import sorted_acls
+from kafkalite.common.credentials import ITERATIONS
+from kafkalite.common.offsets import group_not_found
+from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
+from kafkalite.model import Acl, BrokerInfo, CompactReport, GroupInfo, GroupMember, GroupPartition
+from kafkalite.network.client.failure import failure, unsupported
+from kafkalite.network.client.kafka.cluster import KafkaCluster, config_changes
+from kafkalite.network.client.kafka.reader import PartitionKey
+from kafkalite.network.client.kafka.topics import known_settings
+from kafkalite.stats import PartitionStats, Stats
+from kafkalite.system.network import host_and_port
+
+NO_EPOCH: Final = -1
+"""Kafka does not report a group's epoch to clients."""
+
+
+SCRAM_MECHANISMS: Final = (kafka.ScramMechanism.SCRAM_SHA_256, kafka.ScramMechanism.SCRAM_SHA_512)
+RESOURCE_TYPES: Final = {
+    "TOPIC": kafka.ResourceType.TOPIC,
+    "GROUP": kafka.ResourceType.GROUP,
+    "CLUSTER": kafka.ResourceType.BROKER,
+    "TRANSACTIONAL_ID": kafka.ResourceType.TRANSACTIONAL_ID,
+}
+
+
+MetadataOf = Callable[[str], Mapping[PartitionKey, str]]
+"""Returns the metadata of a group's committed offsets."""
+MAX_ACL_FILTERS: Final = 1000
+"""A kafkalite server refuses a request with more."""
+
+
+class KafkaAdmin:
+    """The `Admin` of a Kafka cluster."""
+
+    def __init__(self, cluster: KafkaCluster, topics: Topics, metadata_of: MetadataOf) -> None:
+        self._metadata_of = metadata_of
+        self._cluster = cluster
+        self._topics = topics
+
+    def cluster_id(self) -> str:
+        return self._cluster.cluster_id
+
+    def settings(self, *, may_block: bool = True) -> dict[str, Any]:
+        raise unsupported("store settings", "see topic.settings, and use the cluster's own tools for the others")
+
+    def alter(self, settings: Mapping[str, Any]) -> None:
+        raise unsupported("store settings", "use topic.alter(), and the cluster's own tools for the others")
+
+    def flush(self, timeout: float | None) -> None:
+        raise unsupported("flush()", "all in-sync replicas have every acknowledged record, so omit the call")
+
+    def compact(self, purge: bool) -> CompactReport:
+        raise unsupported("compact()", "its brokers clean their logs by themselves, and cannot be told to purge them")
+
+    def stats(self) -> Stats:
+        partitions = self.partition_stats(())
+        return Stats(topics=len({one.topic for one in partitions}), partitions=len(partitions))
+
+    def brokers(self) -> list[BrokerInfo]:
+        found = self._cluster.with_retries(self._cluster.metadata)
+        partitions = [one for topic in found.topics.values() for one in topic.partitions.values()]
+        leaders = Counter(one.leader for one in partitions)
+        replicas = Counter(node for one in partitions for node in one.replicas)
+        in_sync = Counter(node for one in partitions for node in one.isrs)
+        online = {node: host_and_port(one.host, one.port) for node, one in found.brokers.items()}
+        return [
+            BrokerInfo(node, online.get(node), node in online, leaders[node], replicas[node], in_sync[node])
+            for node in sorted({*online, *replicas})
+        ]
+
+    def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
+        """Return only offsets: confluent-kafka cannot send DescribeLogDirs, and no API counts records."""
+        found = []
+        for name in names or self._topics.names():
+            try:
+                topic = self._topics.get(name)
+                bounds = self._topics.bounds(topic, range(topic.partition_count))
+            except UnknownTopicError:
+                if names:
+                    raise
+                continue
+            for number, (start, end) in sorted(bounds.items()):
+                found.append(PartitionStats(name, number, start, end, records=0 if start == end else None))
+        return found
+
+    def remote_access(self) -> NoReturn:
+        raise unsupported("way to check the logins of other services", "use a kafkalite store or server")
+
+    def ping(self) -> None:
+        self._cluster.node_ids()
+
+    # Groups
+
+    def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
+        cluster = self._cluster
+        known = self._refuse_unknown(group_ids)
+        names = group_ids or sorted(known)
+        if not names:
+            return []
+        found = cluster.request("describing groups", "describe_consumer_groups", list(set(names)))
+        return [_info(cluster, self._topics, found[name], self._metadata_of) for name in names]
+
+    def _refuse_unknown(self, group_ids: Sequence[str]) -> set[str]:
+        """Raise `GroupNotFoundError` unless these groups exist. Return all groups."""
+        known = self._cluster.with_retries(lambda seconds: _names(self._cluster, seconds))
+        for group_id in group_ids:
+            if group_id not in known:
+                raise group_not_found(group_id)
+        return known
+
+    def alter_offsets(self, group_id: str, offsets: Mapping[model.TopicPartition, int]) -> None:
+        """Set the committed offsets of a group without members; raises `GroupNotEmptyError`."""
+        if not offsets:
+            return
+        topic_partitions = [TopicPartition(*topic_partition, offset) for topic_partition, offset in offsets.items()]
+        wanted = ConsumerGroupTopicPartitions(group_id, topic_partitions)
+        what = f"altering offsets of group {group_id!r}"
+        try:
+            (found,) = self._cluster.request(what, "alter_consumer_group_offsets", [wanted]).values()
+        except FencedMemberError as error:  # Kafka's error code for this case
+            raise GroupNotEmptyError(f"{self._cluster.name}: group {group_id!r} has members: stop them") from error
+        for result in found.topic_partitions:
+            if result.error is not None:
+                raise failure(
+                    result.error,
+                    f"{self._cluster.name}: {what}, topic {result.topic!r}, partition {result.partition}",
+                )
+
+    def group_settings(self, group_id: str) -> dict[str, Any]:
+        entries = self._cluster.configs(f"settings of group {group_id!r}", kafka.ResourceType.GROUP, group_id)
+        source = kafka.ConfigSource.GROUP_CONFIG.value
+        return known_settings("group_config", {one.name: one.value for one in entries.values() if one.source == source})
+
+    def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None:
+        texts = {name.replace("_", "."): None if one is None else config.as_text(one) for name, one in changes.items()}
+        resource = config_changes(kafka.ResourceType.GROUP, group_id, texts)
+        self._cluster.request(f"altering group {group_id!r}", "incremental_alter_configs", [resource])
+
+        def is_visible() -> bool:
+            found = self.group_settings(group_id)
+            return all(found.get(name) == value for name, value in changes.items())
+
+        self._cluster.await_change(is_visible, f"group {group_id!r}")
+
+    def delete_group(self, group_id: str) -> None:
+        """Delete a group; raises `GroupNotFoundError`, `GroupNotEmptyError`."""
+        self._refuse_unknown([group_id])
+        what, attempts = f"deleting group {group_id!r}", 0
+
+        def delete(seconds: float) -> None:
+            nonlocal attempts
+            attempts += 1
+            try:
+                self._cluster.request_once(what, "delete_consumer_groups", [group_id], request_timeout=seconds)
+            except GroupNotFoundError:
+                if attempts == 1:  # otherwise an attempt that timed out may have deleted it
+                    raise
+
+        self._cluster.with_retries(delete)
+
+    def renew_members(self, member_ids: Collection[str]) -> None:
+        """The client library sends heartbeats from a thread that does not need the interpreter."""
+
+    def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
+        """The cluster removes them when their sessions time out."""
+
+    # Users
+
+    def users(self) -> list[str]:
+        return sorted(self._credentials())
+
+    def _credentials(self) -> dict[str, Any]:
+        admin = self._cluster.admin  # kept until the response arrives
+        future: Any = admin.describe_user_scram_credentials()
+        return dict(self._cluster.outcome(future, "listing users"))
+
+    def add_user(self, name: str, password: str) -> None:
+        infos = [kafka.ScramCredentialInfo(mechanism, ITERATIONS) for mechanism in SCRAM_MECHANISMS]
+        self._alter_user(name, [kafka.UserScramCredentialUpsertion(name, info, password.encode()) for info in infos])
+        self._cluster.await_change(lambda: name in self._credentials(), f"user {name!r}")
+
+    def delete_user(self, name: str) -> None:
+        found = self._credentials().get(name)
+        if found is None:
+            raise ConfigError(f"there is no user {name!r} in {self._cluster.name}: store.admin.users() lists the names")
+        mechanisms = [info.mechanism for info in found.scram_credential_infos]
+        self._alter_user(name, [kafka.UserScramCredentialDeletion(name, mechanism) for mechanism in mechanisms])
+        self._cluster.await_change(lambda: name not in self._credentials(), f"user {name!r}")
+
+    def _alter_user(self, name: str, changes: Sequence[object]) -> None:
+        """Send one change per request to Kafka, but all together to kafkalite, which may then close the connection."""
+        for some in [changes] if self._cluster.is_kafkalite else [[change] for change in changes]:
+            self._cluster.request_once(f"changing user {name!r}", "alter_user_scram_credentials", some)
+
+    # ACLs
+
+    def acls(self) -> list[Acl]:
+        match_any: Any = (kafka.ResourceType.ANY, None, kafka.ResourcePatternType.ANY, None, None)
+        wanted = kafka.AclBindingFilter(*match_any, kafka.AclOperation.ANY, kafka.AclPermissionType.ANY)  # type: ignore[call-arg]
+        admin = self._cluster.admin  # as above
+        found = [_acl(one) for one in self._cluster.outcome(admin.describe_acls(wanted), "listing ACLs")]
+        return sorted_acls(acl for acl in found if acl is not None)
+
+    def add_acls(self, acls: Sequence[Acl]) -> None:
+        if acls:
+            self._cluster.request("adding ACLs", "create_acls", [kafka.AclBinding(*_fields(acl)) for acl in set(acls)])
+            self._cluster.await_change(lambda: set(acls) <= set(self.acls()), "the ACLs")
+
+    def delete_acls(self, acls: Sequence[Acl]) -> None:
+        if acls:
+            wanted = [kafka.AclBindingFilter(*_fields(acl)) for acl in set(acls)]
+            for first in range(0, len(wanted), MAX_ACL_FILTERS):
+                self._cluster.request("deleting ACLs", "delete_acls", wanted[first : first + MAX_ACL_FILTERS])
+            self._cluster.await_change(lambda: set(acls).isdisjoint(self.acls()), "the ACLs")
+
+    def clear_acls(self) -> None:
+        raise unsupported("clear_acls()", "its broker configuration decides whether ACLs apply; use delete_acls()")
+
+
+def _fields(acl: Acl) -> tuple[Any, ...]:
+    """Return an ACL as the arguments of confluent-kafka's bindings and filters."""
+    if acl.operation not in kafka.AclOperation.__members__:
+        raise unsupported(f"{acl.operation} in its client library", "use kafka-acls.sh for this ACL")
+    return (
+        RESOURCE_TYPES[acl.resource_type], acl.resource_name, kafka.ResourcePatternType[acl.pattern_type],
+        acl.principal, acl.host, kafka.AclOperation[acl.operation], kafka.AclPermissionType[acl.permission],
+    )  # fmt: skip
+
+
+def _acl(binding: Any) -> Acl | None:
+    """Return a binding as an ACL, or None if it is for a resource or an operation that `Acl` cannot name."""
+    kinds: list[Any] = [name for name, kind in RESOURCE_TYPES.items() if kind == binding.restype]
+    if not kinds or binding.operation.name not in get_args(model.AclOperation):
+        return None
+    return Acl(
+        binding.principal, binding.operation.name, kinds[0], binding.name, binding.resource_pattern_type.name,
+        binding.host, binding.permission_type.name,
+    )  # fmt: skip
+
+
+def _names(cluster: KafkaCluster, seconds: float) -> set[str]:
+    """Return the groups of all brokers. It is an error if one does not respond, because groups may be missing."""
+    listed: Any = cluster.outcome(cluster.admin.list_consumer_groups(request_timeout=seconds), "listing groups")
+    if listed.errors:
+        raise failure(listed.errors[0], f"{cluster.name}: listing groups")
+    return {one.group_id for one in listed.valid}
+
+
+def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: MetadataOf) -> GroupInfo:
+    members = tuple(_member(one) for one in group.members)
+    owners = {tuple(topic_partition): one.member_id for one in members for topic_partition in one.partitions}
+    request = [ConsumerGroupTopicPartitions(group.group_id)]
+    (found,) = cluster.request(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", request).values()
+    committed = {(one.topic, one.partition): one.offset for one in found.topic_partitions if one.offset >= 0}
+    metadata = metadata_of(group.group_id) if committed else {}
+    partitions = []
+    for name in sorted({topic_partition[0] for topic_partition in (*owners, *committed)}):
+        try:
+            topic = topics.get(name)
+        except UnknownTopicError:  # it was deleted
+            continue
+        for number, (start, end) in topics.bounds(topic, range(topic.partition_count)).items():
+            at = committed.get(key := (name, number))
+            lag, text = (None, "") if at is None else (max(0, end - at), metadata.get(key, ""))
+            partitions.append(GroupPartition(name, number, owners.get(key), at, end, lag, None, start, text))
+    state, kind = group.state.name.capitalize(), group.type.name.capitalize()
+    return GroupInfo(
+        group.group_id, state, NO_EPOCH, group.partition_assignor, members, tuple(partitions),
+        "Consumer" if kind == "Consumer" else "Classic",
+    )  # fmt: skip
+
+
+def _member(member: Any) -> GroupMember:
+    topic_partitions = tuple(
+        sorted(model.TopicPartition(one.topic, one.partition) for one in member.assignment.topic_partitions)
+    )
+    return GroupMember(
+        member.member_id,
+        member.client_id,
+        member.host,
+        member.group_instance_id,
+        NO_EPOCH,
+        topic_partitions,
+        topic_partitions,
+    )

@@ -1,0 +1,873 @@
+"""`KafkaMember`: a member of a consumer group of a Kafka cluster. The key of a partition is its topic and number.
+
+The member commits confirmed positions itself: at intervals, and before a partition is revoked. The client library's
+auto-commit is off, because it would commit the offsets of a deleted topic for a new one with the same name. The library
+runs its callbacks only while it is polled. So a run of records ends after `SERVE_SECONDS`, and the next run delivers
+the rest.
+
+Fetched records are delivered once the ids of their topics are checked. While the cluster is down they stay queued.
+
+The library always fetches partitions in the same order. So a new member chooses which one has the first turn, and waits
+for its records (`_FirstTurn`).
+"""
+
+import threading
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from typing import Any, Final, NamedTuple
+
+from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
+
+from kafkalite import model
+from kafkalite.backend import Admin, Backlog, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
+from kafkalite.common import calls
+from kafkalite.common.topic_state import TopicState
+from kafkalite.common.turns import first_turns
+from kafkalite.config import INT64_MAX, SETTINGS
+from kafkalite.errors import (
+    ConfigError,
+    CorruptRecordError,
+    FencedMemberError,
+    GroupNotFoundError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    NotEnoughReplicasError,
+    OffsetOutOfRangeError,
+    OutcomeUnknownError,
+    UnknownPartitionError,
+    UnknownTopicError,
+    UnsupportedError,
+)
+from kafkalite.log import log, rarely
+from kafkalite.network.client.connection import MIN_TIMEOUT, PROBE_SECONDS
+from kafkalite.network.client.failure import client_code, code_of, failure
+from kafkalite.network.client.kafka.cluster import (
+    CALL_SECONDS,
+    KICK_SECONDS,
+    POLL_SECONDS,
+    ConsumerClient,
+    KafkaCluster,
+)
+from kafkalite.network.client.kafka.fetch_buffer import FetchBuffer
+from kafkalite.network.client.kafka.reader import (
+    GROWTH_SECONDS,
+    READ_AHEAD_RECORDS,
+    PartitionKey,
+    by_partition,
+    fetched,
+    is_id_check_due,
+    read_ahead,
+    refuse_replaced,
+    run_of,
+)
+from kafkalite.network.client.native import extensions
+from kafkalite.network.protocol.apis.api_versions import WORKER_SOFTWARE
+from kafkalite.noop import never
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+from kafkalite.system.wakeup import NO_LOGS
+
+SERVE_SECONDS: Final = 1.0
+MAX_POLL_INTERVAL_MS: Final = 86_400_000
+"""The maximum that librdkafka accepts."""
+HEARTBEAT_MS: Final = 1000
+"""The heartbeat interval. With Kafka's default of 3000, a new member would wait longer for partitions."""
+JOIN_SECONDS: Final = 2.0
+JOIN_POLL_SECONDS: Final = 0.005
+WAIT_SECONDS: Final = 0.1
+"""The longest single wait for records. After it, `stop` and a closed store are noticed."""
+FIRST_TURN_PAUSE_SECONDS: Final = 0.5
+FIRST_TURN_SECONDS: Final = 5.0
+AUTO_COMMIT_SECONDS: Final = 1.0
+"""How long an automatic commit waits for a kafkalite server."""
+_TRANSIENT: Final = FencedMemberError, KafkaTimeoutError, NotEnoughReplicasError, UnknownTopicError
+"""Errors of an automatic commit that are only logged. The next commit covers its offsets."""
+_NOT_FETCHING: Final = client_code("STATE"), client_code("UNKNOWN_PARTITION")
+"""Errors of a seek in a partition that the library has not started yet, or has just lost."""
+_DELETED: Final = UnknownPartitionError, UnknownTopicError
+
+
+class _FirstTurn(NamedTuple):
+    """The partition whose records a new member delivers first, until they have arrived."""
+
+    key: PartitionKey
+    pause_others: Deadline
+    """When to stop fetching the other partitions. Resuming them is slow, so that is only for large backlogs."""
+    give_up: Deadline
+
+
+class KafkaMember:
+    """A `Member` on a Kafka cluster."""
+
+    def __init__(self, cluster: KafkaCluster, topics: Topics, config: MemberConfig, writer: Writer | None) -> None:  # noqa: PLR0915
+        """`writer` commits offsets on a kafkalite server: atomically, and with their exact metadata."""
+        group_id, subscription, settings = config.group_id, config.subscription, config.settings
+        protocol_settings = _protocol_settings(cluster, settings)
+        self._writer = writer
+        self.group_id = group_id
+        self._name = f"{cluster.name}: group {group_id!r}"
+        self._cluster = cluster
+        self._catalog = topics
+        self._config = config
+        self.has_forfeited = self._is_leaving = self._is_polling = self._has_tried = False
+        self._subscription = subscription
+        self._reset = settings["auto_offset_reset"]
+        self._look_up_bounds = (
+            topics.stable_bounds if settings["isolation_level"] == "read_committed" else topics.bounds
+        )
+        self._commits = settings["enable_auto_commit"]
+        self._max_poll_records = settings["max_poll_records"]
+        self._is_cooperative = protocol_settings.get("partition_assignment_strategy") not in ("range", "roundrobin")
+        self.owned: dict[PartitionKey, tuple[TopicState, int]] = {}
+        self.positions: dict[PartitionKey, int] = {}
+        self.paused, self.busy = set[PartitionKey](), set[PartitionKey]()
+        self.seek_offsets: dict[PartitionKey, int] = {}
+        self._moving: set[PartitionKey] = set()
+        """Partitions that the library has yet to move to their positions. Their messages are dropped until then."""
+        self._committed: dict[PartitionKey, int] = {}
+        self._pending_starts: dict[PartitionKey, int] = {}
+        """Starting offsets to commit. Until then a partition has no lag, and a restart at "latest" skips records."""
+        self._next_commit = Deadline(settings["auto_commit_interval_ms"] / 1000)
+        self._ends: dict[PartitionKey, int] = {}
+        """The offset at which each partition reached its end, after all fetched records."""
+        self._end_ids: dict[str, bytes] = {}  # the topics of the last `end_offsets`, unless they were replaced since
+        self._buffer = FetchBuffer()
+        self._delivered: dict[PartitionKey, Fetched] = {}
+        """The most recently delivered records of each partition."""
+        self._topics: dict[str, TopicState] = {}
+        self._names: tuple[str, ...] = ()
+        self._applied_pauses: set[PartitionKey] = set()
+        self._error: BaseException | None = None
+        self._corrupt: CorruptRecordError | None = None
+        """Why fetched records were dropped. No later ones may be delivered."""
+        self._unstarted: list[TopicPartition] = []
+        """Partitions whose starting offset could not be looked up. The next fetch retries."""
+        self._first_fetch = Deadline(0)
+        """Until then, a timeout does not end the wait for the first response about a new partition."""
+        self._first_turn: _FirstTurn | None = None
+        self.epoch = 0
+        """How many assignments the cluster has sent."""
+        self._polled_at = self._subscribed_at = clock.monotonic()
+        self._ids_checked_at: float | None = None
+        self._unchecked: dict[PartitionKey, int] = {}
+        """The offset at which the last fetch began in each partition, until `_check_ids` has succeeded."""
+        self._poll_lock = threading.RLock()
+        self._member_id = "joining"
+        self._id_check = calls.Resumable()
+        self._consumer: Any = _new_consumer(cluster, config, protocol_settings)
+        self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
+        self._subscribe()
+        self._original = {(name, n) for name, topic in self._topics.items() for n in range(topic.partition_count)}
+        """The partitions that existed when the member joined."""
+
+    def _subscribe(self) -> None:
+        """Subscribe to the topics; the cluster assigns partitions during a poll.
+
+        Raises `UnknownTopicError`.
+        """
+        self._subscribed_at = clock.monotonic()
+        names = self._subscription.names(self._catalog.names)
+        if names == self._names:
+            return
+        for name in set(names) - self._topics.keys():
+            self._topics[name] = self._catalog.get(name)
+        self._names = names
+        if names:
+            on = {f"on_{event}": getattr(self, f"_on_{event}") for event in ("assign", "revoke", "lost")}
+            self._consumer.subscribe(list(names), **on)
+
+    def leave(self, *, is_final: bool) -> None:
+        """Leave the group, once the poll in progress has returned. The client knows whether it is a static member."""
+        self._is_leaving = True
+        if not self._is_polling:
+            self._consumer.close()
+
+    @property
+    def member_id(self) -> str:
+        """The member id that the cluster assigned, or a placeholder until then."""
+        self._refresh_member_id()
+        return self._member_id
+
+    def _refresh_member_id(self) -> None:
+        """Ask the library for the member id, unless another thread is polling.
+
+        The library would make this thread wait for that poll, whose callback may be waiting for this thread's loop.
+        """
+        if self._poll_lock.acquire(blocking=False):
+            try:
+                self._member_id = self._consumer.memberid() or "joining"
+            finally:
+                self._poll_lock.release()
+
+    def group_metadata(self) -> object:
+        """Return the member's identity, for a Kafka transaction that commits its offsets."""
+        return self._consumer.consumer_group_metadata()
+
+    # Rebalance callbacks, which the library calls in the polling thread
+
+    def _on_assign(self, consumer: Any, partitions: list[TopicPartition]) -> None:
+        if self._is_leaving:  # a client that is closing never answers a request for offsets
+            return
+        self.epoch += 1
+        self._refresh_member_id()
+        assign = consumer.incremental_assign if self._is_cooperative else consumer.assign
+        try:
+            starts = self._starts(partitions)
+        except Exception as error:  # noqa: BLE001  (raised by `fetch`: not through the library)
+            self._error = self._error if isinstance(error, KafkaTimeoutError) else error
+            self._unstarted += partitions
+            assign([])  # otherwise the library would start them itself
+            return
+        self._first_fetch = Deadline(JOIN_SECONDS)
+        try:
+            for one in partitions:
+                one.offset = starts[one.topic, one.partition]
+            assign(partitions)
+            for key, offset in starts.items():
+                self.owned[key] = (self._topics[key[0]], key[1])
+                self.positions[key] = self._committed[key] = offset
+            self._config.listener.on_assigned(_names(starts))
+        except Exception as error:  # noqa: BLE001  (as above)
+            self._error = error
+
+    def _starts(self, partitions: Iterable[TopicPartition]) -> dict[PartitionKey, int]:
+        """Return the starting offsets: the committed ones, or else according to `auto_offset_reset`."""
+        keys = sorted((partition.topic, partition.partition) for partition in partitions)
+        committed_offsets = self._committed_offsets(keys, CALL_SECONDS)
+        bounds = self._visible_bounds(keys)
+
+        starts: dict[PartitionKey, int] = {}
+        resets: dict[PartitionKey, int] = {}
+        for committed in committed_offsets:
+            key = (committed.topic, committed.partition)
+            first, end = bounds[key]
+            # An offset within an open transaction is valid too, but the high watermark takes another request.
+            if first <= committed.offset <= end or end < committed.offset <= self.bounds(key)[1]:
+                starts[key] = committed.offset
+                continue
+            if self._reset == "error":
+                raise OffsetOutOfRangeError(
+                    f"there is no valid offset for {committed.topic!r}, partition {committed.partition}, and "
+                    "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
+                )
+            is_latest = self._reset == "latest" and key in self._original  # all records of an added partition are new
+            starts[key] = resets[key] = end if is_latest else first
+
+        for key, offset in resets.items():
+            self._record_start(key, offset)
+        backlogged = [key for key in first_turns(starts) if starts[key] < bounds[key][1]]
+        if len(backlogged) > 1 and not self.owned:
+            self._first_turn = _FirstTurn(
+                backlogged[0], Deadline(FIRST_TURN_PAUSE_SECONDS), Deadline(FIRST_TURN_SECONDS)
+            )
+        return starts
+
+    def _record_start(self, key: PartitionKey, offset: int) -> None:
+        """Have `sync` commit where a partition without a valid offset starts, even if auto-commit is off."""
+        self.seek_offsets[key] = self._pending_starts[key] = offset
+        self._next_commit = Deadline(0)
+
+    def _visible_bounds(self, keys: Iterable[PartitionKey]) -> dict[PartitionKey, tuple[int, int]]:
+        """Return each partition's log start offset, and its end according to `isolation_level`."""
+        numbers: dict[str, list[int]] = {}
+        for name, number in keys:
+            numbers.setdefault(name, []).append(number)
+        return {
+            (name, number): bounds
+            for name in numbers
+            for number, bounds in self._look_up_bounds(self._topics[name], numbers[name]).items()
+        }
+
+    def _on_revoke(self, _: Any, partitions: list[TopicPartition]) -> None:
+        keys = [(one.topic, one.partition) for one in partitions]
+        if not self._is_leaving:
+            with suppress(KafkaliteError):  # already reassigned
+                confirmed = calls.patiently(calls.allowance(), self._confirmed)
+                offsets = {key: at for key, at in confirmed.items() if key in keys}
+                calls.patiently(calls.allowance(), self._commit_existing, offsets)
+        self._release(self._config.listener.on_revoked, keys)
+
+    def _on_lost(self, _: Any, partitions: list[TopicPartition]) -> None:
+        self._release(self._config.listener.on_lost, [(one.topic, one.partition) for one in partitions])
+
+    def _release(self, report: Callable[[list[model.TopicPartition]], None], keys: list[PartitionKey]) -> None:
+        try:
+            if keys and not self._is_leaving:
+                report(_names(keys))
+        except Exception as error:  # noqa: BLE001  (as above)
+            self._error = error
+        self.has_forfeited |= not self.uncommitted(self.positions).keys().isdisjoint(keys)
+        self.paused.difference_update(keys)
+        self._moving.difference_update(keys)
+        self._first_turn = None
+        if not self._is_leaving:
+            self._apply_pauses()  # otherwise a partition could still be paused when it comes back
+        for key in keys:
+            for table in (self.owned, self.positions, self.seek_offsets, self._committed, self._ends, self._delivered):
+                table.pop(key, None)
+            self._pending_starts.pop(key, None)
+            self._buffer.drop(key)
+        self._unstarted = [one for one in self._unstarted if (one.topic, one.partition) not in keys]
+
+    # Records
+
+    def sync(self) -> None:
+        """Poll the library and commit, if either is due. A new member waits briefly for its first partitions."""
+        while self._names and not self.epoch and not self._first_assignment.passed():
+            with suppress(KafkaTimeoutError):  # the next fetch retries
+                self._fetch(JOIN_POLL_SECONDS)
+        if clock.monotonic() - self._polled_at > SERVE_SECONDS:
+            self._fetch(0)
+        if self._next_commit.passed():
+            self._auto_commit()
+
+    def _fetch(self, seconds: float) -> None:
+        """Queue the library's fetched messages, waiting at most `seconds` for the first."""
+        self._cluster.check_open()
+        if self._corrupt is not None:
+            raise self._corrupt
+        if not self._check_ids():
+            return
+        self._apply_pauses()
+        self._apply_seeks()
+        if self._unstarted:
+            again, self._unstarted = self._unstarted, []
+            self._on_assign(self._consumer, again)
+        if self._subscription.patterns and clock.monotonic() - self._subscribed_at > GROWTH_SECONDS:
+            with suppress(KafkaTimeoutError):
+                self._subscribe()
+
+        # Even with a full buffer, the library must be polled for its callbacks.
+        room = max(self._max_poll_records, READ_AHEAD_RECORDS - self._buffer.total_count())
+        has_messages = False
+        for messages in read_ahead(self._poll, room, seconds):
+            has_messages |= bool(messages)
+            for key, partition_messages in by_partition(messages).items():
+                self._receive(key, partition_messages)  # before the next poll, which may revoke the partition
+        if not has_messages:
+            self._follow_leader()
+        self._polled_at = clock.monotonic()
+        self._check_first_turn()
+
+        if self._check_ids():
+            self._skip_control_records()
+        if self._error is not None:  # last, so that no record is lost
+            error, self._error = self._error, None
+            raise error
+
+    def _check_first_turn(self) -> None:
+        """Stop waiting for the partition with the first turn if it has records, or is not going to have any."""
+        if self._first_turn is None:
+            return
+        key = self._first_turn.key
+        is_expected = key in self.owned and key not in self.paused and key not in self._ends
+        if key in self._buffer:
+            self._buffer.move_to_front(key)
+        elif is_expected and not self._first_turn.give_up.passed():
+            return
+        self._first_turn = None
+        self._apply_pauses()
+
+    def _receive(self, key: PartitionKey, messages: list[Any]) -> None:
+        """Add a partition's records to the buffer, and handle its events."""
+        name, number = key
+        if name in self._topics and is_id_check_due(self._cluster, self._ids_checked_at):
+            first = next(filter(_is_from_log, messages), None)
+            if first is not None:
+                self._unchecked.setdefault(key, first.offset())
+
+        records = [message for message in messages if message.error() is None]
+        if records and key in self.positions and key not in self._moving:
+            try:
+                self._buffer.add(key, run_of(self._subscription.source(self._topics[name]), number, records))
+            except CorruptRecordError as corrupt:
+                self._corrupt = corrupt
+                raise
+        if len(records) < len(messages):
+            self._handle_events(key, [message for message in messages if message.error() is not None])
+
+    def _poll(self, max_records: int, seconds: float) -> list[Any]:
+        """Poll the library, which runs the rebalance callbacks. If one of them closed it, it would use freed memory."""
+        was_polling, self._is_polling = self._is_polling, True
+        try:
+            with self._poll_lock:
+                messages = fetched(self._consumer, max_records, seconds)
+        finally:
+            self._is_polling = was_polling
+            if self._is_leaving:
+                self.leave(is_final=True)
+        if self._is_leaving and self._error is not None:
+            raise self._error
+        return messages
+
+    def _follow_leader(self) -> None:
+        if self._names and self._cluster.follow_leader(self._consumer, (self._names[0], 0)):
+            with suppress(KafkaliteError):  # the same for the library's connection to the coordinator
+                self._consumer.committed([TopicPartition(self._names[0], 0)], KICK_SECONDS)
+
+    def _check_ids(self) -> bool:
+        """Check the topics of the last fetch, and return whether the cluster has responded in time."""
+        if self._unchecked:
+            topics = {self._topics[name] for name, _ in self._unchecked}
+            try:
+                self._restart_replaced(self._id_check.run(partial(self._replaced, topics), is_repeatable=True))
+            except KafkaTimeoutError:
+                return False
+            self._unchecked.clear()
+            self._ids_checked_at = clock.monotonic()
+        return True
+
+    def _replaced(self, topics: Iterable[TopicState]) -> list[TopicState]:
+        """Return those of these topics that were deleted. This may run in another thread."""
+        found = []
+        for topic in topics:
+            try:
+                refuse_replaced(self._cluster, self._catalog, topic)
+            except UnknownTopicError:
+                found.append(topic)
+        return found
+
+    def _restart_replaced(self, topics: Iterable[TopicState]) -> None:
+        """Start at the beginning of topics that were created again: the library would keep its old offsets."""
+        for topic in topics:
+            with suppress(UnknownTopicError):  # only deleted
+                if self._topics[topic.name] is topic:
+                    self._restart(self._catalog.get(topic.name))
+
+    def _restart(self, topic: TopicState) -> None:
+        numbers = [number for name, number in self.owned if name == topic.name and number < topic.partition_count]
+        for number, (first, _) in self._catalog.stable_bounds(topic, numbers).items():
+            key = topic.name, number
+            self.owned[key] = topic, number
+            self._delivered.pop(key, None)
+            self._go_to(key, first)
+            self._record_start(key, first)
+            self._committed[key] = first
+        self._topics[topic.name] = topic
+        if self._end_ids.get(topic.name) != topic.topic_id:
+            self._end_ids.pop(topic.name, None)
+
+    def _handle_events(self, key: PartitionKey, events: Collection[Any]) -> None:
+        for event in events:
+            error: KafkaError = event.error()
+            if error.code() == client_code("PARTITION_EOF"):
+                if key not in self._moving:
+                    self._ends[key] = event.offset()
+            elif error.code() == client_code("MAX_POLL_EXCEEDED"):
+                rarely.warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
+            elif not isinstance(failed := _member_failure(error, self._name), KafkaTimeoutError):  # else it retries
+                self._error = self._error or failed
+
+    def _skip_control_records(self) -> None:
+        """Advance the positions of fully read partitions past records that are never delivered."""
+        waiting = self.paused.union(self._buffer)  # a paused one may have a record in flight
+        for key, end in self._ends.items():
+            if key not in waiting and self.positions.get(key, end) < end:
+                self.positions[key] = end
+
+    def _apply_pauses(self) -> None:
+        """Pause partitions in the library once `max_poll_records` of them are queued here.
+
+        Pausing sooner would slow down a brief pause: the library drops what it has fetched, and is slow to resume.
+        """
+        full = self.paused & self._applied_pauses
+        full.update(key for key in self.paused if self._buffer.count(key) >= self._max_poll_records)
+        if self._first_turn is not None and self._first_turn.pause_others.passed() and self._buffer.total_count():
+            full |= self.owned.keys() - {self._first_turn.key}
+        if full != self._applied_pauses:
+            self._consumer.pause([TopicPartition(*key) for key in full - self._applied_pauses])
+            self._consumer.resume([TopicPartition(*key) for key in (self._applied_pauses - full) & self.owned.keys()])
+            self._applied_pauses = full
+
+    def ready(self, ends: Mapping[PartitionKey, int] | None) -> PartitionKey | None:
+        """Return the next partition with fetched records before its end in `ends`, or None."""
+        if self._first_turn is not None:
+            return None
+        for key in self._buffer:
+            if self._is_ready(key, ends):
+                return key
+        return None
+
+    def _is_ready(self, key: PartitionKey, ends: Mapping[PartitionKey, int] | None) -> bool:
+        return key not in self.paused and self._buffer.next_offset(key) < self._deliverable_end(key, ends)
+
+    def _deliverable_end(self, key: PartitionKey, ends: Mapping[PartitionKey, int] | None) -> int:
+        """Return the offset before which a partition's fetched records may be delivered."""
+        checked_end = self._unchecked.get(key, INT64_MAX)
+        return checked_end if ends is None else min(checked_end, ends.get(key, 0))
+
+    def end_offsets(self) -> dict[PartitionKey, int]:
+        topics = [self._catalog.get(name) for name in self._subscription.names(self._catalog.names)]
+        if any(topic.name not in self._names for topic in topics):
+            self._subscribe()
+        self._end_ids = {topic.name: topic.topic_id for topic in topics}
+        known = self._original | self.owned.keys()
+        if any((topic.name, topic.partition_count - 1) not in known for topic in topics):
+            with suppress(KafkaliteError):  # in a classic group, only new metadata starts the rebalance
+                self._consumer.list_topics(timeout=JOIN_SECONDS)
+        return {
+            (topic.name, number): end
+            for topic in topics
+            for number, (_, end) in self._look_up_bounds(topic, range(topic.partition_count)).items()
+        }
+
+    def wait(self, ends: Mapping[PartitionKey, int] | None, deadline: Deadline) -> bool:
+        try:
+            if ends is not None and self._is_at(ends):
+                self._has_tried = False
+                if self._config.is_worker:
+                    self._skip_to(ends)
+                self.commit_confirmed()
+                return False
+        except KafkaTimeoutError:
+            if not deadline.passed():
+                raise
+        is_starting = not self._first_fetch.passed() and not self._has_fetched_all() and calls.allowance() > 0
+        if deadline.passed() and self._has_tried and not is_starting:
+            if self._first_turn is not None and self._buffer.total_count():  # any records are better than none
+                self._first_turn = None
+                return True
+            self._has_tried = False
+            self._auto_commit()
+            return False
+        self._has_tried = deadline.passed()  # even a timeout of 0 takes what the library has fetched
+        self._fetch(JOIN_POLL_SECONDS if is_starting else min(WAIT_SECONDS, deadline.left()))
+        if self._config.wait is not None and self.ready(ends) is None and not deadline.passed():
+            self._config.wait(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
+        return True
+
+    def _skip_to(self, ends: Mapping[PartitionKey, int]) -> None:
+        """Pass the offsets without records before the ends. A pool waits until the group has committed its ends."""
+        for key in self.positions.keys() - self.paused:
+            if key[0] in self._end_ids:
+                self.positions[key] = max(self.positions[key], ends.get(key, 0))
+
+    def _has_fetched_all(self) -> bool:
+        """Return whether every partition that is not paused has sent records or its end."""
+        return self.owned.keys() <= self._ends.keys() | self._delivered.keys() | self.paused
+
+    def wake(self) -> None:
+        """No wait takes longer than `WAIT_SECONDS`."""
+
+    def _is_at(self, ends: Mapping[PartitionKey, int]) -> bool:
+        """Return whether all records before these ends were delivered, and no partition is still to come."""
+        ends = {key: end for key, end in ends.items() if key[0] in self._end_ids}
+        queued = {key: self._buffer.next_offset(key) for key in self._buffer}  # past transaction markers
+        if self._unstarted or any(queued.get(key, at) < ends.get(key, 0) for key, at in self.positions.items()):
+            return False
+        is_complete = ends.keys() <= self._original | self.owned.keys()
+        return (bool(self.owned) and is_complete and not self._config.is_worker) or self._is_rest_assigned(ends)
+
+    def _is_rest_assigned(self, ends: Iterable[PartitionKey]) -> bool:
+        """Return whether the other members have all partitions that this one has not started."""
+        if not self._names:
+            return True
+        try:
+            is_stable, members = self._described()
+        except GroupNotFoundError:  # this is its first member, and it has not joined yet
+            return False
+        has_joined = members.pop(self.member_id, None) is not None
+        taken = {*self.owned, *chain.from_iterable(members.values())}
+        missing = {key[0] for key in ends if key[0] in self._names and key not in taken}
+        return has_joined and is_stable and all(map(self._is_deleted, missing))
+
+    def _is_deleted(self, name: str) -> bool:
+        """Return whether a topic was deleted since `end_offsets`, even if a new one has its name."""
+        try:
+            return self._catalog.get(name).topic_id != self._end_ids[name]
+        except UnknownTopicError:
+            return True
+
+    def take(
+        self, partition: PartitionKey, max_records: int | None, ends: Mapping[PartitionKey, int] | None
+    ) -> Fetched | None:
+        if max_records is None:
+            max_records = self._max_poll_records
+        self._delivered[partition] = self._buffer.take(partition, max_records, self._deliverable_end(partition, ends))
+        return self._delivered[partition]
+
+    def backlogs(self, ends: Mapping[PartitionKey, int] | None, max_records: int) -> dict[PartitionKey, Backlog]:
+        # Only the buffered records can be counted, so empty the library's queue unless a batch is complete before that.
+        backlogs = self._buffered_backlogs(ends, max_records)
+        while not any(backlog.is_complete for backlog in backlogs.values()):
+            self._fetch(0)
+            previous = backlogs
+            backlogs = self._buffered_backlogs(ends, max_records)
+            if backlogs == previous:
+                break
+        return backlogs
+
+    def _buffered_backlogs(
+        self, ends: Mapping[PartitionKey, int] | None, max_records: int
+    ) -> dict[PartitionKey, Backlog]:
+        backlogs = {}
+        for key in self._buffer:
+            if self._is_ready(key, ends):
+                size = self._buffer.count(key)
+                fetched_end = max(self._buffer.end_offset(key), self._ends.get(key, 0))
+                is_at_end = ends is not None and fetched_end >= ends[key]
+                backlogs[key] = Backlog(size, size >= max_records or is_at_end)
+        return backlogs
+
+    def take_batch(
+        self, partition: PartitionKey, max_records: int, ends: Mapping[PartitionKey, int] | None
+    ) -> Fetched | None:
+        return self.take(partition, max_records, ends)
+
+    def shorten(self, partition: PartitionKey, fetched: Fetched, count: int) -> Fetched:
+        if count >= len(fetched.columns.offsets):
+            return fetched
+        self._buffer.put_back(partition, fetched.part(count, None))
+        self._delivered[partition] = fetched.part(0, count)
+        return self._delivered[partition]
+
+    def tracker(self, partition: PartitionKey) -> Callable[[int], None]:
+        def track(_: int) -> None:
+            if clock.monotonic() - self._polled_at > SERVE_SECONDS:
+                self._config.listener.interrupt()
+
+        return track
+
+    # Positions
+
+    def confirm_up_to(self, partition: PartitionKey, position: int, *, is_consumed: bool) -> None:
+        if is_consumed:
+            self.positions[partition] = position
+        else:
+            self._go_to(partition, position)
+
+    def seek(self, partition: PartitionKey, offset: int) -> None:
+        self._go_to(partition, offset)
+        self.seek_offsets[partition] = offset
+        self._committed.pop(partition, None)
+        if self._commits:
+            with suppress(FencedMemberError):  # already reassigned
+                self._commit({partition: offset})
+
+    def hold(self, is_held: bool) -> None:
+        """Kafka's protocol cannot postpone a revocation. It sets `has_forfeited`, which fails the transaction."""
+
+    def rewind(self, timeout: float) -> None:
+        found = self._committed_offsets(self.positions.keys() - self.seek_offsets.keys(), max(timeout, MIN_TIMEOUT))
+        self.record_commit({(one.topic, one.partition): one.offset for one in found if one.offset >= 0})
+        for key in list(self.positions):
+            self._go_to(key, self.seek_offsets[key] if key in self.seek_offsets else self._committed[key])
+
+    def _go_to(self, key: PartitionKey, offset: int) -> None:
+        """Continue a partition at another offset."""
+        values = self._delivered.pop(key, None)
+        self.positions[key] = offset
+        offsets = values.columns.offsets if values is not None else ()
+        if values is not None and offset in offsets:  # the fetched records are still valid
+            self._buffer.put_back(key, values.part(offsets.index(offset), None))
+            return
+        self._buffer.drop(key)
+        self._ends.pop(key, None)
+        self._moving.add(key)
+        self._apply_seeks()
+
+    def _apply_seeks(self) -> None:
+        for key in list(self._moving):
+            try:
+                self._consumer.seek(TopicPartition(*key, self.positions[key]))
+                self._moving.remove(key)
+            except KafkaliteError as error:
+                if code_of(error) not in _NOT_FETCHING:
+                    raise
+
+    def bounds(self, partition: PartitionKey) -> tuple[int, int]:
+        name, number = partition
+        return self._catalog.bounds(self._topics[name], [number])[number]
+
+    # Offsets
+
+    def uncommitted(self, offsets: Mapping[PartitionKey, int]) -> dict[PartitionKey, int]:
+        return {key: at for key, at in offsets.items() if self._committed.get(key) != at}
+
+    def commit(
+        self, offsets: Mapping[PartitionKey, int], metadata: Mapping[PartitionKey, str], *, is_explicit: bool
+    ) -> None:
+        self._commit(offsets, metadata)
+
+    def _confirmed(self) -> dict[PartitionKey, int]:
+        """Return the offsets that the member commits without being asked, after storing the sends before them."""
+        positions = self.uncommitted(self.positions) if self._commits else {}
+        if positions and self._config.sends.try_flush():
+            return self._pending_starts | positions
+        return dict(self._pending_starts)
+
+    def _auto_commit(self) -> None:
+        """Commit the confirmed positions, if the cluster can do that now."""
+        try:
+            self._commit_existing(self._confirmed(), AUTO_COMMIT_SECONDS)
+        except _TRANSIENT as error:
+            rarely.warning("group %r: an automatic commit failed: %s", self.group_id, error)
+        self._next_commit = Deadline(self._config.settings["auto_commit_interval_ms"] / 1000)
+
+    def commit_confirmed(self) -> bool:
+        try:
+            self._commit_existing(self._confirmed())
+        except FencedMemberError as error:
+            log().warning("%s; the records since the last commit are delivered again", error)
+            return False
+        return True
+
+    def _commit_existing(self, offsets: Mapping[PartitionKey, int], timeout: float = CALL_SECONDS) -> None:
+        """Commit offsets, except those of topics that were deleted."""
+        try:
+            self._commit(offsets, {}, timeout)
+        except UnknownTopicError:
+            deleted = {topic.name for topic in self._replaced({self._topics[name] for name, _ in offsets})}
+            self._commit({key: at for key, at in offsets.items() if key[0] not in deleted}, {}, timeout)
+
+    def _commit(
+        self, offsets: Mapping[PartitionKey, int], texts: Mapping[PartitionKey, str] = {}, timeout: float = CALL_SECONDS
+    ) -> None:
+        """Commit offsets. Only the writer keeps to a timeout, and notices a silent leader."""
+        if offsets and self._writer is not None:
+            commit = Commit()
+            commit.member_offsets = MemberOffsets(self, offsets, texts)
+            try:
+                self._writer.commit_transaction(commit, timeout)
+            except OutcomeUnknownError as error:  # unlike records, offsets may simply be committed again
+                raise KafkaTimeoutError(f"{self._name}: committing offsets: {error.__cause__ or error}") from error
+        elif offsets:
+            self.refuse_replaced(offsets)
+            requested = [TopicPartition(*key, at, texts.get(key, "")) for key, at in offsets.items()]
+            for result in self._consumer.commit(offsets=requested, asynchronous=False):
+                if result.error is not None:
+                    raise failure(result.error, f"{self._name}: committing offsets")
+        self.record_commit(offsets)
+
+    def refuse_replaced(self, keys: Iterable[PartitionKey]) -> None:
+        """Raise `FencedMemberError` if a topic was recreated since it was read. Kafka would accept stale offsets."""
+        read = {name: self._topics[name] for name, _ in keys if name in self._topics}
+        self._restart_replaced(self._replaced(read.values()))
+        for name, topic in read.items():
+            if self._topics[name] is not topic:
+                raise FencedMemberError(
+                    f"topic {name!r} was deleted and created again since group {self.group_id!r} read it: nothing "
+                    "was committed, and the group continues at the beginning of the new topic"
+                )
+
+    def record_commit(self, offsets: Mapping[PartitionKey, int]) -> None:
+        """Record that offsets were committed."""
+        self._committed |= offsets
+        for key, offset in offsets.items():
+            if self._pending_starts.pop(key, None) != offset:  # the start must not replace a seek
+                self.seek_offsets.pop(key, None)
+
+    def committed(self, partition: PartitionKey) -> int | None:
+        """Return the group's committed offset for a partition."""
+        (found,) = self._committed_offsets([partition], CALL_SECONDS)
+        return found.offset if found.offset >= 0 else None
+
+    def committed_metadata(self, partition: PartitionKey) -> tuple[int, str]:
+        (found,) = self._committed_offsets([partition], CALL_SECONDS)
+        return found.offset, found.metadata or ""
+
+    def _committed_offsets(self, keys: Iterable[PartitionKey], timeout: float) -> list[TopicPartition]:
+        """Look up the group's offsets, which are negative where it has none."""
+        partitions = [TopicPartition(*key) for key in keys]
+        deadline, found = Deadline(min(timeout, calls.allowance())), list[TopicPartition]()
+        limit = PROBE_SECONDS if self._cluster.server and self._cluster.server.is_replicated else timeout
+        while partitions and not found:
+            try:
+                found = self._consumer.committed(partitions, min(deadline.left(), limit))
+            except KafkaTimeoutError as late:
+                if deadline.passed():
+                    raise calls.timed_out(str(late)) from late
+                self._follow_leader()
+                clock.sleep(POLL_SECONDS)
+        for one in found:
+            if one.error is not None and not isinstance(error := failure(one.error, self._name), _DELETED):
+                raise error
+        return found
+
+    def members(self) -> dict[str, list[model.TopicPartition]]:
+        """Return all members, with their partitions."""
+        return self._described()[1]
+
+    def _described(self) -> tuple[bool, dict[str, list[model.TopicPartition]]]:
+        """Return whether the group is stable, and its members. The library may abort if its request times out."""
+        name = self.group_id
+        if self._cluster.server is not None:
+            (info,) = extensions.call(self._cluster.server, Admin.groups, [name])
+            return info.state == "Stable", {one.member_id: sorted(one.partitions) for one in info.members}
+        group = self._cluster.request(f"group {name!r}", "describe_consumer_groups", [name])[name]
+        return group.state is ConsumerGroupState.STABLE, {
+            member.member_id: _names((one.topic, one.partition) for one in member.assignment.topic_partitions)
+            for member in group.members
+        }
+
+
+def _new_consumer(cluster: KafkaCluster, config: MemberConfig, protocol_settings: dict[str, Any]) -> ConsumerClient:
+    settings = config.settings
+    values = {name: settings[name] for name in ("client_id", "isolation_level")} | protocol_settings
+    if settings["group_instance_id"] is not None:
+        values["group_instance_id"] = settings["group_instance_id"]
+    if config.is_worker:
+        values["client_software_name"] = WORKER_SOFTWARE
+    poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
+    return cluster.client(
+        ConsumerClient,
+        group_id=config.group_id,
+        enable_auto_commit=False,
+        enable_partition_eof=True,
+        auto_offset_reset=settings["auto_offset_reset"],
+        max_poll_interval_ms=min(poll_interval_ms, MAX_POLL_INTERVAL_MS),
+        **values,
+    )
+
+
+def _protocol_settings(cluster: KafkaCluster, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Choose the rebalance protocol, and return librdkafka's settings for it.
+
+    The consumer protocol (KIP-848) has no round-robin assignor, the broker sets its session timeout, and a static
+    member that crashed cannot rejoin before that timeout. So on Kafka, those settings select the classic protocol. A
+    kafkalite server prefers the consumer protocol, because only then can its local processes be in the same group.
+    """
+    strategy, protocol = settings["partition_assignment_strategy"], settings["group_protocol"]
+    has_timeout = settings["session_timeout_ms"] != SETTINGS["group"]["session_timeout_ms"].default
+    if callable(strategy):
+        raise UnsupportedError("a function cannot assign partitions over kafka://: pass the name of a strategy")
+    if protocol is None:
+        is_static = settings["group_instance_id"] is not None
+        needs_classic = strategy == "roundrobin" or ((has_timeout or is_static) and not cluster.is_kafkalite)
+        protocol = "consumer" if cluster.offers_consumer_protocol and not needs_classic else "classic"
+    if protocol == "classic":
+        return {
+            "partition_assignment_strategy": "cooperative-sticky" if strategy == "sticky" else strategy,
+            "session_timeout_ms": settings["session_timeout_ms"],
+            "heartbeat_interval_ms": HEARTBEAT_MS,
+        }
+    if not cluster.offers_consumer_protocol or strategy == "roundrobin":
+        raise UnsupportedError(
+            f"{cluster.name} does not offer group_protocol='consumer' with partition_assignment_strategy={strategy!r}: "
+            "omit group_protocol"
+        )
+    if has_timeout:
+        log().warning(
+            "session_timeout_ms has no effect with the consumer protocol: the broker's "
+            "group.consumer.session.timeout.ms applies. Pass group_protocol='classic' to use it"
+        )
+    return {"group_protocol": "consumer", "group_remote_assignor": "range" if strategy == "range" else "uniform"}
+
+
+def _member_failure(error: KafkaError, what: str) -> KafkaliteError:
+    """Return the error for an event of the library. A fatal one has its cause only in its text."""
+    if error.code() != client_code("FATAL") and not error.fatal():
+        return failure(error, what)
+    kind = FencedMemberError if "instance" in error.str().lower() else ConfigError
+    return kind(f"{what}: {error.str()}")
+
+
+def _is_from_log(message: Any) -> bool:
+    """Return whether this is a record or a partition's end. Other events may mean that the cluster is unreachable."""
+    return message.error() is None or bool(message.error().code() == client_code("PARTITION_EOF"))
+
+
+def _names(keys: Iterable[PartitionKey]) -> list[model.TopicPartition]:
+    return sorted(model.TopicPartition(*key) for key in keys)

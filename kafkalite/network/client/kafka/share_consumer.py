@@ -1,0 +1,234 @@
+"""The `ShareMember` of any Kafka cluster, on confluent-kafka's `ShareConsumer` (KIP-932).
+
+The broker chooses how many records a poll acquires, and counts every release as a delivery. So records that the API has
+not asked for, or has returned, stay in a buffer until their locks expire or the member leaves. The client polls again
+only after every record of the previous poll is acknowledged.
+"""
+
+import threading
+from collections.abc import Callable, Collection, Mapping
+from itertools import groupby, islice
+from typing import Any, Final, NoReturn
+
+import confluent_kafka
+from confluent_kafka import admin as kafka
+
+from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, ShareConfig, ShareEnds
+from kafkalite.errors import InvalidRequestError, StorePermissionError, UnsupportedError
+from kafkalite.model import TopicPartition
+from kafkalite.network.client.failure import failure, translated, unsupported
+from kafkalite.network.client.kafka.cluster import CALL_SECONDS, KafkaCluster, config_changes
+from kafkalite.network.client.kafka.reader import run_of
+from kafkalite.noop import never
+from kafkalite.system import clock, lifecycle
+from kafkalite.system.clock import Deadline
+from kafkalite.system.wakeup import NO_LOGS, Wait
+
+WAIT_SECONDS: Final = 0.1
+"""The longest single wait for records. After it, `stop` and a canceled task are noticed."""
+LOCK_DURATION: Final = "share.record.lock.duration.ms"
+DELIVERY_LIMIT: Final = "share.delivery.count.limit"
+GROUP_CONFIGS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+"""The settings that make a group read as it does in a store. Values that an operator has set are kept."""
+TYPES: Final = {
+    AcknowledgeType.ACCEPT: confluent_kafka.AcknowledgeType.ACCEPT,
+    AcknowledgeType.RELEASE: confluent_kafka.AcknowledgeType.RELEASE,
+    AcknowledgeType.REJECT: confluent_kafka.AcknowledgeType.REJECT,
+}
+_INSTEAD: Final = "or keep the queue in a kafkalite store or server"
+
+_RecordKey = tuple[str, int, int]
+
+
+@translated
+class ShareConsumer(confluent_kafka.ShareConsumer):
+    """The library's share consumer, which raises kafkalite's errors."""
+
+
+class KafkaShareMember:
+    """A `ShareMember` on a Kafka cluster. Creating one checks that the broker applies the member's limits."""
+
+    member_id = ""
+
+    def __init__(self, cluster: KafkaCluster, config: ShareConfig) -> None:
+        if not cluster.offers_share_groups:  # 4.1 rejects about half of the member ids that the client generates
+            raise UnsupportedError(
+                f"share groups on {cluster.name} require Apache Kafka 4.2 or later: upgrade it, {_INSTEAD}"
+            )
+        if config.dead_letter is not None:
+            raise unsupported("dead letter topic for share groups", f"omit dead_letter=, {_INSTEAD}")
+        if config.has_priority:
+            raise unsupported("priority for share groups", f"omit priority=, {_INSTEAD}")
+        self._cluster = cluster
+        self._config = config
+        self._name = f"share group {config.group_id!r}"
+        self._sources = {source.topic.name: source for source in config.sources}
+        self._consumer: ShareConsumer | None = None
+        self._lock = threading.Lock()
+        """The consumer is not thread-safe."""
+        self._buffered: dict[_RecordKey, Any] = {}
+        self._delivered: dict[_RecordKey, Any] = {}
+        """The unacknowledged messages that the API does not hold, and those that it does."""
+        self._until_ms = 0
+        self._check_limits()
+
+    # Joining
+
+    def _group_configs(self) -> Mapping[str, Any]:
+        try:
+            return self._cluster.configs(self._name, kafka.ResourceType.GROUP, self._config.group_id)
+        except InvalidRequestError:  # this broker has no settings per group
+            return {}
+
+    def _check_limits(self) -> None:
+        config, entries = self._config, self._group_configs()
+        for name, setting in (("max_delivery_count", DELIVERY_LIMIT), ("acquire_timeout_ms", LOCK_DURATION)):
+            entry = entries.get(setting)
+            if entry is None:  # the broker has one value for all groups
+                broker = self._cluster.outcome(self._cluster.admin.describe_cluster(), self._name).nodes[0]
+                of_broker = self._cluster.configs(self._name, kafka.ResourceType.BROKER, str(broker.id))
+                entry = of_broker.get(f"group.{setting}")
+            if entry is None:
+                raise UnsupportedError(
+                    f"{self._cluster.name} does not report its group.{setting}, so {name} is unknown"
+                )
+            if getattr(config, name) != int(entry.value):
+                raise UnsupportedError(
+                    f"{name}={getattr(config, name)} differs from the {entry.value} that {self._cluster.name} applies "
+                    f"to {self._name}: pass {name}={entry.value}, or change {entry.name} on the cluster"
+                )
+
+    def _configure_group(self) -> None:
+        entries = self._group_configs()
+        changes = {
+            name: value
+            for name, value in GROUP_CONFIGS.items()
+            if name in entries and entries[name].source != kafka.ConfigSource.GROUP_CONFIG.value
+        }
+        if not changes:
+            return
+        resource = config_changes(kafka.ResourceType.GROUP, self._config.group_id, changes)
+        try:
+            self._cluster.request(self._name, "incremental_alter_configs", [resource])
+        except StorePermissionError as error:
+            raise StorePermissionError(
+                f"{self._name} would skip existing records: allow ALTER_CONFIGS on the group, or set {GROUP_CONFIGS}"
+            ) from error
+
+        def is_visible() -> bool:
+            found = self._group_configs()
+            return all(found[name].value == value for name, value in changes.items())
+
+        self._cluster.await_change(is_visible, self._name)
+
+    def join(self) -> None:
+        self._configure_group()
+        consumer = self._cluster.client(
+            ShareConsumer, group_id=self._config.group_id, share_acknowledgement_mode="explicit", max_poll_records=1
+        )
+        consumer.subscribe(list(self._sources))
+        self._consumer = consumer
+
+    # Exchanging
+
+    def exchange(self, exchange: Exchange) -> None:
+        with self._lock:
+            consumer = self._consumer
+            assert consumer is not None
+            try:
+                self._acknowledge(consumer, exchange)
+                if exchange.max_records:
+                    self._deliver(consumer, exchange)
+            finally:
+                if exchange.is_last:
+                    self._consumer = None
+                    consumer.close()
+
+    def _acknowledge(self, consumer: ShareConsumer, exchange: Exchange) -> None:
+        sent: list[tuple[TopicPartition, Acknowledgement]] = []
+        archived: dict[TopicPartition, int] = {}
+        returned: dict[_RecordKey, Any] = {}
+        for partition, acknowledgements in exchange.acknowledgements.items():
+            for one in acknowledgements:
+                keys = [(*partition, offset) for offset in range(one.first, one.last + 1)]
+                held = {key: self._delivered.pop(key) for key in keys if key in self._delivered}
+                if one.type is AcknowledgeType.RETURN:
+                    returned |= held
+                    continue
+                (sent if len(held) == len(keys) else exchange.refused).append((partition, one))
+                for message in held.values():
+                    consumer.acknowledge(message, TYPES[one.type])
+                    is_exhausted = message.delivery_count() >= self._config.max_delivery_count
+                    if one.type is AcknowledgeType.REJECT or (one.type is AcknowledgeType.RELEASE and is_exhausted):
+                        archived[partition] = archived.get(partition, 0) + 1
+        if returned:
+            self._buffered = returned | self._buffered
+        results = consumer.commit_sync(CALL_SECONDS) if sent else {}
+        written = {(one.topic, one.partition) for one, error in results.items() if error is None}
+        exchange.is_acknowledged = True
+        exchange.refused += [one for one in sent if one[0] not in written]
+        exchange.archived_count = sum(count for partition, count in archived.items() if partition in written)
+
+    def _deliver(self, consumer: ShareConsumer, exchange: Exchange) -> None:
+        """Move buffered records to the API. A record that was delivered before comes alone, as in a store."""
+        expired, self._delivered = self._delivered, {}  # the API holds none, so it has dropped these
+        if self._until_ms <= clock.boot_ms():
+            expired, self._buffered = expired | self._buffered, {}
+        for message in expired.values():
+            consumer.acknowledge(message, TYPES[AcknowledgeType.RELEASE])
+        if expired:
+            consumer.commit_sync(CALL_SECONDS)  # the broker may refuse: it has released them itself
+        for key in list(islice(self._buffered, exchange.max_records)):
+            is_alone = self._buffered[key].delivery_count() > 1
+            if not (is_alone and self._delivered):
+                self._delivered[key] = self._buffered.pop(key)
+            if is_alone:
+                break
+        for (topic, number), items in groupby(self._delivered.items(), lambda item: item[0][:2]):
+            messages = [message for _, message in items]
+            fetched = run_of(self._sources[topic], number, messages)
+            exchange.acquired.append(
+                AcquiredBatch(fetched, messages[0].delivery_count(), self._until_ms, len(messages[0]))
+            )
+
+    def wait(self, ends: ShareEnds, deadline: Deadline, is_stopping: Callable[[], bool], sleep: Wait | None) -> bool:
+        lifecycle.before_waiting()
+        with self._lock:
+            if self._consumer is None or self._buffered:
+                return True
+            messages: list[Any] = list(self._consumer.poll(min(WAIT_SECONDS, deadline.left())))
+            self._until_ms = clock.boot_ms() + self._config.acquire_timeout_ms
+            self._buffered = {
+                (one.topic(), one.partition(), one.offset()): one for one in messages if one.error() is None
+            }
+        for message in messages:
+            if message.error() is not None:
+                raise failure(message.error(), self._name)
+        if messages:
+            return True
+        if sleep is not None and not deadline.passed():
+            sleep(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
+        return not deadline.passed()
+
+    def wake(self) -> None:
+        """No wait takes longer than `WAIT_SECONDS`."""
+
+    # What the share consumer cannot do
+
+    def check_delay(self) -> None:
+        raise unsupported("delayed release or defer()", f"call release() without delay=, {_INSTEAD}")
+
+    def renew(self, member_ids: Collection[str], timeout: float) -> None:
+        raise unsupported("lock renewal, which run() needs", f"iterate over the group in each process, {_INSTEAD}")
+
+    def acknowledge_for(self, member_id: str, exchange: Exchange, timeout: float) -> None:
+        self.renew([member_id], timeout)  # raises
+
+    def end_offsets(self) -> NoReturn:
+        raise unsupported("until='end' for share groups", f"pass until=None and a timeout, {_INSTEAD}")
+
+    def lag(self) -> NoReturn:
+        raise unsupported("lag() for share groups", "use kafka-share-groups.sh --describe")
+
+    def describe(self) -> NoReturn:
+        raise unsupported("describe() for share groups", "use kafka-share-groups.sh --describe")

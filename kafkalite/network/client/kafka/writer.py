@@ -1,0 +1,490 @@
+"""`KafkaWriter`: commits to any Kafka cluster with confluent-kafka's producer.
+
+A single record, and a producer's batch, are produced as they are. Everything else that must be atomic is one Kafka
+transaction, which starts only when the commit does. Each call returns when all its records have a delivery report, so
+calls keep their order.
+
+If the commit of a transaction times out, its client is kept, and repeats the commit before any later one.
+"""
+
+import struct
+import threading
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from itertools import groupby
+from typing import Any, Final
+
+from confluent_kafka import KafkaError, KafkaException, TopicPartition
+
+from kafkalite.backend import Commit, GroupOffsets, Topics
+from kafkalite.common.topic_state import TopicState
+from kafkalite.config import SETTINGS
+from kafkalite.errors import (
+    ConfigError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    OutcomeUnknownError,
+    ProducerFencedError,
+    SequenceError,
+)
+from kafkalite.formats.records import compression
+from kafkalite.formats.records.batch import opened
+from kafkalite.formats.records.limits import record_size
+from kafkalite.formats.records.native import Columns, HeaderTuple
+from kafkalite.model import GroupMetadata
+from kafkalite.network.client.failure import PURGED, client_code, failure, unsupported
+from kafkalite.network.client.kafka.cluster import ConsumerClient, KafkaCluster, ProducerClient
+from kafkalite.network.client.kafka.member import KafkaMember
+from kafkalite.system import clock, disk, lifecycle
+from kafkalite.system.clock import Deadline
+
+POLL_SECONDS: Final = 0.002
+"""The longest single wait for delivery reports. Another thread's records may keep the client busy."""
+STALL_SECONDS: Final = 5.0
+"""The wait for delivery reports after which an outage is logged. The client retries by itself."""
+MAX_MESSAGE_BYTES: Final = 1_000_000_000
+"""The client's own limit, at its maximum: the topic's `max_message_bytes` decides."""
+TRANSACTION_TIMEOUT_MS: Final = 60_000
+"""Kafka's `transaction.timeout.ms`: when the cluster aborts a transaction that was left open."""
+VISIBLE_SECONDS: Final = 1.0
+"""How long to wait until readers see a committed transaction. Another open transaction may hide it for longer."""
+BATCH_OVERHEAD: Final = 61
+RECORD_OVERHEAD: Final = 32
+HEADER_OVERHEAD: Final = 10
+"""The maximum bytes that Kafka's format adds to a record batch, to a record, and to a header."""
+
+
+class _Sent:
+    """The records of one append, and their delivery reports."""
+
+    def __init__(self, topic: TopicState, partition: int, columns: Columns) -> None:
+        self.topic = topic
+        self.partition = partition
+        self.columns = columns
+        self.offsets: list[int] = []
+        self.errors: list[KafkaError] = []
+        self.timestamp_ms = -1
+        self.produced = 0
+
+    def on_delivery(self, error: KafkaError | None, message: Any) -> None:
+        if error is None:
+            self.timestamp_ms = message.timestamp()[1]
+            self.offsets.append(-1 if message.offset() is None else message.offset())  # None with acks=0
+        else:
+            self.errors.append(error)
+
+    def is_done(self) -> bool:
+        return len(self.offsets) + len(self.errors) == self.produced
+
+
+class _Client:
+    """A confluent-kafka producer of this process."""
+
+    def __init__(self, cluster: KafkaCluster, settings: Mapping[str, Any], transactional_id: str | None = None) -> None:
+        acks = str(settings["acks"])
+        timeout_ms = min(settings["delivery_timeout_ms"], TRANSACTION_TIMEOUT_MS if transactional_id else 2**31 - 1)
+        client_settings = {
+            "linger_ms": min(5, timeout_ms - 1),  # a flush ends it
+            "batch_size": max(1, settings["batch_size"]),
+            "queue_buffering_max_messages": 0,
+            "message_timeout_ms": timeout_ms,
+            "compression_type": settings["compression_type"],
+            "enable_idempotence": settings["enable_idempotence"] and acks in ("all", "-1"),
+            "acks": acks,
+            "message_max_bytes": MAX_MESSAGE_BYTES,
+            "allow_auto_create_topics": False,
+        }
+        if transactional_id is not None:
+            client_settings |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
+            # After a rebootstrap, librdkafka waits for a group coordinator that it has discarded (its issue 5511).
+            client_settings["metadata_recovery_strategy"] = "none"
+        self.producer = cluster.client(ProducerClient, **client_settings)
+        self._outage = cluster.outage
+        self.forks = lifecycle.forks
+        self.is_broken = False
+        """Whether the client had a fatal error, and sends nothing anymore."""
+        self.is_fenced = False
+        self.resolving = threading.Lock()
+        self._batch_size: int = settings["batch_size"]
+        self._limiting = threading.Lock()
+
+    def send(self, appends: Sequence[_Sent]) -> None:
+        """Produce records, and wait for all their delivery reports."""
+        for sent in appends:
+            limit = sent.topic.settings["max_message_bytes"]
+            if limit < self._batch_size + BATCH_OVERHEAD:
+                with self._limiting:
+                    self._wait(appends)
+                    self._produce(sent, limit)
+                    self._wait([sent])
+            else:
+                self._produce(sent, None)
+        self._wait(appends)
+
+    def _produce(self, sent: _Sent, limit: int | None) -> None:
+        """Produce the records of an append, in record batches of at most `limit` bytes.
+
+        A broker applies `max.message.bytes` to the batch, and the client has one `batch.size` for all topics. So a
+        record that might not fit waits until the earlier ones are delivered.
+        """
+        produce = partial(
+            self.producer.produce, sent.topic.name, partition=sent.partition, on_delivery=sent.on_delivery
+        )
+        queued = BATCH_OVERHEAD
+        for _, timestamp_ms, key, value, headers in zip(*sent.columns, strict=True):
+            if limit is not None:
+                size = _size(key, value, headers)
+                if queued + size > limit:
+                    self._wait([sent])
+                    queued = BATCH_OVERHEAD
+                queued += size
+            while True:
+                try:
+                    produce(value=value, key=key, timestamp=timestamp_ms, headers=list(headers))
+                    break
+                except BufferError:
+                    self._poll()
+                except KafkaException as error:
+                    sent.errors.append(error.args[0])
+                    self.is_broken |= error.args[0].fatal() or error.args[0].code() == client_code("FATAL")
+                    break
+            sent.produced += 1
+
+    def send_offsets(self, offsets: list[TopicPartition], group: object, seconds: float, what: str) -> None:
+        """Add a group's offsets to the transaction. Raises `KafkaException` or `KafkaTimeoutError`.
+
+        librdkafka ignores the timeout while the group has no coordinator (its issue 5456), so another thread makes the
+        call. If that does not return, the client cannot abort, and is replaced.
+        """
+        seconds = min(seconds, TRANSACTION_TIMEOUT_MS / 1000)
+        outcome: Future[None] = Future()
+
+        def call() -> None:
+            try:
+                self.producer.send_offsets_to_transaction(offsets, group, seconds)
+                outcome.set_result(None)
+            except Exception as error:  # noqa: BLE001  (the caller raises it)
+                outcome.set_exception(error)
+
+        thread = threading.Thread(target=call, name="kafkalite-send-offsets", daemon=True)
+        thread.start()
+        thread.join(seconds + 1.0)
+        if not outcome.done():
+            raise KafkaTimeoutError(
+                f"{what}: the group's coordinator did not respond within {seconds:.0f} s. Nothing was committed: "
+                "repeat the transaction"
+            )
+        outcome.result()
+
+    def finish_commit(self, seconds: float, what: str) -> None:
+        """Repeat the commit of a transaction, which ends it one way or the other. Raises `KafkaTimeoutError`."""
+        for call in (self.producer.commit_transaction, self.producer.abort_transaction):
+            try:
+                return call(max(seconds, 1.0))
+            except KafkaException as error:
+                reason = error.args[0]
+                if reason.retriable():
+                    raise KafkaTimeoutError(f"{what}: {reason.str()}") from error
+                self.is_fenced |= isinstance(failure(reason, what), ProducerFencedError)
+        self.is_broken = True
+        return None
+
+    def _wait(self, appends: Sequence[_Sent]) -> None:
+        stall = Deadline(STALL_SECONDS)
+        for sent in appends:
+            while not sent.is_done():
+                self._poll()
+                if stall.passed():
+                    stall = Deadline(STALL_SECONDS)
+                    self._outage.fail(f"records were not acknowledged within {STALL_SECONDS:g} s")
+            if sent.offsets:
+                self._outage.end()
+
+    def _poll(self) -> None:
+        try:
+            self.producer.flush(POLL_SECONDS)
+        except KafkaException:  # a fatal error is raised once, by any call; the records still get their reports
+            self.is_broken = True
+
+
+def _size(key: bytes | None, value: bytes | None, headers: HeaderTuple) -> int:
+    return RECORD_OVERHEAD + record_size(key, value, headers, HEADER_OVERHEAD)
+
+
+class TransactionalClients:
+    """The clients for transactions. One client has one transaction at a time.
+
+    With a transactional id there is one client. Without one, each client makes up its own, and any number may be used.
+    """
+
+    def __init__(self, cluster: KafkaCluster, settings: Mapping[str, Any]) -> None:
+        self._cluster = cluster
+        self._settings = settings
+        self._name: str | None = settings["transactional_id"]
+        self._reset()
+        lifecycle.reset_in_child(self._reset)
+
+    def _reset(self) -> None:
+        self._idle: list[_Client] = []
+        self._lock = threading.Lock()
+
+    def resolve_in_doubt(self, deadline: Deadline) -> None:
+        """End the connection's transactions whose commit timed out. Raises `KafkaTimeoutError`."""
+        in_doubt, what = self._cluster.in_doubt, f"{self._cluster.name}: ending an earlier transaction"
+        for client in list(in_doubt):
+            if client.forks == lifecycle.forks:
+                with client.resolving:
+                    if client in in_doubt:
+                        client.finish_commit(min(deadline.left(), TRANSACTION_TIMEOUT_MS / 1000), what)
+                        in_doubt.remove(client)
+
+    def run(self, work: Callable[[_Client], object], deadline: Deadline) -> None:
+        """Call `work` with a client that is ready for a transaction."""
+        with self._lock if self._name is not None else threading.Lock():
+            self.resolve_in_doubt(deadline)
+            try:
+                client = self._idle.pop()
+            except IndexError:
+                client = self._new()
+            if client.is_broken and not self._is_fenced(client):
+                client = self._new()
+            try:
+                work(client)
+            finally:
+                if self._name is not None or not (client.is_broken or client in self._cluster.in_doubt):
+                    self._idle.append(client)
+
+    def claim(self) -> None:
+        """Claim the transactional id with a new client. The old one cannot tell whether it was fenced."""
+        with self._lock:
+            self._idle = [self._new()]
+
+    def _is_fenced(self, client: _Client) -> bool:
+        """A fenced client is kept, and keeps failing: a new one would fence the producer that has taken over."""
+        return self._name is not None and client.is_fenced
+
+    def is_fenced(self) -> bool:
+        """Return whether another producer is known to have claimed the transactional id."""
+        return any(map(self._is_fenced, self._idle))
+
+    def _new(self) -> _Client:
+        client = _Client(self._cluster, self._settings, self._name or f"kafkalite-{disk.random_bytes(16).hex()}")
+        try:
+            client.producer.init_transactions(self._settings["max_block_ms"] / 1000)
+        except KafkaException as error:
+            raise failure(error, f"{self._cluster.name}: preparing for transactions") from error
+        return client
+
+
+class KafkaWriter:
+    """A `Writer` on a Kafka cluster. The client library compresses, so batches are sealed without compression."""
+
+    codec = compression.NONE
+
+    def __init__(
+        self, cluster: KafkaCluster, topics: Topics, settings: Mapping[str, Any], transactional: TransactionalClients
+    ) -> None:
+        self._cluster = cluster
+        self._topics = topics
+        self._settings = settings
+        self._transactional = transactional
+        self._client: _Client | None = None
+        self._has_claimed = False
+        self._templates: dict[str, bytes] = {}
+
+    def max_commit_bytes(self) -> int:
+        return int(SETTINGS["store"]["max_commit_bytes"].default)
+
+    def validate(self, timestamps_ms: Collection[int], headers: Iterable[HeaderTuple], is_conditional: bool) -> None:
+        if is_conditional:
+            raise unsupported(
+                "expected_end_offset= or expected_key_offset=",
+                "let one process write these records, or keep the topic in a kafkalite store or server",
+            )
+        if 0 in timestamps_ms:
+            raise ConfigError(
+                "timestamp_ms=0 cannot be sent to a cluster, whose client reads it as now: pass 1 or more"
+            )
+        for name, _ in (header for pairs in headers for header in pairs):
+            if "\0" in name:
+                raise ConfigError(
+                    f"the header name {name!r} cannot be sent to a cluster, whose client cuts it at the NUL"
+                )
+
+    def check_delay(self) -> None:
+        raise unsupported("cancel(), delay= or deliver_at=", "keep the topic in a kafkalite store or server")
+
+    def close(self) -> None:
+        self._client = None
+
+    def _prepare(self, commit: Commit) -> list[_Sent]:
+        """Decode a commit's batches, and refuse what a cluster cannot do."""
+        found = []
+        for partition, batch, topic, expected_end, *_ in commit.appends:
+            assert topic is not None
+            columns = opened(batch)[1]
+            self.validate(columns.timestamps_ms, columns.headers, bool(commit.expectations) or expected_end is not None)
+            found.append(_Sent(topic, partition, columns))
+        return found
+
+    # Records without a transaction
+
+    def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
+        self._cluster.check_open()
+        for is_atomic, some in groupby([one for one in commits if not one.is_done], _needs_transaction):
+            if not is_atomic:
+                self._produce(list(some))
+                continue
+            for commit in some:
+                try:
+                    self.commit_transaction(commit, TRANSACTION_TIMEOUT_MS / 1000 if timeout is None else timeout)
+                except KafkaliteError as error:
+                    commit.error, commit.is_done = error, True
+
+    def _produce(self, commits: Sequence[Commit]) -> None:
+        prepared: list[tuple[Commit, list[_Sent]]] = []
+        for commit in commits:
+            try:
+                prepared.append((commit, self._prepare(commit)))
+            except KafkaliteError as error:
+                commit.error, commit.is_done = error, True
+        client = self._client
+        if client is None or client.is_broken or client.forks != lifecycle.forks:
+            client = self._client = _Client(self._cluster, self._settings)
+        client.send([sent for _, appends in prepared for sent in appends])
+        for commit, appends in prepared:
+            commit.error = self._error(appends)
+            client.is_broken |= isinstance(commit.error, SequenceError)
+            if commit.error is not None and (stored := sum(len(sent.offsets) for sent in appends)):
+                commit.error = OutcomeUnknownError(f"only {stored} records of the batch were stored: {commit.error}")
+            _finish(commit, appends)
+
+    def _error(self, appends: Sequence[_Sent]) -> KafkaliteError | None:
+        errors = [(sent, error) for sent in appends for error in sent.errors]
+        if not errors:
+            return None
+        sent, cause = min(errors, key=lambda one: one[1].code() in PURGED)
+        return failure(
+            cause, f"{self._cluster.name}: a record for topic {sent.topic.name!r}, partition {sent.partition}"
+        )
+
+    # Transactions
+
+    def claim(self, timeout: float) -> None:
+        if self._settings["transactional_id"] is not None and not self._has_claimed:
+            self._transactional.claim()
+            self._has_claimed = True
+
+    def resolve_in_doubt(self, timeout: float | None) -> None:
+        self._transactional.resolve_in_doubt(Deadline(timeout))
+
+    def check_offsets(self, offsets: GroupOffsets) -> None:
+        """A cluster checks offsets only when they are sent, which is at the commit."""
+
+    def commit_transaction(self, commit: Commit, timeout: float) -> None:
+        self._cluster.check_open()
+        appends = self._prepare(commit)
+        for sent in commit.group_offsets:
+            for topic in sent.topics.values():
+                self._cluster.refuse_replaced(topic)
+        deadline = Deadline(timeout)
+        self._transactional.run(partial(self._transact, commit, appends, deadline), deadline)
+        with suppress(KafkaliteError):  # it is committed, whatever this lookup says
+            self._await_visible(appends)
+
+    def _transact(self, commit: Commit, appends: Sequence[_Sent], deadline: Deadline, client: _Client) -> None:
+        is_committing = False
+        try:
+            client.producer.begin_transaction()
+            client.send(appends)
+            if (refused := self._error(appends)) is not None:
+                raise refused
+            self._send_offsets(client, commit, deadline)
+            is_committing = True
+            client.producer.commit_transaction(max(deadline.left(), 1.0))
+        except BaseException as error:
+            reason = error.args[0] if isinstance(error, KafkaException) else None
+            found = error if reason is None else failure(reason, f"{self._cluster.name}: committing a transaction")
+            if is_committing and (reason is None or not (reason.txn_requires_abort() or reason.fatal())):
+                self._cluster.in_doubt.append(client)
+                unknown = OutcomeUnknownError(str(found))
+                if reason is None:
+                    raise error from unknown
+                raise unknown from error
+            found = self._abort(client, found)
+            if found is error:
+                raise
+            raise found from None if isinstance(error, OutcomeUnknownError) else error  # that cause would mean unknown
+        _finish(commit, appends)
+
+    def _abort(self, client: _Client, error: BaseException) -> BaseException:
+        """Abort the open transaction, and return the error to raise."""
+        try:
+            client.producer.abort_transaction(self._settings["max_block_ms"] / 1000)
+        except KafkaException as abort_error:  # the cluster aborts it at its timeout, or for the id's next claimant
+            client.is_broken = True
+            reason = failure(abort_error, f"{self._cluster.name}: committing a transaction")
+            if isinstance(reason, ProducerFencedError) and isinstance(error, KafkaliteError):
+                error = reason
+        client.is_fenced |= isinstance(error, ProducerFencedError)
+        if isinstance(error, OutcomeUnknownError):  # of a record; without a commit, no reader ever sees it
+            return KafkaTimeoutError(f"{error}; nothing was committed")
+        return error
+
+    def _send_offsets(self, client: _Client, commit: Commit, deadline: Deadline) -> None:
+        what = f"{self._cluster.name}: committing offsets in a transaction"
+        for sent in commit.group_offsets:
+            rows: list[Any] = [(*one, offset, sent.metadata.get(one, "")) for one, offset in sent.offsets.items()]
+            offsets = [TopicPartition(*row) for row in rows]
+            client.send_offsets(offsets, self._metadata(sent.group), deadline.left(), what)
+        if commit.member_offsets is not None:
+            member, own, _ = commit.member_offsets
+            assert isinstance(member, KafkaMember)
+            member.refuse_replaced(own)
+            offsets = [TopicPartition(name, number, offset) for (name, number), offset in own.items()]
+            client.send_offsets(offsets, member.group_metadata(), deadline.left(), what)
+
+    def _metadata(self, group: GroupMetadata) -> bytes:
+        """Return librdkafka's serialized form of a group's metadata. Only a consumer of the group can create one."""
+        if group.group_id not in self._templates:
+            consumer = self._cluster.client(ConsumerClient, group_id=group.group_id, enable_auto_commit=False)
+            self._templates[group.group_id] = bytes(consumer.consumer_group_metadata())
+            consumer.close()
+        template, name = self._templates[group.group_id], group.group_id.encode()
+        if (group.member_id, group.epoch) == ("", -1):
+            return template
+        before, found, after = template.partition(struct.pack("i", -1) + name + b"\0\0")
+        if not found or "\0" in group.member_id:
+            raise unsupported("send_offsets() for this member", "pass the group to transaction(group) instead")
+        return before + struct.pack("i", group.epoch) + name + b"\0" + group.member_id.encode() + b"\0" + after
+
+    def _await_visible(self, appends: Sequence[_Sent]) -> None:
+        """Wait until readers see the records: a cluster writes the markers after it has confirmed the commit."""
+        ends: dict[TopicState, dict[int, int]] = {}
+        for sent in appends:
+            ends.setdefault(sent.topic, {})[sent.partition] = sent.offsets[-1] + 1
+        deadline = Deadline(VISIBLE_SECONDS)
+        for topic, wanted in ends.items():
+            while not deadline.passed():
+                bounds = self._topics.stable_bounds(topic, list(wanted))
+                if all(bounds[partition][1] >= end for partition, end in wanted.items()):
+                    break
+                clock.sleep(0.001)
+
+
+def _needs_transaction(commit: Commit) -> bool:
+    return commit.is_atomic and sum(append.batch.count for append in commit.appends) > 1
+
+
+def _finish(commit: Commit, appends: Sequence[_Sent]) -> None:
+    """Store the delivery reports in the commit."""
+    if commit.error is None:
+        commit.record_offsets = [sent.offsets for sent in appends]
+        commit.offsets = [sent.offsets[0] for sent in appends]
+        commit.appends = [
+            append._replace(batch=append.batch._replace(max_timestamp=sent.timestamp_ms))
+            for append, sent in zip(commit.appends, appends, strict=True)
+        ]
+    commit.is_done = True

@@ -1,0 +1,164 @@
+"""Topics and administration on a kafkalite server: the extension APIs, and Kafka's own where those are enough.
+
+A method of `Topics` or `Admin` that is not implemented here is sent to the server as it is (`extensions.call`).
+"""
+
+import contextlib
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from kafkalite.backend import Admin, Topics
+from kafkalite.common.scheduled import Row, check_row
+from kafkalite.common.shapes import require
+from kafkalite.common.topic_state import TopicState
+from kafkalite.errors import StorePermissionError
+from kafkalite.model import CompactReport, GroupInfo
+from kafkalite.network.client.connection import DEFAULT_TIMEOUT, ClusterConnection
+from kafkalite.network.client.kafka.admin import KafkaAdmin
+from kafkalite.network.client.kafka.topics import RemoteTopicStates
+from kafkalite.network.client.native import extensions
+from kafkalite.network.client.native.access import ServerAccess
+from kafkalite.network.client.offsets import bounds, list_offsets, offsets_for_time
+from kafkalite.network.protocol.apis.admin import MAX_ITEMS
+from kafkalite.network.protocol.apis.consumer_group_heartbeat import (
+    CONSUMER_GROUP_HEARTBEAT,
+    ConsumerGroupHeartbeatRequest,
+)
+from kafkalite.stats import PartitionStats
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+
+METADATA_SECONDS: Final = 5.0
+"""The age at which a producer looks up a topic again. The server refuses keys that an old state has routed wrongly."""
+LEAVE_EPOCH: Final = -1
+LEAVE_SECONDS: Final = 1.0
+MAX_CHANGE_SECONDS: Final = 24 * 3600.0
+"""How long the server may work on a change that reads a whole topic."""
+
+
+def _forwarded(method: Callable[..., Any], connection: ClusterConnection) -> Callable[..., Any]:
+    return lambda *arguments, **keywords: extensions.call(connection, method, *arguments, keywords=keywords)
+
+
+class ServerTopics:
+    """The `Topics` of a kafkalite server."""
+
+    def __init__(self, connection: ClusterConnection) -> None:
+        self._connection = connection
+        self._states = RemoteTopicStates(METADATA_SECONDS)
+        look_up = partial(list_offsets, connection)
+        self.bounds = partial(bounds, look_up, is_committed=False)
+        self.stable_bounds = partial(bounds, look_up, is_committed=True)
+        self.offsets_for_time = partial(offsets_for_time, look_up)
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        return _forwarded(getattr(Topics, name), self._connection)
+
+    def get(self, name: str) -> TopicState:
+        return self._states.keep(extensions.call(self._connection, Topics.get, name))
+
+    def current(self, topic: TopicState) -> TopicState:
+        extensions.refresh(self._connection, topic).epoch = int(clock.monotonic())
+        return topic
+
+    def recent(self, topic: TopicState) -> TopicState:
+        return self.current(topic) if self._states.is_old(topic) else topic
+
+    def settings(self, topic: TopicState) -> dict[str, Any]:
+        return extensions.known_settings("topic", extensions.call(self._connection, Topics.settings, topic))
+
+    def validate(self, settings: Mapping[str, Any]) -> None:
+        """The server supports every setting."""
+
+    def create(self, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+        return self._states.keep(extensions.call(self._connection, Topics.create, name, partitions, settings))
+
+    def choose_partitions(self, topic: TopicState, partitions: int) -> None:
+        if topic.is_unchosen:
+            extensions.call(self._connection, Topics.choose_partitions, topic, partitions)
+
+    def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
+        silence = MAX_CHANGE_SECONDS if settings.get("key_index") else None
+        extensions.call(self._connection, Topics.alter, topic, settings, partitions, silence=silence)
+
+    def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
+        ends: dict[int, int] = {}
+        partitions = list(starts.items())
+        for first in range(0, len(partitions), MAX_ITEMS):
+            page = dict(partitions[first : first + MAX_ITEMS])
+            ends |= extensions.call(self._connection, Topics.replacement_ends, topic, page)
+        return ends
+
+    def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:
+        rows = extensions.call(self._connection, Topics.scheduled, topic, after)
+        with extensions.validating(self._connection):
+            for key, value in rows:
+                check_row(key, value)
+                require("order of scheduled records", key > after)
+        return rows
+
+
+class ServerAdmin:
+    """The `Admin` of a kafkalite server."""
+
+    def __init__(self, connection: ClusterConnection, kafka: KafkaAdmin) -> None:
+        self._connection = connection
+        self._settings: dict[str, Any] | None = None
+        # Kafka's own APIs are enough for these methods.
+        self.cluster_id = kafka.cluster_id
+        self.ping = kafka.ping
+        self.group_settings = kafka.group_settings
+        self.alter_group = kafka.alter_group
+        self.renew_members = kafka.renew_members
+        self.users = kafka.users
+        self.add_user = kafka.add_user
+        self.delete_user = kafka.delete_user
+        self.acls = kafka.acls
+        self.add_acls = kafka.add_acls
+        self.delete_acls = kafka.delete_acls
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        return _forwarded(getattr(Admin, name), self._connection)
+
+    def settings(self, *, may_block: bool = True) -> dict[str, Any]:
+        if may_block:
+            self._settings = extensions.known_settings("store", extensions.call(self._connection, Admin.settings))
+        if self._settings is None:
+            raise StorePermissionError(
+                "this user may not see the store's settings: allow DESCRIBE_CONFIGS on the CLUSTER"
+            )
+        return dict(self._settings)
+
+    def alter(self, settings: Mapping[str, Any]) -> None:
+        extensions.call(self._connection, Admin.alter, settings)
+        self._connection.leader = None  # its limits may have changed
+        self._settings = self._settings and self._settings | dict(settings)
+
+    def flush(self, timeout: float | None) -> None:
+        extensions.call(self._connection, Admin.flush, None, timeout=timeout)
+
+    def compact(self, purge: bool) -> CompactReport:
+        report = extensions.call(self._connection, Admin.compact, purge, silence=MAX_CHANGE_SECONDS)
+        return report._replace(problems=tuple(report.problems))
+
+    def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
+        return extensions.call(self._connection, Admin.partition_stats, names, silence=DEFAULT_TIMEOUT)
+
+    def remote_access(self) -> ServerAccess:
+        return ServerAccess(self._connection)
+
+    # Groups
+
+    def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
+        found = {one.group_id: one for one in extensions.call(self._connection, Admin.groups, group_ids)}
+        with extensions.validating(self._connection):
+            return [found[group_id] for group_id in group_ids or found]  # the server describes each group once
+
+    def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
+        """Send the last heartbeat for each member. If that fails, its session times out."""
+        deadline = Deadline(LEAVE_SECONDS)
+        for member_id in member_ids:
+            request = ConsumerGroupHeartbeatRequest(group_id=group_id, member_id=member_id, member_epoch=LEAVE_EPOCH)
+            with contextlib.suppress(OSError), self._connection.link(deadline) as link:
+                link.call(CONSUMER_GROUP_HEARTBEAT, request, deadline)

@@ -1,0 +1,20 @@
+"""The handlers, one module per API. A handler has its module's name and an `@Endpoint`, and is not listed elsewhere.
+
+To add an API, add its table to `protocol.apis` and a module here. A handler that is a coroutine function runs in the
+event loop, and a plain function in the thread pool of its `Endpoint`.
+"""
+
+from collections.abc import Mapping
+from importlib import import_module
+from pkgutil import iter_modules
+from typing import Final
+
+from kafkalite.network.server.endpoint import Endpoint
+
+_DECLARED: Final[list[Endpoint]] = [
+    getattr(import_module(f"{__name__}.{one.name}"), one.name) for one in iter_modules(__path__)
+]
+ENDPOINTS: Final[Mapping[int, Endpoint]] = {one.api.key: one for one in sorted(_DECLARED, key=lambda one: one.api.key)}
+"""All served APIs, by key."""
+assert ENDPOINTS, f"this build lacks the modules of {__name__}: include all submodules of kafkalite"
+assert len(ENDPOINTS) == len(_DECLARED), "two modules declare the same API"

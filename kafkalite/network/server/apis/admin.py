@@ -1,0 +1,274 @@
+"""Admin, version 1: calls a method of the backend protocols on the leader.
+
+Only the methods in `METHODS` can be called. Each needs the permissions of the closest Kafka API. Decoding checks only
+the types and sizes of arguments, so a handler validates their values, usually by calling the store's public method.
+"""
+
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
+from typing import Any, Final, NamedTuple
+
+from kafkalite import config
+from kafkalite.api.topic import Topic
+from kafkalite.backend import AccessPolicy, Admin, RemoteAccess, Topics
+from kafkalite.common.scheduled import SUFFIX
+from kafkalite.common.topic_state import TopicState, check_name
+from kafkalite.config import KIB
+from kafkalite.errors import UnknownTopicError, UnsupportedError
+from kafkalite.local.cleaning import delete_key
+from kafkalite.local.groups.admin import list_groups
+from kafkalite.local.read.log_reader import replacement_ends
+from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
+from kafkalite.network.protocol.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
+from kafkalite.network.protocol.extension import ErrorDetails
+from kafkalite.network.protocol.signatures import TopicDescription, TopicReference, signature_of
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.extensions import identified_topic, on_leader
+from kafkalite.network.server.limits import MAX_FILTERS
+from kafkalite.network.server.logs.topics import MAX_QUOTED, PartitionBudget, check_may_trim, check_partition_count
+from kafkalite.stats import PartitionStats
+from kafkalite.storage import catalog_changes, delayed
+from kafkalite.storage.access.acls import read_acls, restriction
+from kafkalite.storage.access.quotas import CONSUMER
+from kafkalite.storage.access.users import first_credentials
+from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system.loop.threads import MAINTENANCE, READS, SCANS
+from kafkalite.system.network import host_and_port
+
+_PUBLIC_SETTINGS: Final = [name for name, row in config.SETTINGS["topic"].items() if row.is_public]
+
+
+class Method(NamedTuple):
+    """How the server runs a protocol method. Both functions take the `Call`, and then the method's arguments."""
+
+    declaration: Callable[..., object]
+    authorize: Callable[..., None]
+    """Raises `RefusalError` unless the client is authorized. It gets a topic as a `TopicReference`."""
+    pool: str
+    handler: Callable[..., object]
+    """Returns the method's result. It gets a topic as a `TopicState`."""
+
+
+@Endpoint(
+    ADMIN,
+    {"TOPIC": "DESCRIBE", "GROUP": "DESCRIBE"},
+    MAINTENANCE,
+    max_items=MAX_FILTERS,
+    max_bytes=MAX_ARGUMENT_BYTES + 64 * KIB,
+    quota=CONSUMER,
+)
+async def admin(request: AdminRequest, call: Call) -> AdminResponse:
+    """Run one method."""
+    method = METHODS.get(request.method)
+    result = await on_leader(call, lambda: _run(method, request, call), READS if method is None else method.pool)
+    return AdminResponse(failure=result) if isinstance(result, ErrorDetails) else AdminResponse(result=result)
+
+
+def _run(method: Method | None, request: AdminRequest, call: Call) -> bytes:
+    if method is None:
+        raise UnsupportedError(f"this server does not have the method {repr(request.method)[:MAX_QUOTED]}: upgrade it")
+    signature = signature_of(method.declaration)
+    sent = signature.decode_arguments(request.arguments)
+    method.authorize(call, *sent)
+    arguments = [identified_topic(call, *one) if isinstance(one, TopicReference) else one for one in sent]
+    result = method.handler(call, *arguments)
+    if signature.changes_topic:
+        result = call.broker.engine.current(arguments[0])
+    return signature.encode_result(_described(call, result) if isinstance(result, TopicState) else result)
+
+
+def _described(call: Call, topic: TopicState) -> TopicDescription:
+    names = topic.settings if call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS") else _PUBLIC_SETTINGS
+    settings = {name: topic.settings[name] for name in names}
+    return TopicDescription(topic.name, topic.topic_id, topic.created_ms, topic.is_unchosen, topic.extents, settings)
+
+
+# Permissions
+
+
+def _needs(operation: AclOperation, kind: ResourceType) -> Callable[..., None]:
+    """Return the check of a permission on the cluster, or on the resources that the first argument names."""
+
+    def authorize(call: Call, *arguments: Any) -> None:
+        if kind == "CLUSTER":
+            call.check(kind, operation=operation)
+            return
+        for one in arguments[0] if isinstance(arguments[0], list) else arguments[:1]:
+            call.check(kind, one.name if isinstance(one, TopicReference) else one, operation)
+
+    return authorize
+
+
+def _may_list(_call: Call) -> None:
+    """Any client may list topics. The result has only those that it may describe."""
+
+
+def _may_create(call: Call, name: str, *_: object) -> None:
+    call.check_creation(name)
+
+
+def _may_choose_partitions(call: Call, topic: TopicReference, _partitions: int) -> None:
+    """Choosing the partitions completes the topic's creation. After that, the call changes nothing."""
+    call.check("TOPIC", topic.name, "DESCRIBE")
+    if identified_topic(call, *topic).is_unchosen and not call.allows("TOPIC", topic.name, "ALTER"):
+        call.check_creation(topic.name)
+
+
+def _may_alter_topic(call: Call, topic: TopicReference, settings: Mapping[str, Any], partitions: int | None) -> None:
+    if partitions is not None:
+        call.check("TOPIC", topic.name, "ALTER")
+    if settings or partitions is None:
+        call.check("TOPIC", topic.name, "ALTER_CONFIGS")
+
+
+def _may_alter_offsets(call: Call, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+    call.check("GROUP", group_id, "READ")
+    for name in {one.topic for one in offsets}:
+        call.check("TOPIC", name, "READ")
+
+
+def _may_write(call: Call, *_: object) -> None:
+    if not call.broker.authorizer.rules().allows_some(call.client, "WRITE", "TOPIC"):
+        call.check("CLUSTER", operation="IDEMPOTENT_WRITE")
+
+
+# Topics
+
+
+def _public(call: Call, topic: TopicState) -> Topic[Any, Any]:
+    return call.broker.store.topic(topic.name, create=False)
+
+
+def _topic_names(call: Call) -> list[str]:
+    epoch = call.broker.engine.positions().catalog
+    return [name for name in call.broker.topics.names() if call.allows("TOPIC", name, epoch=epoch)]
+
+
+def _create_topic(call: Call, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+    check_name(name)
+    with contextlib.suppress(UnknownTopicError):
+        existing = call.broker.topics.find(name)
+        call.check("TOPIC", name, "DESCRIBE")
+        return existing
+    PartitionBudget(call.broker.topics).take(1 if partitions is None else check_partition_count(partitions))
+    checked = config.given("topic", {}, settings)
+    config.check_topic(checked)
+    return catalog_changes.create_topic(call.broker.engine, name, partitions, checked)
+
+
+def _choose_partitions(call: Call, topic: TopicState, partitions: int) -> None:
+    if topic.is_unchosen:
+        PartitionBudget(call.broker.topics).take(check_partition_count(partitions) - 1)
+        catalog_changes.choose_partitions(call.broker.engine, topic, partitions)
+
+
+def _alter_topic(call: Call, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
+    if partitions is not None:
+        PartitionBudget(call.broker.topics).take(topic.partitions_to_add(check_partition_count(partitions)))
+    _public(call, topic).alter(partitions=partitions, config=settings)
+
+
+def _delete_records(call: Call, topic: TopicState, before: Mapping[int, int]) -> None:
+    check_may_trim(topic)
+    _public(call, topic).delete_records(before)
+
+
+def _scheduled(call: Call, topic: TopicState, after: bytes) -> list[tuple[bytes, bytes]]:
+    queue = delayed.queue_of(topic)
+    return delayed.page(call.broker.engine, queue, after[: len(queue) + SUFFIX.size])
+
+
+# Groups and the store
+
+
+def _groups(call: Call, group_ids: Sequence[str]) -> list[GroupInfo]:
+    """Describe the named groups, or all that the client may describe. Forbidden topics are omitted."""
+    is_visible = cache(partial(call.allows, "TOPIC"))
+
+    def visible(partitions: Sequence[Any]) -> tuple[Any, ...]:
+        return tuple(one for one in partitions if is_visible(one.topic))
+
+    def filtered(group: GroupInfo) -> GroupInfo:
+        members = (
+            one._replace(partitions=visible(one.partitions), target=visible(one.target)) for one in group.members
+        )
+        return group._replace(members=tuple(members), partitions=visible(group.partitions))
+
+    if group_ids:
+        return [filtered(one) for one in call.broker.store.admin.groups(*dict.fromkeys(group_ids))]
+    return [filtered(one) for one in list_groups(call.broker.engine, partial(call.allows, "GROUP"))]
+
+
+def _partition_stats(call: Call, names: Sequence[str]) -> list[PartitionStats]:
+    """Describe the named topics, or all that the client may describe. The store counts each batch only once."""
+    is_visible = cache(partial(call.allows, "TOPIC"))
+    return [one for one in call.broker.store.admin.partition_stats(*names) if is_visible(one.topic)]
+
+
+def _brokers(call: Call) -> list[BrokerInfo]:
+    """Describe the brokers as the leader sees them. Each has a replica of every partition."""
+    brokers, count = call.brokers, call.broker.store.admin.stats().partitions
+    in_sync = {brokers.leader: True} if call.broker.cluster is None else call.broker.cluster.online_brokers()
+    return [
+        BrokerInfo(
+            node_id, host_and_port(*address), node_id in in_sync, count * (node_id == brokers.leader), count,
+            count * in_sync.get(node_id, False),
+        )
+        for node_id, address in sorted(brokers.addresses.items())
+    ]  # fmt: skip
+
+
+def _policy(call: Call, known_epoch: int) -> AccessPolicy:
+    def read(snapshot: Snapshot) -> AccessPolicy:
+        epoch = snapshot.positions.catalog
+        requires_login = call.broker.authorizer.had_users or bool(first_credentials(snapshot, 1))
+        if epoch == known_epoch:
+            return AccessPolicy(epoch, requires_login, ())
+        return AccessPolicy(epoch, requires_login, None if restriction(snapshot) is None else list(read_acls(snapshot)))
+
+    return call.broker.engine.read(read)
+
+
+# fmt: off
+_ROWS: Final = (
+    Method(Topics.names, _may_list, READS, _topic_names),
+    Method(Topics.get, _needs("DESCRIBE", "TOPIC"), READS, lambda call, name: call.broker.topics.find(name)),
+    Method(Topics.current, _needs("DESCRIBE", "TOPIC"), READS, lambda _, topic: topic),
+    Method(Topics.settings, _needs("DESCRIBE_CONFIGS", "TOPIC"), READS, lambda _, topic: topic.settings),
+    Method(Topics.describe_settings, _needs("DESCRIBE_CONFIGS", "TOPIC"), READS,
+           lambda _, topic: config.describe_topic(topic.overrides)),
+    Method(Topics.create, _may_create, MAINTENANCE, _create_topic),
+    Method(Topics.choose_partitions, _may_choose_partitions, MAINTENANCE, _choose_partitions),
+    Method(Topics.alter, _may_alter_topic, MAINTENANCE, _alter_topic),
+    Method(Topics.delete, _needs("DELETE", "TOPIC"), MAINTENANCE,
+           lambda call, name: call.broker.store.delete_topic(call.broker.topics.find(name).name)),
+    Method(Topics.delete_records, _needs("DELETE", "TOPIC"), MAINTENANCE, _delete_records),
+    Method(Topics.delete_key, _needs("DELETE", "TOPIC"), MAINTENANCE,
+           lambda call, topic, key: delete_key(call.broker.engine, topic, key, call.charge)),
+    Method(Topics.replacement_ends, _needs("DESCRIBE", "TOPIC"), READS,
+           lambda call, topic, starts: replacement_ends(call.broker.engine, topic, starts)),
+    Method(Topics.scheduled, _needs("READ", "TOPIC"), READS, _scheduled),
+    Method(Topics.scheduled_count, _needs("DESCRIBE", "TOPIC"), SCANS,
+           lambda call, topic: delayed.count(call.broker.engine, topic)),
+    Method(Admin.groups, _needs("DESCRIBE", "GROUP"), SCANS, _groups),
+    Method(Admin.alter_offsets, _may_alter_offsets, MAINTENANCE,
+           lambda call, group_id, offsets: call.broker.store.admin.alter_offsets(group_id, offsets)),
+    Method(Admin.delete_group, _needs("DELETE", "GROUP"), MAINTENANCE,
+           lambda call, group_id: call.broker.store.admin.delete_group(group_id)),
+    Method(Admin.settings, _needs("DESCRIBE_CONFIGS", "CLUSTER"), READS, lambda call, _: call.broker.engine.settings()),
+    Method(Admin.alter, _needs("ALTER_CONFIGS", "CLUSTER"), MAINTENANCE,
+           lambda call, settings: call.broker.store.alter(config=settings)),
+    Method(Admin.flush, _may_write, MAINTENANCE, lambda call, _: call.broker.engine.flush()),
+    Method(Admin.compact, _needs("ALTER", "CLUSTER"), MAINTENANCE,
+           lambda call, purge: call.broker.store.compact(purge=purge)),
+    Method(Admin.stats, _needs("DESCRIBE", "CLUSTER"), SCANS, lambda call: call.broker.store.admin.stats()),
+    Method(Admin.brokers, _needs("DESCRIBE", "CLUSTER"), SCANS, _brokers),
+    Method(Admin.partition_stats, _needs("DESCRIBE", "TOPIC"), SCANS, _partition_stats),
+    Method(Admin.clear_acls, _needs("ALTER", "CLUSTER"), MAINTENANCE,
+           lambda call: call.broker.store.admin.clear_acls()),
+    Method(RemoteAccess.policy, _needs("DESCRIBE", "CLUSTER"), SCANS, _policy),
+)
+# fmt: on
+METHODS: Final[Mapping[str, Method]] = {signature_of(one.declaration).name: one for one in _ROWS}

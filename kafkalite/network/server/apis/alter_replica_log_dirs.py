@@ -1,0 +1,33 @@
+"""AlterReplicaLogDirs, versions 1 and 2: the store is a broker's only log directory, so a replica can only stay."""
+
+from kafkalite.network.protocol.apis.alter_replica_log_dirs import (
+    ALTER_REPLICA_LOG_DIRS,
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+    AlterReplicaLogDirTopicResult,
+)
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.protocol.structs import PartitionErrorCode
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.security.permissions import AUTHORIZATION_ERRORS
+from kafkalite.system.loop.threads import SCANS
+
+
+@Endpoint(ALTER_REPLICA_LOG_DIRS, {"CLUSTER": "ALTER"}, SCANS)
+def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogDirsResponse:
+    """Return a result for each partition."""
+    refusal = 0 if call.allows("CLUSTER") else AUTHORIZATION_ERRORS["CLUSTER"]
+    path = str(call.broker.engine.current_location().path)
+    codes: dict[str, dict[int, int]] = {}
+    for directory in request.dirs:
+        code = refusal or (0 if directory.path == path else ErrorCode.LOG_DIR_NOT_FOUND)
+        for topic in directory.topics:
+            for number in topic.partitions:
+                error = None if code else call.broker.topics.partition_error(topic.name, number)
+                codes.setdefault(topic.name, {})[number] = error[0] if error else code
+    results = []
+    for name, by_number in codes.items():
+        partitions = [PartitionErrorCode(partition_index=number, error_code=code) for number, code in by_number.items()]
+        results.append(AlterReplicaLogDirTopicResult(topic_name=name, partitions=partitions))
+    return AlterReplicaLogDirsResponse(results=results)

@@ -1,0 +1,310 @@
+"""Commit, versions 0 and 1: authorize and validate each commit, then queue it (`server.logs.commits`).
+
+Batches and cancellations need WRITE on their topic. Offsets need READ on their group and topic, as in TxnOffsetCommit.
+An expectation needs READ on its topic, because a conflict reveals whether a key exists.
+"""
+
+import struct
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import cache, partial
+
+from kafkalite.common.encoder import missing_key, too_large
+from kafkalite.common.offsets import check_offset_values
+from kafkalite.common.operation import Append, Cancellation, Expectation
+from kafkalite.common.scheduled import ID_SIZE, MAX_DUE_MS, SUFFIX, due_of_id, new_id
+from kafkalite.common.topic_state import TopicState
+from kafkalite.errors import (
+    ConfigError,
+    CorruptRecordError,
+    InvalidRecordError,
+    InvalidRequestError,
+    InvalidTimestampError,
+    KafkaliteError,
+    NotEnoughReplicasError,
+    NotLeaderError,
+    RecordTooLargeError,
+    TopicSettingsError,
+    UnknownPartitionError,
+)
+from kafkalite.formats.codec.encoder import MAX_STRING_SIZE
+from kafkalite.formats.codec.internal_records import check_group_id, check_transactional_id
+from kafkalite.formats.records import compression, envelope, native_check
+from kafkalite.formats.records.budget import Budget
+from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, PREFIX_SIZE
+from kafkalite.formats.records.native_check import CheckedBatch
+from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.local.read import log_reader
+from kafkalite.model import AclOperation
+from kafkalite.network.protocol.apis.commit import (
+    COMMIT,
+    MAX_COMMITS,
+    MAX_ITEMS,
+    NO_OFFSET,
+    CommitBatch,
+    CommitRequest,
+    CommitResponse,
+    CommitResult,
+    Status,
+)
+from kafkalite.network.protocol.extension import ErrorDetails
+from kafkalite.network.server.apis.produce import LARGE_COMPRESSED_BYTES
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.extensions import authorized_topic, failure_of, on_leader
+from kafkalite.network.server.limits import commit_budget, produce_budget
+from kafkalite.network.server.logs.commits import Offsets, PendingCommit, Target
+from kafkalite.network.server.logs.dead_letters import checked_letter
+from kafkalite.network.server.logs.produce_rules import check_replicas
+from kafkalite.storage import append_rules
+from kafkalite.storage.access.quotas import PRODUCER
+from kafkalite.storage.delayed import queue_of
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.internal_logs import DELAYED_LOG
+from kafkalite.storage.prepared import prepare, stored_bytes
+from kafkalite.system import clock
+from kafkalite.system.loop.threads import READS, SCANS
+
+FindTopic = Callable[[str, bytes, AclOperation], TopicState]
+_VALIDATION_ERRORS = (
+    InvalidRecordError,
+    InvalidTimestampError,
+    NotEnoughReplicasError,
+    RecordTooLargeError,
+    TopicSettingsError,
+)
+
+
+@Endpoint(
+    COMMIT,
+    {"TOPIC": "WRITE", "GROUP": "READ", "TRANSACTIONAL_ID": "WRITE"},
+    READS,
+    max_items=MAX_ITEMS,
+    max_bytes=None,
+    quota=PRODUCER,
+)
+async def commit(request: CommitRequest, call: Call) -> CommitResponse:
+    """Apply the commits, with a result for each commit."""
+    broker, at = call.broker, PREFIX_SIZE + 1  # the low byte of the attributes
+    batches = [batch.records for one in request.commits for batch in one.batches]
+    size = sum(map(len, batches))
+    compressed = sum(len(one) for one in batches if len(one) > at and one[at] & CODEC_BITS)
+    pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
+    # One budget is for validating the batches, the other for reading the records of dead letters.
+    validate = partial(produce_budget(size).run, _prepare_all, request, call, commit_budget(size))
+    commits = await on_leader(call, validate, pool, verifies_leadership=False)
+    if isinstance(commits, ErrorDetails):
+        return CommitResponse(failure=commits)
+    if queued := [one for one in commits if one.error is None and not one.data.validate_only]:
+        call.charge(added := sum(one.added_bytes for one in queued))
+        await broker.commit_queue.submit(queued, size + added)
+    if broker.cluster is not None and (unverified := [one for one in commits if _is_read_only(one)]):
+        await call.run(_verify_leadership, unverified, call)
+    if any(one.is_repeat for one in commits):
+        results = await call.run(lambda: [_result(one, call) for one in commits])
+    else:
+        results = [_result(one, call) for one in commits]
+    # The committer's settings are those of its last commit. Reading the current ones takes a thread.
+    settings = broker.engine.committer.settings if commits else await call.run(broker.engine.settings)
+    return CommitResponse(
+        leader_epoch=broker.leader_epoch,
+        max_commit_bytes=settings["max_commit_bytes"],
+        max_request_bytes=broker.settings["socket_request_max_bytes"],
+        results=results,
+    )
+
+
+def _is_read_only(pending: PendingCommit) -> bool:
+    """Return whether a commit's outcome rests on this leader's state alone, which a newer leader may have changed."""
+    data = pending.data
+    writes = data.batches or data.groups or data.claim or (data.cancellations and not pending.is_empty)
+    return pending.status == Status.REFUSED or data.validate_only or not writes
+
+
+def _verify_leadership(commits: list[PendingCommit], call: Call) -> None:
+    try:
+        call.broker.verify_leadership()
+    except NotLeaderError as error:
+        for one in commits:
+            one.status, one.error = Status.NOT_TRIED, error
+
+
+def _prepare_all(request: CommitRequest, call: Call, budget: Budget) -> list[PendingCommit]:
+    if len(request.commits) > MAX_COMMITS:
+        raise InvalidRequestError(f"a request has {len(request.commits)} commits: send at most {MAX_COMMITS}")
+    find = cache(partial(authorized_topic, call))
+    commits: list[PendingCommit] = []
+    blocked = None
+    for data in request.commits:
+        pending = PendingCommit(call.broker.engine, data, call.client.principal)
+        commits.append(pending)
+        if blocked is not None:
+            pending.error = blocked
+        else:
+            _prepare(pending, call, find, budget)
+            if isinstance(pending.refusal, RecordTooLargeError):
+                blocked = RecordTooLargeError("an earlier commit of the request is too large: send this one again")
+    return commits
+
+
+def _prepare(pending: PendingCommit, call: Call, find: FindTopic, budget: Budget) -> None:
+    engine, data, now_ms = call.broker.engine, pending.data, clock.now_ms()
+    try:
+        _resolve(pending, call, find)
+    except KafkaliteError as error:
+        pending.error = error
+        return
+    try:
+        checked = [
+            _checked(batch, target.topic, pending, call, budget, now_ms)
+            for batch, target in zip(data.batches, pending.targets, strict=True)
+        ]
+        pending.appends, pending.added_bytes = [one for one, _ in checked], sum(size for _, size in checked)
+    except KafkaliteError as error:  # the topic's settings may have changed since an earlier attempt was stored
+        error.__context__ = error.__cause__ = None  # their frames may hold a decompressed batch
+        pending.refusal = error.with_traceback(None)
+    if data.validate_only:
+        try:
+            engine.read(pending.validate)
+            pending.status = Status.STORED
+        except KafkaliteError as error:
+            pending.status, pending.error = Status.REFUSED, error
+
+
+def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
+    """Authorize the client, look up the topics, and refuse what no attempt could have stored."""
+    data = pending.data
+    topics = [find(one.name, one.topic_id, "WRITE") for one in data.batches]
+    pending.expectations = [
+        Expectation(find(one.name, one.topic_id, "READ"), one.log_id, one.record_key, one.offset, one.partition_count)
+        for one in data.expectations
+    ]
+    pending.cancellations = [
+        Cancellation(find(one.name, one.topic_id, "WRITE"), one.schedule_id, one.missing_ok)
+        for one in data.cancellations
+    ]
+    for group in data.groups:
+        call.check("GROUP", group.group_id)
+        check_group_id(group.group_id)
+        check_offset_values(one.offset for one in group.offsets)
+        if any(len(one.metadata.encode()) > MAX_STRING_SIZE for one in group.offsets):
+            raise ConfigError(f"the metadata of an offset is too long: use at most {MAX_STRING_SIZE} bytes")
+    pending.offsets = [
+        Offsets(group, [find(one.name, one.topic_id, "READ") for one in group.offsets]) for group in data.groups
+    ]
+    if data.claim is not None:
+        call.check("TRANSACTIONAL_ID", data.claim.transactional_id)
+        check_transactional_id(data.claim.transactional_id)
+        if data.claim.producer_id < 0 and (data.batches or data.groups or data.cancellations):
+            raise InvalidRequestError(
+                "a commit that claims a transactional id cannot have batches, offsets or cancellations"
+            )
+        if data.claim.producer_epoch < 0 <= data.claim.producer_id:
+            raise InvalidRequestError("the epoch of a claim must not be negative")
+    if min(data.producer_id, data.producer_epoch, data.attempt) < 0:
+        raise InvalidRequestError("a commit's producer id, epoch and attempt must not be negative")
+    for topic, log_id in {(topic, one.log_id) for topic, one in zip(topics, data.batches, strict=True)}:
+        if not topic.has_log(log_id):
+            raise UnknownPartitionError(f"topic {topic.name!r} has no log {log_id}: get it again with store.topic()")
+    pending.targets = [
+        Target(topic, DELAYED_LOG if one.schedule_ids or one.due_ms else one.log_id, envelope.parse(one.records).count)
+        for topic, one in zip(topics, data.batches, strict=True)
+    ]
+
+
+def _checked(
+    batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget, now_ms: int
+) -> tuple[Append, int]:
+    """Validate a batch, and call `_append`. A dead letter may break its topic's rules, and then gets `now_ms`."""
+    if pending.data.is_dead_letter and (letter := _letter(batch, topic, pending, call, budget, now_ms)):
+        return letter
+    try:
+        checked = native_check.check(
+            batch.records, topic.max_record_bytes, budget, topic.settings["max_decompressed_message_bytes"]
+        )
+        if checked.oversized:
+            raise too_large(topic, checked.oversized)
+        if topic.is_compacted and None in checked.keys:
+            raise missing_key(topic)
+        append, row_bytes = _append(batch, topic, checked, now_ms)
+        if append.batch.max_timestamp - now_ms > topic.max_future_ms:  # the client's clock may be wrong
+            due_ms = due_of_id(max(append.schedule_ids, default=b""))
+            append_rules.check_latest(topic, append.batch.max_timestamp, due_ms)
+        if topic.has_append_rules:
+            append_rules.check_native(topic, append, len(call.brokers.addresses))
+            check_replicas(topic, len(call.brokers.in_sync))
+    except _VALIDATION_ERRORS:
+        if pending.data.is_dead_letter or not (letter := _letter(batch, topic, pending, call, budget, now_ms)):
+            raise
+        return letter  # of a query, whose transaction has other records too
+    return append, row_bytes
+
+
+def _letter(
+    batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget, now_ms: int
+) -> tuple[Append, int] | None:
+    """Call `_append` if the batch is a dead letter."""
+    sources = [] if batch.schedule_ids or batch.due_ms else [source for one in pending.offsets for source in one.topics]
+    if not sources or (letter := checked_letter(call.broker.engine, batch.records, topic, sources, budget)) is None:
+        return None
+    pending.letter, header = letter, letter.batch.envelope._replace(base_timestamp=now_ms)
+    return _append(batch, topic, letter.batch._replace(envelope=header, max_timestamp=now_ms), now_ms)
+
+
+def _append(batch: CommitBatch, topic: TopicState, checked: CheckedBatch, now_ms: int) -> tuple[Append, int]:
+    """Apply the topic's current state to a batch. Header fields that the store relies on are derived.
+
+    Also return how much more the store writes than the client has sent. Scheduled records are never compressed.
+    """
+    header, payload, keys, max_timestamp, *_ = checked
+    log_ids = topic.log_ids
+    if topic.settings["key_index"] and batch.partition_count != len(log_ids) and batch.log_id in log_ids:
+        partitions = KeyPartitions(len(log_ids))
+        if any(key is not None and log_ids[partitions[key]] != batch.log_id for key in set(keys)):
+            raise UnknownPartitionError(
+                f"topic {topic.name!r} has {len(log_ids)} partitions now, and these keys were routed among "
+                f"{batch.partition_count}: nothing was stored, append the records again"
+            )
+    attributes = header.codec
+    if not attributes and topic.settings["compression_type"] not in ("producer", "none", "uncompressed"):
+        attributes, payload = compression.ZSTD, memoryview(compression.compress(compression.ZSTD, bytes(payload)))
+    if topic.settings["message_timestamp_type"] == "LogAppendTime":
+        attributes, max_timestamp = attributes | LOG_APPEND_TIME, now_ms
+    sealed = envelope.seal(payload, header.count, header.base_timestamp, max_timestamp, attributes)
+    ids = _schedule_ids(batch, header.count)
+    expected = None if batch.expected_end_offset == NO_OFFSET else batch.expected_end_offset
+    append = prepare(Append(batch.log_id, sealed, topic, expected, ids))
+    return append, max(0, stored_bytes(append) - len(batch.records)) + len(ids) * (len(queue_of(topic)) + SUFFIX.size)
+
+
+def _schedule_ids(batch: CommitBatch, count: int) -> Sequence[bytes]:
+    if not batch.schedule_ids and not batch.due_ms:
+        return ()
+    if len(batch.schedule_ids) == ID_SIZE * count:
+        ids = [one for (one,) in struct.iter_unpack(f"{ID_SIZE}s", batch.schedule_ids)]
+        if due_of_id(max(ids)) <= MAX_DUE_MS:
+            return ids
+    elif len(batch.due_ms) == 8 * count and max(times := struct.unpack(f">{count}Q", batch.due_ms)) <= MAX_DUE_MS:
+        return [new_id(one) for one in times]
+    raise InvalidRequestError(f"a scheduled batch needs {count} due times, each at most {MAX_DUE_MS}")
+
+
+def _result(pending: PendingCommit, call: Call) -> CommitResult:
+    if pending.error is not None:
+        return CommitResult(status=pending.status, failure=failure_of(pending.error, call))
+    if pending.is_repeat:
+        places = zip(pending.targets, pending.base_offsets, strict=True)
+        timestamps = [_stored_timestamp(call.broker.engine, target.log_id, offset) for target, offset in places]
+    else:
+        timestamps = [one.batch.max_timestamp for one in pending.appends]
+    return CommitResult(
+        status=pending.status, base_offsets=pending.base_offsets, timestamps_ms=timestamps, claim=pending.claim
+    )
+
+
+def _stored_timestamp(engine: Engine, log_id: int, offset: int) -> int:
+    """Return the maximum timestamp of the batch at an offset, or -1 if it has been removed or is damaged."""
+    header = None
+    with suppress(CorruptRecordError):
+        header = log_reader.header_at(engine, log_id, offset)
+    return header.max_timestamp if header is not None and header.base_offset == offset else -1

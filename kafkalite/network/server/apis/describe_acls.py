@@ -1,0 +1,95 @@
+"""DescribeAcls, versions 1 to 3: the ACLs that match a filter. Also defines the codes that all ACL APIs use."""
+
+from collections.abc import Callable, Mapping
+from itertools import groupby
+from typing import Final, TypeVar
+
+from kafkalite.common.acls import has_name
+from kafkalite.errors import InvalidRequestError, KafkaliteError
+from kafkalite.model import Acl, PatternType, Permission, ResourceType
+from kafkalite.network.protocol.apis.describe_acls import (
+    DESCRIBE_ACLS,
+    AclDescription,
+    DescribeAclsRequest,
+    DescribeAclsResource,
+    DescribeAclsResponse,
+)
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.error_code import code_of
+from kafkalite.network.server.limits import MAX_FILTERS
+from kafkalite.network.server.security.permissions import OPERATIONS
+from kafkalite.storage.access.acls import acls_of
+from kafkalite.system.loop.threads import SCANS
+
+W = TypeVar("W", bound=str)
+
+RESOURCE_TYPES: Final[Mapping[ResourceType, int]] = {"TOPIC": 2, "GROUP": 3, "CLUSTER": 4, "TRANSACTIONAL_ID": 5}
+PATTERN_TYPES: Final[Mapping[PatternType, int]] = {"LITERAL": 3, "PREFIXED": 4}
+PERMISSIONS: Final[Mapping[Permission, int]] = {"DENY": 2, "ALLOW": 3}
+ANYTHING: Final = 1
+"""The filter value that matches anything."""
+MATCH: Final = 2
+"""The filter pattern type that selects all ACLs that apply to the named resource, whatever their pattern."""
+
+
+@Endpoint(DESCRIBE_ACLS, {"CLUSTER": "DESCRIBE"}, SCANS, max_items=MAX_FILTERS)
+def describe_acls(request: DescribeAclsRequest, call: Call) -> DescribeAclsResponse:
+    """Return the ACLs, grouped by resource."""
+    try:
+        call.check("CLUSTER")
+        acls = list(filter(acl_filter(request), acls_of(call.broker.engine)))
+    except KafkaliteError as error:
+        return DescribeAclsResponse(error_code=code_of(error), error_message=str(error), resources=())
+    resources = [
+        DescribeAclsResource(
+            resource_type=RESOURCE_TYPES[kind],
+            resource_name=name,
+            pattern_type=PATTERN_TYPES[pattern],
+            acls=[_described(acl) for acl in some],
+        )
+        for (kind, name, pattern), some in groupby(sorted(acls, key=_resource), _resource)
+    ]
+    return DescribeAclsResponse(error_code=0, resources=resources)
+
+
+def _described(acl: Acl) -> AclDescription:
+    operation, permission = OPERATIONS[acl.operation], PERMISSIONS[acl.permission]
+    return AclDescription(principal=acl.principal, host=acl.host, operation=operation, permission_type=permission)
+
+
+def _resource(acl: Acl) -> tuple[ResourceType, str, PatternType]:
+    return acl.resource_type, acl.resource_name, acl.pattern_type
+
+
+def acl_filter(wanted: DescribeAclsRequest) -> Callable[[Acl], bool]:
+    """Return a predicate for the ACLs that match a filter. Raises `RefusalError` if the filter is invalid."""
+    name, is_match = wanted.resource_name_filter, wanted.pattern_type_filter == MATCH
+    exact = {
+        "resource_type": _filter_value(RESOURCE_TYPES, wanted.resource_type_filter, "resource type"),
+        "pattern_type": None if is_match else _filter_value(PATTERN_TYPES, wanted.pattern_type_filter, "pattern type"),
+        "resource_name": None if is_match else name,
+        "principal": wanted.principal_filter,
+        "host": wanted.host_filter,
+        "operation": _filter_value(OPERATIONS, wanted.operation, "operation"),
+        "permission": _filter_value(PERMISSIONS, wanted.permission_type, "permission type"),
+    }
+    chosen = {field: value for field, value in exact.items() if value is not None}
+
+    def is_chosen(acl: Acl) -> bool:
+        is_about = not is_match or name is None or has_name(acl, name)
+        return is_about and all(getattr(acl, field) == value for field, value in chosen.items())
+
+    return is_chosen
+
+
+def name_of_code(numbers: Mapping[W, int], number: int, what: str) -> W:
+    """Return the name for one of Kafka's codes. Raises `RefusalError` if it is unknown."""
+    for word, each in numbers.items():
+        if each == number:
+            return word
+    raise InvalidRequestError(f"an ACL cannot have {what} {number}: it can have {', '.join(numbers)}")
+
+
+def _filter_value(numbers: Mapping[W, int], number: int, what: str) -> W | None:
+    return None if number == ANYTHING else name_of_code(numbers, number, what)

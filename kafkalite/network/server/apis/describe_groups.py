@@ -1,0 +1,103 @@
+"""DescribeGroups, versions 0 to 6: groups with their members.
+
+A consumer group is not found, as in Kafka, unless it has embedded members. Then it is described in the form of a
+classic group, so that every tool shows the members in local processes.
+"""
+
+from collections import defaultdict
+
+from kafkalite.common.offsets import group_not_found
+from kafkalite.errors import GroupNotFoundError, KafkaliteError
+from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.formats.codec.group_records import LOCAL_HOST
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.local.groups.admin import outline, try_remove_dead
+from kafkalite.model import GroupInfo
+from kafkalite.model import GroupMember as Embedded
+from kafkalite.network.protocol.apis.describe_groups import (
+    DESCRIBE_GROUPS,
+    DescribedGroup,
+    DescribedGroupMember,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+)
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.error_code import code_of
+from kafkalite.network.server.groups.classic_events import ClassicGroupState
+from kafkalite.network.server.groups.classic_groups import ClassicGroups
+from kafkalite.network.server.groups.classic_state_machine import ClassicGroup
+from kafkalite.network.server.limits import MAX_ENTRIES
+from kafkalite.system.loop.threads import SCANS
+
+
+@Endpoint(DESCRIBE_GROUPS, {"GROUP": "DESCRIBE"}, SCANS, max_items=MAX_ENTRIES, merges_repeats=True)
+async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:
+    """Describe the groups. Before version 6 an unknown group is `Dead`, which is not an error."""
+    groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
+    await call.run(try_remove_dead, call.broker.engine, *request.groups)
+    found = await call.run(lambda: [_described(group_id, groups, call) for group_id in request.groups])
+    if request.include_authorized_operations:
+        for group in found:
+            if not group.error_code:
+                group.authorized_operations = await call.run(call.authorized_operations, "GROUP", group.group_id)
+    return DescribeGroupsResponse(groups=found)
+
+
+def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGroup:
+    try:
+        call.check("GROUP", group_id)
+        call.broker.check_is_coordinator()
+        check_group_id(group_id, may_be_empty=True)
+        if groups.type_of(group_id) == "Classic":
+            return _classic(groups.get(group_id))
+        info = outline(call.broker.engine, group_id)
+        if info is None:
+            raise group_not_found(group_id)
+        if info.type == "Share" or all(one.host != LOCAL_HOST for one in info.members):
+            raise GroupNotFoundError(f"the group {group_id!r} is not a classic group: use {info.type}GroupDescribe")
+    except KafkaliteError as error:
+        code = 0 if call.version < 6 and isinstance(error, GroupNotFoundError) else code_of(error)
+        return DescribedGroup(
+            error_code=code, error_message=str(error), group_id=group_id, group_state="Dead", protocol_type="",
+            protocol_data="", members=(),
+        )  # fmt: skip
+    return _embedded(info, call)
+
+
+def _classic(group: ClassicGroup) -> DescribedGroup:
+    protocol = group.protocol if group.state is ClassicGroupState.STABLE else None
+    members = [
+        DescribedGroupMember(
+            member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
+            client_host=one.client_host, member_metadata=one.metadata(protocol), member_assignment=one.assignment,
+        )
+        for one in list(group.members.values())
+    ]  # fmt: skip
+    return DescribedGroup(
+        error_code=0, group_id=group.group_id, group_state=group.state, protocol_type=group.protocol_type,
+        protocol_data=protocol or "", members=members,
+    )  # fmt: skip
+
+
+def _embedded(info: GroupInfo, call: Call) -> DescribedGroup:
+    members = [
+        DescribedGroupMember(
+            member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
+            client_host=one.host, member_metadata=b"", member_assignment=_assignment(one, call),
+        )
+        for one in info.members
+    ]  # fmt: skip
+    return DescribedGroup(
+        error_code=0, group_id=info.group_id, group_state=info.state, protocol_type="consumer",
+        protocol_data=info.assignor, members=members,
+    )  # fmt: skip
+
+
+def _assignment(member: Embedded, call: Call) -> bytes:
+    """Encode the member's partitions of the topics that the client may describe."""
+    partitions: dict[str, list[int]] = defaultdict(list)
+    for topic, number in member.partitions:
+        partitions[topic].append(number)
+    visible = {name: numbers for name, numbers in partitions.items() if call.allows("TOPIC", name, "DESCRIBE")}
+    return ConsumerProtocolAssignment(partitions=visible).write()

@@ -1,0 +1,74 @@
+"""JoinGroup, versions 0 to 9: join a classic group. The response is sent when all members have joined."""
+
+from contextlib import suppress
+
+from kafkalite.errors import KafkaliteError
+from kafkalite.formats.codec.consumer_protocol import SubscribedTopics
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.local.groups.admin import record_join
+from kafkalite.local.groups.classic_log import CONSUMER_TYPE
+from kafkalite.network.protocol.apis.join_group import (
+    JOIN_GROUP,
+    JoinGroupRequest,
+    JoinGroupResponse,
+    JoinGroupResponseMember,
+)
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.error_code import RefusalError, code_of
+from kafkalite.network.server.groups.classic_events import AssignmentProtocol, ClassicJoin, JoinResult
+from kafkalite.network.server.groups.classic_groups import new_member_id
+from kafkalite.network.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
+from kafkalite.system.loop.threads import READS
+
+
+@Endpoint(JOIN_GROUP, {"GROUP": "READ"}, READS, max_items=MAX_FILTERS, max_bytes=MAX_JOIN_BYTES)
+async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse:
+    """Since version 4 a new member is given its id first, and joins again with it (KIP-394)."""
+    version = call.version
+    protocols = tuple(AssignmentProtocol(one.name, bytes(one.metadata)) for one in request.protocols)
+    try:
+        _check_session_timeout(request, call)
+        joined: JoinResult = await call.send_to_group(
+            request.group_id,
+            lambda answer: ClassicJoin(
+                answer, request.member_id, new_member_id(call.client_id), request.protocol_type, protocols,
+                request.session_timeout_ms, request.rebalance_timeout_ms if version else request.session_timeout_ms,
+                request.group_instance_id, call.client_id, call.client_host,
+                must_know_id=version >= 4, can_skip_assignment=version >= 9,
+            ),
+        )  # fmt: skip
+        if not joined.code and request.protocol_type == CONSUMER_TYPE:
+            await call.write(_record_join, request.group_id, dict(protocols).get(joined.protocol or "", b""), call)
+    except KafkaliteError as error:
+        joined = JoinResult(None, code_of(error), request.member_id)
+    return JoinGroupResponse(
+        error_code=joined.code,
+        generation_id=joined.generation,
+        protocol_type=joined.protocol_type,
+        protocol_name=joined.protocol or ("" if version < 7 else None),
+        leader=joined.leader,
+        skip_assignment=joined.skips_assignment,
+        member_id=joined.member_id,
+        members=[
+            JoinGroupResponseMember(member_id=one.member_id, group_instance_id=one.instance_id, metadata=one.metadata)
+            for one in joined.members
+        ],
+    )
+
+
+def _record_join(group_id: str, subscription: bytes, call: Call) -> None:
+    with suppress(ValueError):  # as in Kafka, a classic member's subscription may be any bytes
+        record_join(call.broker.engine, group_id, SubscribedTopics.read(subscription).topics, call.may_read)
+
+
+def _check_session_timeout(request: JoinGroupRequest, call: Call) -> None:
+    minimum, maximum = (call.broker.settings[f"group_{end}_session_timeout_ms"] for end in ("min", "max"))
+    if not minimum <= request.session_timeout_ms <= maximum:
+        call.check("GROUP", request.group_id)
+        check_group_id(request.group_id)
+        raise RefusalError(
+            ErrorCode.INVALID_SESSION_TIMEOUT,
+            f"session.timeout.ms={request.session_timeout_ms} is out of range: use {minimum} to {maximum}",
+        )

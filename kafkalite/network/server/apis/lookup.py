@@ -1,0 +1,63 @@
+"""Lookup, versions 0 and 1: the records of a key.
+
+The key index has a record as soon as it is appended. A lookup that finds an unpublished one waits for its flush, so
+that a crash cannot take back what a client has read.
+"""
+
+from collections.abc import Iterator
+from itertools import groupby
+
+from kafkalite.backend import Fetched, KeyRange, Source
+from kafkalite.formats.records import envelope, native
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME
+from kafkalite.formats.serde import resolve, resolve_key
+from kafkalite.local.read import table
+from kafkalite.network.protocol.apis.lookup import LOOKUP, LookupBatch, LookupRequest, LookupResponse
+from kafkalite.network.protocol.extension import ErrorDetails
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.extensions import authorized_topic, on_leader
+from kafkalite.network.server.limits import MAX_FILTERS
+from kafkalite.storage.access.quotas import CONSUMER
+from kafkalite.system.loop.threads import READS
+
+
+@Endpoint(LOOKUP, {"TOPIC": "READ"}, READS, max_items=MAX_FILTERS, quota=CONSUMER)
+async def lookup(request: LookupRequest, call: Call) -> LookupResponse:
+    """Only the leader responds, so that a client reads its own writes."""
+    response = await on_leader(call, lambda: _lookup(request, call))
+    return LookupResponse(failure=response) if isinstance(response, ErrorDetails) else response
+
+
+def _lookup(request: LookupRequest, call: Call) -> LookupResponse:
+    topic = authorized_topic(call, request.name, request.topic_id)
+    counts = []
+
+    def partition_of(_: bytes) -> int:
+        counts.append(topic.partition_count)
+        return request.partition
+
+    bounds = (None if one < 0 else one for one in (request.start, request.end, request.last))
+    wanted = KeyRange(request.record_key, partition_of, *bounds)
+    page = table.history(call.broker.engine, Source(topic, resolve_key(None), resolve(None)), wanted, flushes=True)
+    batches = [LookupBatch(records=one) for fetched in page.records for one in _batches(fetched)]
+    if call.version == 0:
+        end_offset = page.records[0].columns.offsets[0] + 1 if page.records else -1
+        record = batches[0].records if page.latest() and request.include_record else None
+        return LookupResponse(partition_count=counts[-1], end_offset=end_offset, records=record)
+    return LookupResponse(
+        partition_count=counts[-1], batches=batches, start=page.start, end=page.end, damage=page.damage
+    )
+
+
+def _batches(fetched: Fetched) -> Iterator[bytes]:
+    """Yield records as native batches. A batch has one append time, and spans less than 2**31 offsets."""
+    records = zip(*fetched.columns, strict=True)
+    for _, some in groupby(records, lambda one: (one[0] >> 30, fetched.is_log_append_time and one[1])):
+        offsets, timestamps_ms, keys, values, headers = zip(*some, strict=True)
+        sealed = native.encode(
+            values, keys=keys, base_timestamp=0, timestamp_deltas=timestamps_ms, headers=headers,
+            offset_deltas=[offset - offsets[0] for offset in offsets],
+            attributes=LOG_APPEND_TIME if fetched.is_log_append_time else 0,
+        )  # fmt: skip
+        yield envelope.to_bytes(sealed, offsets[0], fetched.leader_epoch)

@@ -1,0 +1,171 @@
+"""Metadata, versions 0 to 13: the server's address, topics and their partitions.
+
+A missing topic is created, as in Kafka, if both the server (`auto_create_topics_enable`) and the client allow it. It
+gets `num_partitions` partitions. One broker leads every partition. The others forward to it a request that creates a
+topic.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from kafkalite.common.topic_state import MAX_LISTED_PARTITIONS, TopicState, check_name
+from kafkalite.errors import KafkaliteError, NotLeaderError, TopicSettingsError, UnknownTopicError, UnknownTopicIdError
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.network.protocol.apis.metadata import (
+    METADATA,
+    MetadataRequest,
+    MetadataRequestTopic,
+    MetadataResponse,
+    MetadataResponseBroker,
+    MetadataResponsePartition,
+    MetadataResponseTopic,
+)
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.cluster_metadata import Brokers
+from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.error_code import RefusalError
+from kafkalite.network.server.forwarding import forward
+from kafkalite.network.server.logs.topics import MAX_PARTITIONS_PER_REQUEST, PartitionBudget, lookup_code_of
+from kafkalite.network.server.security.permissions import OPERATIONS_OMITTED
+from kafkalite.system.loop.threads import COMMITS, READS
+
+FIRST_WITHOUT_NAME: Final = 12
+"""The first version in which a topic may be named by its id."""
+MAX_CREATED_TOPICS: Final = 100
+"""Topics that one request creates. The others get `LEADER_NOT_AVAILABLE`, and the client retries."""
+CREATION_SECONDS: Final = 5.0
+"""How long a response waits for new topics, while another process holds the write lock."""
+
+
+@Endpoint(METADATA, {"TOPIC": "DESCRIBE"}, READS, merges_repeats=True)
+async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
+    """Describe the named topics, or all if the list is null (or empty, in version 0)."""
+    wanted = request.topics or ()
+    if call.version < FIRST_WITHOUT_NAME and any(one.name is None or one.topic_id != NO_UUID for one in wanted):
+        refused = [
+            MetadataResponseTopic(
+                error_code=ErrorCode.INVALID_REQUEST, name=one.name or "", topic_id=one.topic_id, partitions=()
+            )
+            for one in wanted
+        ]
+        return MetadataResponse(brokers=(), topics=refused)
+    topics = await _topics_with_new_ones(request, call)
+    if any(topic.error_code == ErrorCode.LEADER_NOT_AVAILABLE for topic in topics):
+        response: MetadataResponse | None = await forward(METADATA, request, call)
+        if response is not None:
+            return response
+    operations = OPERATIONS_OMITTED
+    if request.include_cluster_authorized_operations:
+        operations = await call.run(call.authorized_operations, "CLUSTER")
+    brokers = call.brokers_to_announce()
+    nodes = [MetadataResponseBroker(node_id=one, host=host, port=port) for one, (host, port) in brokers.online.items()]
+    return MetadataResponse(
+        brokers=nodes,
+        cluster_id=call.broker.cluster_id,
+        controller_id=brokers.leader,
+        topics=topics,
+        cluster_authorized_operations=operations,
+    )
+
+
+async def _topics_with_new_ones(request: MetadataRequest, call: Call) -> Sequence[MetadataResponseTopic]:
+    topics = await call.run(_topics, request, call, {})
+    missing = [one.name for one in topics if one.name and one.error_code == ErrorCode.LEADER_NOT_AVAILABLE]
+    del missing[MAX_CREATED_TOPICS:]
+    if not missing:
+        return topics
+    try:
+        async with asyncio.timeout(CREATION_SECONDS):
+            errors = await call.broker.threads.call_unless_canceled(lambda: _create(missing, call), COMMITS)
+    except TimeoutError:
+        return topics
+    return await call.run(_topics, request, call, errors)
+
+
+def _create(names: Sequence[str], call: Call) -> dict[str, KafkaliteError]:
+    """Create topics; return the errors by name."""
+    topics, count = call.broker.topics, call.broker.settings["num_partitions"]
+    budget, errors = PartitionBudget(topics), {}
+    for name in names[: max(1, MAX_PARTITIONS_PER_REQUEST // count)]:
+        try:
+            budget.take(count)
+            with contextlib.suppress(TopicSettingsError):  # another client created it first
+                topics.create(name, count, {})
+        except KafkaliteError as error:
+            errors[name] = error
+            if error.retriable:
+                break
+    return errors
+
+
+def _topics(
+    request: MetadataRequest, call: Call, errors: Mapping[str, KafkaliteError]
+) -> Sequence[MetadataResponseTopic]:
+    brokers = call.brokers
+
+    def operations(topic: TopicState) -> int:
+        is_requested = request.include_topic_authorized_operations
+        return call.authorized_operations("TOPIC", topic.name, topic.epoch) if is_requested else OPERATIONS_OMITTED
+
+    named = request.topics
+    if named is None or (not named and not call.version):
+        allowed = [one for one in call.broker.topics.all() if call.allows("TOPIC", one.name, epoch=one.epoch)]
+        if call.injection is None and sum(topic.partition_count for topic in allowed) <= MAX_LISTED_PARTITIONS:
+            return [_described(topic, brokers, operations(topic)) for topic in allowed]
+        named = [MetadataRequestTopic(name=topic.name) for topic in allowed]
+    may_create = request.allow_auto_topic_creation and call.broker.settings["auto_create_topics_enable"]
+    found, seen, room = [], set(), MAX_LISTED_PARTITIONS
+    for wanted in named:
+        try:
+            topic = _find(wanted, call, errors, may_create=may_create)
+            if topic.topic_id not in seen:  # its id may come with any name
+                seen.add(topic.topic_id)
+                if topic.partition_count > room:
+                    raise RefusalError(ErrorCode.POLICY_VIOLATION, "too many partitions: name fewer topics")
+                room -= topic.partition_count
+                found.append(_described(topic, brokers, operations(topic)))
+        except KafkaliteError as error:
+            is_follower = isinstance(error, NotLeaderError)
+            code = ErrorCode.LEADER_NOT_AVAILABLE if is_follower else lookup_code_of(error, wanted.name)
+            missing = MetadataResponseTopic(error_code=code, name=wanted.name, topic_id=wanted.topic_id, partitions=())
+            if request.include_topic_authorized_operations and wanted.name and isinstance(error, UnknownTopicError):
+                missing.topic_authorized_operations = call.authorized_operations("TOPIC", wanted.name)
+            found.append(missing)
+    return found
+
+
+def _find(
+    wanted: MetadataRequestTopic, call: Call, errors: Mapping[str, KafkaliteError], *, may_create: bool
+) -> TopicState:
+    try:
+        return call.topic(wanted.name, wanted.topic_id)
+    except UnknownTopicIdError:
+        raise
+    except UnknownTopicError:
+        if not may_create or wanted.name is None:
+            raise
+    call.check_creation(wanted.name)
+    check_name(wanted.name)
+    raise errors.get(wanted.name) or RefusalError(ErrorCode.LEADER_NOT_AVAILABLE, "the topic is being created")
+
+
+def _described(topic: TopicState, brokers: Brokers, operations: int) -> MetadataResponseTopic:
+    replicas, offline = list(brokers.addresses), brokers.offline
+    code = ErrorCode.LEADER_NOT_AVAILABLE if brokers.leader < 0 else 0
+    partitions = [
+        MetadataResponsePartition(
+            error_code=code, partition_index=number, leader_id=brokers.leader, leader_epoch=brokers.epoch,
+            replica_nodes=replicas, isr_nodes=brokers.in_sync, offline_replicas=offline,
+        )
+        for number in range(topic.partition_count)
+    ]  # fmt: skip
+    return MetadataResponseTopic(
+        error_code=0,
+        name=topic.name,
+        topic_id=topic.topic_id,
+        partitions=partitions,
+        topic_authorized_operations=operations,
+    )

@@ -1,0 +1,250 @@
+"""Share, versions 0 and 1: runs a `LocalShareMember` for a client of kafkalite.
+
+A connection has at most one member, and closing it releases the member's records. Permissions are checked in every
+request. WAIT acquires nothing and may use any connection, so acknowledgements never queue behind it.
+"""
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final
+
+from kafkalite.backend import (
+    MAX_ACQUIRE_TIMEOUT_MS,
+    Acknowledgement,
+    AcknowledgeType,
+    AcquiredBatch,
+    Exchange,
+    ShareConfig,
+    ShareEnds,
+    Source,
+)
+from kafkalite.config import MAX_DELAY_MS, MIB
+from kafkalite.errors import FencedMemberError, InvalidRequestError, KafkaliteError, NotLeaderError, UnsupportedError
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.formats.records import envelope, native
+from kafkalite.formats.serde import resolve, resolve_key
+from kafkalite.local.share_groups.member import LocalShareMember
+from kafkalite.local.share_groups.state_machine import MAX_OFFSET
+from kafkalite.model import TopicPartition
+from kafkalite.network.protocol.apis.share import (
+    ACKNOWLEDGE_TYPES,
+    SHARE,
+    AcquiredData,
+    OffsetRange,
+    PartitionNumber,
+    PartitionState,
+    ShareAction,
+    ShareRequest,
+    ShareResponse,
+    SpanState,
+)
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.extensions import authorized_topic, failure_of
+from kafkalite.network.server.groups.share_groups import AttachedMember
+from kafkalite.storage.access.quotas import CONSUMER
+from kafkalite.system.clock import Deadline
+from kafkalite.system.loop.threads import COMMITS, READS, SCANS
+from kafkalite.system.loop.waiting import NothingYet, nothing_yet
+
+MAX_RECORDS: Final = 4096
+MAX_BYTES: Final = 4 * MIB
+"""The limits of one acquisition. The last record may exceed the bytes."""
+MAX_ACKNOWLEDGEMENTS: Final = 2 * MAX_RECORDS
+MAX_TIMEOUT_MS: Final = 5000
+MAX_LOOP_PARTITIONS: Final = 10
+"""The number of partitions up to which the event loop checks for records itself after a wake-up."""
+
+
+@Endpoint(SHARE, {"GROUP": "READ", "TOPIC": "READ"}, COMMITS, quota=CONSUMER, is_long_poll=True)
+async def share(request: ShareRequest, call: Call) -> ShareResponse:
+    """Run one action."""
+    try:
+        if not call.broker.is_coordinator:
+            raise NotLeaderError("this broker is not the leader: request the metadata again")
+        await call.broker.until_readable()
+        call.check("GROUP", request.group_id)
+        match request.action:
+            case ShareAction.JOIN:
+                config = await call.run(_config, request, call)
+                member = LocalShareMember(call.broker.engine, config, call.client_id, call.charge)
+                if config.dead_letter is not None:
+                    call.charge(0)  # it waits for the letters of its earlier connections
+                await call.broker.share_groups.attach(AttachedMember(member, config, call.stream))
+                return ShareResponse(member_id=member.member_id)
+            case ShareAction.EXCHANGE:
+                return await _exchange(request, call)
+            case ShareAction.WAIT:
+                return await _wait(request, call)
+            case ShareAction.ACKNOWLEDGE:
+                return await call.run(_acknowledge_for, request, call)
+            case ShareAction.RENEW:
+                await call.run(_renew, request, call)
+                call.broker.share_groups.keep_connected(request.group_id, request.renewed_ids)
+                return ShareResponse()
+        return await call.broker.threads.call(partial(_inspect, request, call), SCANS)
+    except KafkaliteError as error:
+        return ShareResponse(failure=failure_of(error, call))
+
+
+def _config(request: ShareRequest, call: Call) -> ShareConfig:
+    """Return the request's settings, if they are valid and the client is authorized to use their topics."""
+    check_group_id(request.group_id)
+    settings = request.settings
+    if settings is None or settings.max_delivery_count < 1:
+        raise InvalidRequestError("this action requires settings with a max_delivery_count of at least 1")
+    if not 0 < settings.acquire_timeout_ms <= MAX_ACQUIRE_TIMEOUT_MS:
+        raise InvalidRequestError(f"acquire_timeout_ms={settings.acquire_timeout_ms} is out of range")
+    letters = settings.dead_letter
+    names = [one.name for one in (*settings.topics, letters) if one is not None]
+    if not settings.topics or len(set(names)) < len(names):
+        raise InvalidRequestError("a member requires at least one topic, and all of its topics must be different")
+    key, value = resolve_key(None), resolve(None)
+    sources = [Source(authorized_topic(call, one.name, one.topic_id), key, value) for one in settings.topics]
+    dead_letter = None if letters is None else authorized_topic(call, letters.name, letters.topic_id, "WRITE")
+    limits = settings.max_delivery_count, settings.acquire_timeout_ms
+    return ShareConfig(request.group_id, sources, *limits, dead_letter, settings.has_priority)
+
+
+def _attached(request: ShareRequest, call: Call) -> AttachedMember:
+    """Return the request's member, if the client is still authorized to use its topics."""
+    attached = call.broker.share_groups.attached.get((request.group_id, request.member_id))
+    if attached is None or (request.action == ShareAction.EXCHANGE and attached.stream is not call.stream):
+        raise FencedMemberError(f"share group {request.group_id!r} has no such member: join again")
+    call.check_topics_of(request.group_id, [source.topic.name for source in attached.config.sources])
+    if attached.config.dead_letter is not None:
+        call.check("TOPIC", attached.config.dead_letter.name, "WRITE")
+    return attached
+
+
+def _ends(request: ShareRequest) -> ShareEnds:
+    if request.ends is None:
+        return None
+    return {TopicPartition(one.topic, one.partition): one.number for one in request.ends}
+
+
+def _timeout(request: ShareRequest) -> float:
+    return min(max(request.timeout_ms, 0), MAX_TIMEOUT_MS) / 1000
+
+
+# Exchanging
+
+
+async def _exchange(request: ShareRequest, call: Call) -> ShareResponse:
+    member, groups = _attached(request, call).member, call.broker.share_groups
+    max_bytes = call.max_fetch_bytes(MAX_BYTES)
+    with call.stream.response_budget(max_bytes) as size:
+        response = await call.run(_run_exchange, member, request, call, size)
+    if request.is_last:
+        groups.detach((request.group_id, request.member_id))
+    groups.keep_connected(request.group_id, [request.member_id])
+    return response
+
+
+def _run_exchange(member: LocalShareMember, request: ShareRequest, call: Call, max_bytes: int) -> ShareResponse:
+    max_records = 0 if request.is_last else min(max(request.max_records, 0), MAX_RECORDS)
+    exchange, failure = Exchange(_acknowledgements(request), max_records, _ends(request), request.is_last), None
+    try:
+        member.exchange(exchange, max_bytes)
+    except KafkaliteError as error:
+        failure = failure_of(error, call)
+    refused = [
+        OffsetRange(
+            topic=topic, partition=number, first=one.first, last=one.last, type=ACKNOWLEDGE_TYPES.index(one.type)
+        )
+        for (topic, number), one in exchange.refused
+    ]
+    return ShareResponse(
+        failure=failure, is_acknowledged=exchange.is_acknowledged, refused=refused,
+        archived_count=exchange.archived_count, acquired=[_encode(one) for one in exchange.acquired],
+    )  # fmt: skip
+
+
+def _acknowledgements(request: ShareRequest) -> dict[TopicPartition, list[Acknowledgement]]:
+    if len(request.acknowledgements) > MAX_ACKNOWLEDGEMENTS:
+        raise InvalidRequestError(f"a request may have at most {MAX_ACKNOWLEDGEMENTS} acknowledgements")
+    found: dict[TopicPartition, list[Acknowledgement]] = {}
+    for one in request.acknowledgements:
+        is_range = 0 <= one.first <= one.last < min(MAX_OFFSET, one.first + MAX_RECORDS)
+        if not (is_range and 0 <= one.type < len(ACKNOWLEDGE_TYPES) and 0 <= one.delay_ms <= MAX_DELAY_MS):
+            raise InvalidRequestError(f"the acknowledgement of offsets {one.first} to {one.last} is not valid")
+        kind = AcknowledgeType(ACKNOWLEDGE_TYPES[one.type])
+        message = None if one.message is None else one.message.decode(errors="replace")
+        acknowledgement = Acknowledgement(one.first, one.last, kind, one.delay_ms, message)
+        found.setdefault(TopicPartition(one.topic, one.partition), []).append(acknowledgement)
+    return found
+
+
+def _encode(acquired: AcquiredBatch) -> AcquiredData:
+    fetched = acquired.fetched
+    offsets, timestamps_ms, keys, values, headers = fetched.columns
+    sealed = native.encode(
+        values, keys=keys, base_timestamp=0, timestamp_deltas=timestamps_ms, headers=headers if any(headers) else None,
+        offset_deltas=[offset - offsets[0] for offset in offsets],
+    )  # fmt: skip
+    return AcquiredData(
+        topic=fetched.source.topic.name, partition=fetched.partition, delivery_count=acquired.delivery_count,
+        records=envelope.to_bytes(sealed, offsets[0], fetched.leader_epoch),
+    )  # fmt: skip
+
+
+# Waiting
+
+
+async def _wait(request: ShareRequest, call: Call) -> ShareResponse:
+    """A thread checks for records, and the event loop waits."""
+    member, ends, deadline = _attached(request, call).member, _ends(request), Deadline(_timeout(request))
+    check = partial(member.wait, ends, Deadline(None), lambda: False, nothing_yet)
+    while True:
+        await call.broker.until_readable()
+        since = call.broker.engine.positions()
+        try:
+            is_ready = await call.broker.threads.call(check, READS)
+        except NothingYet as nothing:
+            interest, has_changed, seconds = nothing.interest, nothing.ready, nothing.deadline.left()
+        else:
+            return ShareResponse(is_ready=is_ready, is_finished=not is_ready)
+        is_small = len(interest.slots) <= MAX_LOOP_PARTITIONS  # otherwise a thread checks, after any wake-up
+        with call.stream.cancelable():
+            limit = Deadline(min(seconds, deadline.left()))
+            await call.broker.wait_for_change(interest, since, has_changed if is_small else lambda: None, limit)
+        if deadline.passed():
+            return ShareResponse()
+
+
+# Actions that need no membership
+
+
+def _renew(request: ShareRequest, call: Call) -> None:
+    LocalShareMember(call.broker.engine, _config(request, call)).renew(set(request.renewed_ids), _timeout(request))
+
+
+def _acknowledge_for(request: ShareRequest, call: Call) -> ShareResponse:
+    member = LocalShareMember(call.broker.engine, _config(request, call), charge=call.charge)
+    member.acknowledge_for(request.member_id, exchange := Exchange(_acknowledgements(request)), _timeout(request))
+    return ShareResponse(archived_count=exchange.archived_count)
+
+
+def _inspect(request: ShareRequest, call: Call) -> ShareResponse:
+    if request.action not in (ShareAction.END_OFFSETS, ShareAction.LAG, ShareAction.DESCRIBE):
+        raise UnsupportedError(f"this server does not have the action {request.action} of the Share API: upgrade it")
+    member = LocalShareMember(call.broker.engine, _config(request, call))
+    if request.action == ShareAction.DESCRIBE:
+        return ShareResponse(partitions=[_partition_state(one) for one in member.describe()])
+    found = member.lag() if request.action == ShareAction.LAG else member.end_offsets()
+    numbers = [PartitionNumber(topic=topic, partition=index, number=number) for (topic, index), number in found.items()]
+    return ShareResponse(numbers=numbers)
+
+
+def _partition_state(state: Mapping[str, Any]) -> PartitionState:
+    spans = [
+        SpanState(
+            first=span["first"], last=span["last"], state=span["state"], deliveries=span["deliveries"],
+            owner=span.get("owner", ""), until_ms=span.get("until", 0),
+        )
+        for span in state["spans"]
+    ]  # fmt: skip
+    return PartitionState(
+        topic=state["topic"], partition=state["partition"], start_offset=state["start offset"],
+        end_offset=state["end offset"], spans=spans, delayed=state["delayed"],
+    )  # fmt: skip

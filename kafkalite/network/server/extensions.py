@@ -1,0 +1,74 @@
+"""Helpers for the handlers of kafkalite's own APIs: errors as a `ErrorDetails`, and topics by name and id."""
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from kafkalite.common.topic_state import TopicState
+from kafkalite.errors import (
+    ConfigError,
+    CorruptRecordError,
+    KafkaliteError,
+    NotLeaderError,
+    OffsetConflictError,
+    StorePermissionError,
+    UnknownTopicError,
+)
+from kafkalite.formats.codec.fields import NO_UUID
+from kafkalite.model import AclOperation
+from kafkalite.network.protocol.extension import ErrorDetails
+from kafkalite.network.server.call import Call
+from kafkalite.network.server.error_code import RefusalError, code_of
+from kafkalite.network.server.security.permissions import AUTHORIZATION_ERRORS
+
+R = TypeVar("R")
+
+MAX_MESSAGE_LENGTH: Final = 2000
+"""Characters of an error message, which may quote a key."""
+
+
+async def on_leader(
+    call: Call, work: Callable[[], R], pool: str | None = None, *, verifies_leadership: bool = True
+) -> R | ErrorDetails:
+    """Run `work` in a thread if this broker is the leader, and return its result or its error.
+
+    It sees all commits that were acknowledged before, unless `verifies_leadership` is false: storing a commit is a
+    proof too.
+    """
+
+    def verified() -> R:
+        call.broker.verify_leadership()
+        return work()
+
+    try:
+        if not call.broker.is_coordinator:
+            raise NotLeaderError("this broker is not the leader: request the metadata again")
+        return await call.broker.threads.call(verified if verifies_leadership else work, pool or call.pool)
+    except KafkaliteError as error:
+        return failure_of(error, call)
+
+
+def failure_of(error: KafkaliteError, call: Call) -> ErrorDetails:
+    """Describe an error to a client, without the store's path."""
+    kind = CorruptRecordError if isinstance(error, CorruptRecordError) else type(error)  # not an internal subclass
+    if isinstance(error, RefusalError):
+        kind = StorePermissionError if error.kafka_code in AUTHORIZATION_ERRORS.values() else ConfigError
+    message = str(error).replace(str(call.broker.engine.place.path), "<store>")[:MAX_MESSAGE_LENGTH]
+    expected, actual = (error.expected, error.actual) if isinstance(error, OffsetConflictError) else (-1, -1)
+    return ErrorDetails(
+        error_code=code_of(error), error_class=kind.__name__, expected=expected, actual=actual,
+        error_message=message.encode(errors="replace").decode(),
+    )  # fmt: skip
+
+
+def authorized_topic(call: Call, name: str, topic_id: bytes, operation: AclOperation | None = None) -> TopicState:
+    """Return a topic if the client is authorized, and if it still has the id that the client knows."""
+    call.check("TOPIC", name, operation)
+    return identified_topic(call, name, topic_id)
+
+
+def identified_topic(call: Call, name: str, topic_id: bytes) -> TopicState:
+    """Return a topic if it still has the id that the client knows. The caller has checked the permission."""
+    topic = call.broker.topics.find(name)
+    if topic_id not in (NO_UUID, topic.topic_id):
+        raise UnknownTopicError(f"topic {name!r} was deleted and created again: get it again with store.topic()")
+    return topic

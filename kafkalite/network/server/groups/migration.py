@@ -1,0 +1,287 @@
+"""Changes the type of a group that has members, like Kafka with `group.consumer.migration.policy=bidirectional`.
+
+*Upgrade.* When a member with the consumer protocol joins a classic group, the classic members move into a consumer
+group, with all partitions that they may be reading (`classic_members`). An embedded member cannot do that, because only
+the server can hold those members' files. It joins the consumer group and waits, without a target assignment
+(`classic_log`). The server notices that at the classic group's next request or deadline.
+
+*Downgrade.* When only classic members remain, they become a classic group that starts with a rebalance, so that their
+own assignor applies again. Unlike Kafka, this waits until they all have the same generation. A member with another one
+would be fenced, and could not commit what it has read.
+
+Each change is one transaction, and a member keeps its id and its generation.
+"""
+
+import contextlib
+from collections.abc import Mapping, Sequence
+
+from kafkalite.common.operation import Append, Priority
+from kafkalite.errors import ConfigError, GroupNotEmptyError
+from kafkalite.formats.codec.consumer_protocol import SubscribedTopics, owned_partitions
+from kafkalite.formats.codec.group_records import ClassicMember, GroupMetadata
+from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.local.groups import admin, classic_log, events
+from kafkalite.local.groups.events import NONE, ConsumerGroupMember, Partitions
+from kafkalite.local.groups.group_log import LoadedGroup, load
+from kafkalite.local.groups.heartbeat import heartbeat_service
+from kafkalite.local.groups.step import StepResult, step
+from kafkalite.log import Outage
+from kafkalite.network.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.error_code import RefusalError
+from kafkalite.network.server.groups.admission import Peer
+from kafkalite.network.server.groups.classic_events import (
+    ClassicHeartbeat,
+    ClassicJoin,
+    ClassicResponse,
+    ClassicSync,
+    ClassicTick,
+    Event,
+    Rebalance,
+)
+from kafkalite.network.server.groups.classic_groups import ClassicGroups
+from kafkalite.network.server.groups.classic_members import (
+    assignment_of,
+    classic_metadata,
+    handle_request,
+    protocols_of,
+    replace_instance,
+)
+from kafkalite.network.server.groups.classic_state_machine import ClassicGroup, ClassicGroupMember
+from kafkalite.network.server.groups.consumer_groups import ClientMember, ConsumerGroups, HeartbeatOutcome, TopicAccess
+from kafkalite.storage import internal_logs
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.internal_logs import OFFSETS_LOG
+from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system import clock
+from kafkalite.system.shared_page import epoch_slot
+
+
+class Migration:
+    """Passes each member's request to its group, whichever type that has, and changes the type. Not thread-safe."""
+
+    def __init__(self, engine: Engine, classic: ClassicGroups, consumer: ConsumerGroups) -> None:
+        self._engine = engine
+        self._classic = classic
+        self._consumer = consumer
+        self._guard = Outage("changing the type of a group", is_shared=True)
+        self._interrupted: list[ClassicResponse] = []
+        """The responses to requests that were waiting in upgraded groups. The next tick returns them."""
+        self._abandoned: list[str] = []
+        """Groups whose classic members were replaced by a consumer group while no server was running."""
+
+    def resume(self) -> None:
+        """Resume the previous server's clients."""
+        self._consumer.resume()
+        recorded = [one.group_id for one in self._engine.read(classic_log.classic_groups) if one.members]
+        self._abandoned = [group_id for group_id in recorded if not self._classic.is_active(group_id)]
+
+    def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[ClassicResponse]:
+        """Apply an event of the classic protocol, and return the responses that are due. Raises `KafkaliteError`."""
+        check_group_id(group_id)
+        if not self._engine.read(classic_log.is_superseded, group_id):
+            return self._classic.step(group_id, event, peer)
+        if self._classic.is_active(group_id):
+            self._upgrade(self._classic.get(group_id))
+        if isinstance(event, ClassicTick | Rebalance):
+            return []
+        if isinstance(event, ClassicJoin) and not self._has_members(group_id):
+            return self._classic.step(group_id, event, peer)
+        response = handle_request(self._consumer, group_id, event, peer)
+        if (
+            not isinstance(event, ClassicHeartbeat | ClassicSync)
+            or getattr(response, "code", None) is ErrorCode.REBALANCE_IN_PROGRESS
+        ):
+            self._try_downgrade(group_id)
+        return [response]
+
+    def heartbeat(
+        self,
+        request: ConsumerGroupHeartbeatRequest,
+        client_id: str,
+        client_host: str,
+        access: TopicAccess | None = None,
+        peer: Peer | None = None,
+    ) -> HeartbeatOutcome:
+        """Like `ConsumerGroups.heartbeat`, for a group that may have classic members."""
+        group_id = request.group_id
+        if request.member_epoch == 0:
+            if self._classic.is_active(group_id):
+                group = self._classic.get(group_id)
+                try:
+                    if group.members:
+                        classic_log.check_upgrade(group.record(clock.now_ms()))
+                except ConfigError as error:
+                    raise RefusalError(ErrorCode.GROUP_ID_NOT_FOUND, str(error)) from error
+                self._upgrade(group)
+            replace_instance(self._consumer, group_id, request.instance_id, is_classic=False)
+        outcome = self._consumer.heartbeat(request, client_id, client_host, access, peer)
+        if request.member_epoch < 0:
+            self._try_downgrade(group_id)
+        return outcome
+
+    def tick(self) -> list[ClassicResponse]:
+        """Check the deadlines of the classic groups, and return the responses that are due."""
+        with self._guard:
+            while self._abandoned:
+                if not self._classic.is_active(self._abandoned[-1]):
+                    self._engine.decide(self._delete_abandoned, waits=False, priority=Priority.FREEING)
+                self._abandoned.pop()
+        responses = self._classic.tick(self.step)
+        interrupted, self._interrupted = self._interrupted, []
+        return responses + interrupted
+
+    def _delete_abandoned(self, snapshot: Snapshot) -> list[Append]:
+        group_id = self._abandoned[-1]
+        deletion = [(GroupMetadata.key_of(group_id=group_id), None)]
+        is_superseded = classic_log.is_superseded(snapshot, group_id)
+        return [Append(OFFSETS_LOG, internal_logs.batch_of(deletion))] if is_superseded else []
+
+    def _has_members(self, group_id: str) -> bool:
+        admin.remove_dead(self._engine)
+        return bool(self._engine.read(lambda snapshot: admin.consumer_members(self._engine, snapshot, group_id)))
+
+    # Upgrade
+
+    def _upgrade(self, group: ClassicGroup) -> None:
+        """Move a classic group's members into the consumer group. Those for which there is no room must join again."""
+        group_id, now = group.group_id, clock.boot_ms()
+        clients: dict[str, ClientMember] = {}
+        try:
+            for one in group.members.values():
+                with contextlib.suppress(RefusalError, ValueError):
+                    peer = self._classic.peer(group_id, one.member_id)
+                    client = clients[one.member_id] = self._consumer.admit(group_id, _member(group, one), peer)
+                    if not one.is_waiting:
+                        client.heartbeat_ms = min(now, one.deadline_ms - one.session_timeout_ms)
+            owned = self._record_upgrade(group, [group.members[member_id] for member_id in clients])
+        except BaseException:
+            self._consumer.discard(clients.values())
+            raise
+        self._interrupted += group.abandon(ErrorCode.REBALANCE_IN_PROGRESS)
+        self._classic.reload(group_id)
+        self._consumer.discard(client for member_id, client in clients.items() if member_id not in owned)
+        for member_id, partitions in owned.items():
+            client = clients[member_id]
+            client.sent_epoch, client.assigned_epoch = group.generation, max(group.generation, 1)
+            client.take(partitions, client.assigned_epoch)
+            client.membership.needs_refresh = True
+            heartbeat_service(self._engine).add(client.membership)
+        self._engine.wakeup.notify_groups([epoch_slot(group_id)])
+
+    def _record_upgrade(self, group: ClassicGroup, members: Sequence[ClassicGroupMember]) -> dict[str, Partitions]:
+        """Replace the classic group's record with those of its members. Return their partitions."""
+        files, page = self._engine.member_files, self._engine.wakeup.page
+        owned: dict[str, Partitions] = {}
+        stepped = StepResult()
+
+        def decide(snapshot: Snapshot) -> list[Append]:
+            nonlocal owned, stepped
+            loaded = load(snapshot, group.group_id, files)
+            owned = _add_members(loaded, group, members)
+            if owned:
+                stepped = step(loaded, [events.Tick()], files, page, epoch_slot(group.group_id))
+            deletion = GroupMetadata.key_of(group_id=group.group_id), None
+            return [Append(OFFSETS_LOG, internal_logs.batch_of([*stepped.records, deletion]))]
+
+        self._engine.decide(decide, waits=False)
+        stepped.deactivate_files(files)
+        return owned
+
+    # Downgrade
+
+    def _try_downgrade(self, group_id: str) -> None:
+        """Make a consumer group a classic one, if all its members are classic ones at the same generation."""
+        clients = self._consumer.clients(group_id)
+        generations = {epoch for one in clients for epoch in (one.sent_epoch, one.assigned_epoch)}
+        if len(generations) != 1 or any(one.classic is None for one in clients):
+            return
+        member_ids = {one.membership.member_id for one in clients}
+
+        def members(snapshot: Snapshot) -> Mapping[str, ConsumerGroupMember]:
+            found = load(snapshot, group_id, self._engine.member_files).group.members
+            if found.keys() != member_ids:
+                raise GroupNotEmptyError(f"group {group_id!r} has other members")
+            return found
+
+        def decide(snapshot: Snapshot) -> list[Append]:
+            record = _classic_record(group_id, clients, members(snapshot))
+            return [Append(OFFSETS_LOG, internal_logs.batch_of(classic_log.records_of(snapshot, record)))]
+
+        with self._guard, contextlib.suppress(GroupNotEmptyError):
+            self._engine.read(members)  # usually it has embedded members, and then WRITE is not needed
+            self._engine.decide(decide, waits=False)
+            self._consumer.discard(clients)
+            self._classic.reload(group_id)
+
+
+def _subscription(group: ClassicGroup, member: ClassicGroupMember) -> bytes:
+    return member.metadata(group.protocol) or member.protocols[0].metadata
+
+
+def _member(group: ClassicGroup, one: ClassicGroupMember) -> ConsumerGroupMember:
+    """Return a classic member as a member of a consumer group. Raises `ValueError` if it is not a consumer."""
+    if group.protocol_type != classic_log.CONSUMER_TYPE:
+        raise ValueError(f"the protocol type is {group.protocol_type!r}")
+    topics, epoch = SubscribedTopics.read(_subscription(group, one)).topics, max(group.generation, 1)
+    return ConsumerGroupMember(
+        one.member_id, tuple(sorted({*topics})), instance_id=one.instance_id,
+        session_timeout_ms=one.session_timeout_ms, rebalance_timeout_ms=max(one.rebalance_timeout_ms, 0),
+        client_id=one.client_id, client_host=one.client_host, epoch=epoch, previous_epoch=epoch,
+        classic=classic_metadata(one.session_timeout_ms, one.protocols),
+    )  # fmt: skip
+
+
+def _add_members(
+    loaded: LoadedGroup, classic: ClassicGroup, added: Sequence[ClassicGroupMember]
+) -> dict[str, Partitions]:
+    """Add classic members to a consumer group. Return their partitions.
+
+    A member gets its last assignment, and what it last joined with: a cooperative member may still be revoking that.
+    A partition has one owner, so an assignment counts before such a claim.
+    """
+    group, record = loaded.group, classic.record(0)
+    instances = {one.instance_id for one in group.members.values()} - {None}
+    added = [one for one in added if one.instance_id not in instances]
+    claims: list[tuple[ClassicGroupMember, str, Sequence[int]]] = []
+    claims += [
+        (one, topic, [number]) for one in added for topic, number in classic_log.assigned(record, one.assignment)
+    ]
+    claims += [(one, *claim) for one in added for claim in owned_partitions(_subscription(classic, one)).items()]
+    taken = set(NONE.union(*group.target.values(), *(one.owned for one in group.members.values())))
+    owned: dict[str, set[int]] = {one.member_id: set() for one in added}
+    for one, name, numbers in claims:
+        if (topic := loaded.topics.named(name)) is not None:
+            logs = {topic.log_ids[number] for number in numbers if 0 <= number < topic.partition_count} - taken
+            owned[one.member_id] |= logs
+            taken |= logs
+    group.target_epoch = max(group.epoch, classic.generation, 1)
+    group.epoch = group.target_epoch + bool(group.members)  # embedded members are waiting for a target
+    for one in added:
+        member = group.members[one.member_id] = _member(classic, one)
+        member.assigned = group.target[one.member_id] = frozenset(owned[one.member_id])
+    group.changed |= {"", *owned}
+    return {member_id: frozenset(logs) for member_id, logs in owned.items()}
+
+
+def _classic_record(
+    group_id: str, clients: Sequence[ClientMember], members: Mapping[str, ConsumerGroupMember]
+) -> GroupMetadata:
+    """Return the record of a classic group with these members. It has no leader, and so has to rebalance."""
+    supported = [protocols_of(client) for client in clients]
+    protocol = next(name for name in supported[0] if all(name in others for others in supported))
+    recorded = []
+    for client, protocols in zip(clients, supported, strict=True):
+        one = members[client.membership.member_id]
+        recorded.append(
+            ClassicMember(
+                member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
+                client_host=one.client_host, rebalance_timeout_ms=one.rebalance_timeout_ms,
+                session_timeout_ms=client.membership.settings["session_timeout_ms"], subscription=protocols[protocol],
+                assignment=assignment_of(client, one.owned),
+            )
+        )  # fmt: skip
+    return GroupMetadata(
+        group_id=group_id, protocol_type=classic_log.CONSUMER_TYPE, generation=clients[0].assigned_epoch,
+        protocol=protocol, leader=None, current_state_timestamp_ms=clock.now_ms(), members=tuple(recorded),
+    )  # fmt: skip

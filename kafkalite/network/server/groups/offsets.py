@@ -1,0 +1,97 @@
+"""Commits of a group's offsets by Kafka clients: each partition has its own outcome.
+
+Offsets are committed as embedded members commit them, without waiting for the flush: a lost commit only means that
+records are read again. Only a transaction waits.
+
+Java's consumer commits all its offsets every five seconds, even if they are unchanged. Such a commit only renews an
+offset's time, for `offsets_retention_minutes`. So it is written only when that time is a thousandth of the retention
+old, or an hour.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from kafkalite.common.operation import Append
+from kafkalite.errors import (
+    FencedMemberError,
+    GroupNotEmptyError,
+    KafkaliteError,
+    ProducerFencedError,
+    StaleMemberEpochError,
+    TransactionStateError,
+    UnknownTransactionalIdError,
+)
+from kafkalite.formats.codec.internal_records import OffsetCommit, decode
+from kafkalite.local.groups.group_log import Committed, offset_records
+from kafkalite.model import TopicPartition
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.storage import internal_logs
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
+from kafkalite.storage.snapshot import Snapshot
+
+MAX_METADATA: Final = 4096
+"""The maximum length of a committed offset's metadata, in characters."""
+MAX_RENEWAL_MS: Final = 3_600_000
+OFFSET_END: Final = 10
+"""The value of a commit begins with its version (2) and its offset (8)."""
+
+Offsets = Mapping[TopicPartition, Committed]
+Write = Callable[[Snapshot, Offsets], list[Append]]
+Check = Callable[[Snapshot], None]
+"""Raises `GroupNotEmptyError` or `FencedMemberError` if the sender may not commit; called under WRITE."""
+
+
+def commit(
+    engine: Engine, group_id: str, offsets: Offsets, code: ErrorCode, check: Check, write: Write | None = None
+) -> dict[TopicPartition, ErrorCode]:
+    """Commit these offsets, unless `code` refuses them all; return a code for each.
+
+    `write` records them in a transaction. Its producer errors are raised.
+    """
+    codes = {key: code or _refusal(engine, key, one) for key, one in offsets.items()}
+    accepted = {topic_partition: one for topic_partition, one in offsets.items() if not codes[topic_partition]}
+
+    def decide(snapshot: Snapshot) -> list[Append]:
+        check(snapshot)
+        records = offset_records(snapshot, group_id, accepted)
+        if write is not None:
+            return write(snapshot, accepted)
+        minutes = engine.committer.settings["offsets_retention_minutes"]
+        renewal_ms = MAX_RENEWAL_MS if minutes < 0 else min(MAX_RENEWAL_MS, minutes * 60)
+        records = [one for one in records if not _is_stored(snapshot, one, renewal_ms)]
+        return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
+
+    try:
+        if accepted:
+            engine.decide(decide, waits=write is not None)
+    except (ProducerFencedError, TransactionStateError, UnknownTransactionalIdError):
+        raise
+    except StaleMemberEpochError:
+        codes |= dict.fromkeys(accepted, ErrorCode.STALE_MEMBER_EPOCH)
+    except (GroupNotEmptyError, FencedMemberError):
+        codes |= dict.fromkeys(accepted, ErrorCode.UNKNOWN_MEMBER_ID)
+    except KafkaliteError:
+        codes |= dict.fromkeys(accepted, ErrorCode.COORDINATOR_NOT_AVAILABLE)
+    return codes
+
+
+def _is_stored(snapshot: Snapshot, record: KeyedRecord, renewal_ms: int) -> bool:
+    """Return whether a commit differs from the stored one only in its time, and by less than `renewal_ms`."""
+    key, value = record
+    stored = snapshot.state(OFFSETS_LOG, key)
+    if stored is None or value is None or stored[:OFFSET_END] != value[:OFFSET_END]:
+        return False
+    old, new = decode(OFFSETS_LOG, key, stored), decode(OFFSETS_LOG, key, value)
+    if not isinstance(old, OffsetCommit) or not isinstance(new, OffsetCommit):
+        return False
+    age_ms, new.commit_timestamp_ms = new.commit_timestamp_ms - old.commit_timestamp_ms, old.commit_timestamp_ms
+    return 0 <= age_ms < renewal_ms and new.value() == stored
+
+
+def _refusal(engine: Engine, topic_partition: TopicPartition, committed: Committed) -> ErrorCode:
+    try:
+        engine.topic(topic_partition.topic).log_id(topic_partition.partition)
+    except LookupError:
+        return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    return ErrorCode.OFFSET_METADATA_TOO_LARGE if len(committed.metadata) > MAX_METADATA else ErrorCode.NONE

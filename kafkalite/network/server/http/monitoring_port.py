@@ -1,0 +1,90 @@
+"""The `--http-port` of `kafkalite serve` and `kafkalite cluster run`: /healthz, /readyz and /metrics.
+
+The port outlives the store and the server, so each request asks for the current `BrokerState`. The probes need no
+login. /metrics has the access rule of `metrics_server`, applied with the users of that state's store. This module
+needs the extra `metrics`.
+"""
+
+import ssl
+import threading
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
+
+from prometheus_client import CollectorRegistry, GCCollector, ProcessCollector
+from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
+
+from kafkalite.api.store import Store
+from kafkalite.network.server.http.broker_metrics import BrokerMetrics
+from kafkalite.network.server.http.gate import Gate, gate_of
+from kafkalite.network.server.http.http_server import TEXT, HttpAccess, HttpError, HttpServer, Response
+from kafkalite.network.server.http.metrics_server import MetricsHandler
+from kafkalite.network.server.monitoring import BrokerState
+
+PROBES: Final = ("/healthz", "/readyz")
+
+
+class _Watched(NamedTuple):
+    store: Store
+    gate: Gate | None
+    collector: Collector
+
+
+class MonitoringPort(HttpServer):
+    """A running port. Raises `OSError` if the address is in use."""
+
+    def __init__(
+        self,
+        address: tuple[str, int],
+        tls: ssl.SSLContext | None,
+        state: Callable[[], BrokerState],
+        store_collector: Callable[[Store], Collector],
+        super_users: str = "",
+    ) -> None:
+        super().__init__(address, _Handler, HttpAccess(tls, insecure=True, gate=None))
+        self.state = state
+        self.scraping = threading.Lock()
+        self.broker_metrics = BrokerMetrics()
+        self.process_metrics = CollectorRegistry()
+        ProcessCollector(registry=self.process_metrics)
+        GCCollector(self.process_metrics)
+        self._store_collector = store_collector
+        self._super_users = super_users
+        self._watched: _Watched | None = None
+        self.start()
+
+    def watched(self, store: Store) -> _Watched:
+        """Return a store's gate and collector. A replica opens another store after it has received a copy."""
+        found = self._watched
+        if found is None or found.store is not store:
+            found = self._watched = _Watched(store, gate_of(store, self._super_users), self._store_collector(store))
+        return found
+
+
+class _Handler(MetricsHandler):
+    server: MonitoringPort  # type: ignore[assignment]
+
+    def respond(self) -> Response:
+        """Answer a probe, or else authenticate a scrape."""
+        path = self.path.partition("?")[0]
+        if path != "/metrics":
+            self.close_connection = True  # a body is not read
+            if path not in PROBES:
+                raise HttpError(404, "this port serves /healthz, /readyz and /metrics")
+        self._state = state = self.server.state()
+        if path in PROBES:
+            problem = state.failure or (state.not_ready_reason if path == "/readyz" else "")
+            return Response(503 if problem else 200, TEXT, f"{problem or 'ok'}\n".encode())
+        self._watched = None if state.store is None else self.server.watched(state.store)
+        self.gate = None if self._watched is None else self._watched.gate
+        return super().respond()
+
+    def collect(self) -> Iterable[Metric]:
+        """Return the metrics of the state whose users were applied."""
+        if self._watched is None:
+            return self.server.broker_metrics.collect(self._state, {})
+        families = list(self._watched.collector.collect())
+        topics = next(one.samples for one in families if one.name == "kafka_topic_partitions")
+        partitions = {one.labels["topic"]: int(one.value) for one in topics}
+        broker = self.server.broker_metrics.collect(self._state, partitions)
+        return [*families, *broker, *self.server.process_metrics.collect()]

@@ -1,0 +1,61 @@
+"""The probe, which reports the state of a server to other threads: before it starts, and across its restarts."""
+
+from typing import Final
+
+from kafkalite.errors import ClosedError, KafkaliteError
+from kafkalite.network.server.broker import Broker
+from kafkalite.network.server.listener import SocketListener
+from kafkalite.network.server.monitoring import BrokerState, Counters
+from kafkalite.storage.engine import Engine
+from kafkalite.system import health
+
+STUCK_SECONDS: Final = 10.0
+"""An event loop that is this late fails the liveness probe."""
+STOPPING_SECONDS: Final = 120.0
+"""The same while the server stops, and waits for its threads."""
+
+
+class Probe:
+    """Watches the server that last called `attach`, its `on_start`."""
+
+    def __init__(self) -> None:
+        self.counters = Counters()
+        self._attached: tuple[Broker, SocketListener] | None = None
+
+    def attach(self, broker: Broker, listener: SocketListener) -> None:
+        """Watch a server that is starting. It continues the counters."""
+        broker.counters = self.counters
+        self._attached = broker, listener
+
+    def detach(self) -> None:
+        """Forget a server that has stopped."""
+        self._attached = None
+
+    def state(self) -> BrokerState:
+        """Return the server's state, as the only broker of its store."""
+        if (attached := self._attached) is None:
+            return BrokerState(self.counters, not_ready_reason="the server is starting")
+        broker, listener = attached
+        limit = STOPPING_SECONDS if listener.is_closed else STUCK_SECONDS
+        delay = listener.delay_seconds
+        failure = f"the event loop has been stuck for {delay:.0f} s" if delay > limit else health.failure()
+        if listener.is_closed:
+            return BrokerState(self.counters, failure=failure, not_ready_reason="the server is stopping")
+        return BrokerState(
+            self.counters, broker.store, failure or _store_failure(broker.engine),
+            connections=listener.connection_count, is_leader=True, has_leader=True,
+        )  # fmt: skip
+
+
+def _store_failure(engine: Engine) -> str:
+    """Return why an open store has failed, or an empty string."""
+    try:
+        if (
+            engine.can_read_now() and engine.positions().flush_failed
+        ):  # a backup may hold the index, which is no failure
+            return "the store could not be flushed: check the disk and the kernel log"
+    except ClosedError:  # the process is stopping, or replacing its replica
+        pass
+    except KafkaliteError:
+        return "the store cannot be read: check the disk and the kernel log"
+    return ""
