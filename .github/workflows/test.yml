@@ -36,10 +36,10 @@ jobs:
       - name: Demo
         run: python -m examples.flights
       - name: Default tier, contract suite, worker pools and examples
-        run: python -m pytest -q -n auto tests/default tests/system/contract tests/system/workers tests/system/examples/test_examples.py tests/system/remote/test_abandoned_clients.py
+        run: python -m pytest -q -n auto tests/unit tests/integration/contract tests/integration/workers tests/integration/examples/test_examples.py tests/integration/network/client/test_abandoned_clients.py
       - name: Kills, retention and clients
         if: ${{ !cancelled() }}
-        run: python -m pytest -q -n auto --full tests/system/platforms
+        run: python -m pytest -q -n auto --full tests/integration/platforms
 
   lint:
     runs-on: ubuntu-latest

@@ -29,10 +29,10 @@ from kafkalite.config import MIB
 from kafkalite.network.protocol.apis.fetch import FETCH
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from tests.benchmarks import report
-from tests.default.server.kit import BY_NAME, fetch_request
 from tests.kit import large_store
 from tests.kit.large_store import PATIENCE, Operation, unique
 from tests.kit.wire_client import WireClient
+from tests.unit.network.server.kit import BY_NAME, fetch_request
 
 MARK: Final = "<!-- growth: `python -m tests.benchmarks.growth --markdown` writes what follows -->"
 IMAGE: Final = Path("images", "growth.svg")

@@ -31,9 +31,9 @@ from kafkalite.formats.records.compression import ZSTD
 from kafkalite.network.protocol.api import Api
 from kafkalite.network.protocol.apis import commit, fetch, list_offsets, lookup, produce, share, share_fetch
 from tests.benchmarks import report
-from tests.default.server.kit import produce_request, sent
 from tests.kit import v2_batches
 from tests.kit.wire_client import WireClient
+from tests.unit.network.server.kit import produce_request, sent
 
 MARK = "<!-- hostile requests -->"
 MAX_REQUEST_BYTES = 1024

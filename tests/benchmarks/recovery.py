@@ -15,7 +15,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import background, disk
-from tests.default.storage.kit import abandon
+from tests.unit.storage.kit import abandon
 
 RECORD: int = 1000
 COMMIT: int = 4 << 20

@@ -29,10 +29,10 @@ import kafkalite
 from kafkalite.network.protocol.apis.fetch import FETCH
 from tests.benchmarks import report
 from tests.benchmarks.experiments import percentile
-from tests.default.server.kit import BY_NAME, fetch_request
 from tests.kit.apache_kafka import Broker, apache_kafka, running
 from tests.kit.ports import reserve_port
 from tests.kit.wire_client import WireClient
+from tests.unit.network.server.kit import BY_NAME, fetch_request
 
 VALUE = os.urandom(100)
 PATIENCE_S = 60

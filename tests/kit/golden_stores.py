@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-ARCHIVES = ROOT / "tests" / "default" / "storage" / "golden" / "stores"
+ARCHIVES = ROOT / "tests" / "unit" / "storage" / "golden" / "stores"
 LAYOUTS = ("store.klite", "store/")
 TIMESTAMP_MS = 1357041600000
 DUE = datetime(2200, 1, 1, tzinfo=UTC)

@@ -12,7 +12,7 @@ Only the process that runs the tests counts: what a child injects, its parent en
 keeps what is counted in the block out of the run's totals, for canaries, whose breakages are meant to lose and to tear.
 
 `Reporter` is the plugin: it adds up what the workers of pytest-xdist counted, prints the line `faults injected: …`, and
-fails the run for a bad result, or, with CI=true, for too few faults in a whole run of `tests/system/faults`.
+fails the run for a bad result, or, with CI=true, for too few faults in a whole run of `tests/integration/faults`.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ FLOOR: Final = 10_000
 does what it did.
 """
 
-FOLDER: Final = Path(__file__).parents[1] / "system" / "faults"
+FOLDER: Final = Path(__file__).parents[1] / "integration" / "faults"
 RESULTS: Final = ("acknowledged", "lost", "torn", "wrong", "dead")
 BAD_RESULTS: Final = RESULTS[1:]
 OUTPUT: Final = "fault ledger"

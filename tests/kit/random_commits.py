@@ -17,8 +17,8 @@ from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.checksum import hash64, hash_parts
 from kafkalite.system import clock, disk
-from tests.default.storage.kit import Killed, frames_of
 from tests.kit.manual_clock import ManualClock
+from tests.unit.storage.kit import Killed, frames_of
 
 TOPICS: dict[str, dict[str, Any]] = {
     "plain": {},

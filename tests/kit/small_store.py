@@ -28,7 +28,7 @@ from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.storage.recovery import JournalScan
 from kafkalite.system import disk
-from tests.default.storage.kit import abandon
+from tests.unit.storage.kit import abandon
 
 LAYOUTS = ("s.klite", "s")
 SEGMENT_SIZE = 4096

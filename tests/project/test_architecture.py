@@ -87,7 +87,7 @@ def test_finalizers_leave_all_work_to_the_background_thread() -> None:
 
 def test_the_tests_of_the_library_start_no_server() -> None:
     """The sample of the next test would miss it: `kafkalite.serve` imports the server when it is used."""
-    modules = (path for name in LIBRARY_TESTS for path in (ROOT / "tests" / "default" / name).rglob("*.py"))
+    modules = (path for name in LIBRARY_TESTS for path in (ROOT / "tests" / "unit" / name).rglob("*.py"))
     assert [path.relative_to(ROOT) for path in modules if "kafkalite.serve(" in path.read_text()] == []
 
 
@@ -101,7 +101,7 @@ def test_the_library_passes_its_tests_without_the_optional_packages(
     chosen = ("-n", "2") if pytestconfig.getoption("full") else ("-k", "test_store or test_topic or test_transaction")
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:kafkalite", *chosen]
     done = subprocess.run(
-        [*command, *(f"tests/default/{name}" for name in LIBRARY_TESTS)],
+        [*command, *(f"tests/unit/{name}" for name in LIBRARY_TESTS)],
         cwd=tmp_path, capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout[-5000:]

@@ -142,7 +142,7 @@ def test_pytest_gets_its_arguments_from_any_directory(directory: str, path: str)
 
 
 def test_its_tests_include_commit_flush_and_recovery() -> None:
-    modules = [f"tests/default/storage/test_{name}.py" for name in ("commit", "flush", "recovery")]
+    modules = [f"tests/unit/storage/test_{name}.py" for name in ("commit", "flush", "recovery")]
     command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-m", "not slow", *modules]
     listed = subprocess.check_output(command, cwd=ROOT, text=True)
     assert all(listed.count(f"{module}::") >= 5 for module in modules)

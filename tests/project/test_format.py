@@ -28,9 +28,9 @@ from kafkalite.storage import opening
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal.frame import RELOCATED
 from kafkalite.system import clock, disk
-from tests.default.storage import kit
 from tests.kit import damage, procs, small_store, v2_batches
 from tests.kit import independent_reader as reader
+from tests.unit.storage import kit
 
 if TYPE_CHECKING:
     from kafkalite.model import Headers

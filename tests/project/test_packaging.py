@@ -177,8 +177,10 @@ def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -
         ("kafkalite.connect(':memory:').topic('orders').to_arrow()", "sql"),
         ("kafkalite.serve(':memory:', port=0)", "wire"),
         (
-            "from kafkalite.network.replication.host import Host; "
-            "Host('data/', 'a', 'a=one:9092,b=two:9092,c=three:9092')",
+            (
+                "from kafkalite.network.replication.host import Host; "
+                "Host('data/', 'a', 'a=one:9092,b=two:9092,c=three:9092')"
+            ),
             "wire",
         ),
         ("kafkalite.connect('kafka://localhost:9092')", "kafka"),

@@ -8,7 +8,7 @@ from tests.kit.table import for_each
 
 TESTS = Path(__file__).parents[1]
 SHARED = [TESTS / "conftest.py", *(TESTS / "kit").rglob("*.py")]
-DEFAULT = sorted((TESTS / "default").rglob("*.py"))
+UNIT = sorted((TESTS / "unit").rglob("*.py"))
 
 
 def real_waits(source: str) -> list[str]:
@@ -19,8 +19,8 @@ def real_waits(source: str) -> list[str]:
     ]
 
 
-@for_each(path for path in DEFAULT if path != TESTS / "default" / "aio" / "kit.py")  # its `soon` polls a condition
-def test_the_default_tier_does_not_sleep(path: Path) -> None:
+@for_each(path for path in UNIT if path != TESTS / "unit" / "aio" / "kit.py")  # its `soon` polls a condition
+def test_the_unit_tier_does_not_sleep(path: Path) -> None:
     assert real_waits(path.read_text()) == []
 
 
@@ -29,14 +29,14 @@ def test_canary_a_sleep_is_seen() -> None:
     assert real_waits("\n".join([*waits, "asyncio.sleep(0)", "asyncio.sleep(3600)"])) == waits
 
 
-@for_each([*DEFAULT, *SHARED])
-def test_the_default_tier_imports_no_other_tier(path: Path) -> None:
-    assert re.findall(r"^ *(?:from|import) tests\.(?:system|project|soak).*", path.read_text(), re.MULTILINE) == []
+@for_each([*UNIT, *SHARED])
+def test_the_unit_tier_imports_no_other_tier(path: Path) -> None:
+    assert re.findall(r"^ *(?:from|import) tests\.(?:integration|project|soak).*", path.read_text(), re.MULTILINE) == []
 
 
 def test_every_test_is_in_a_tier() -> None:
     tiers = {path.relative_to(TESTS).parts[0] for path in TESTS.rglob("test_*.py")}
-    assert tiers == {"default", "system", "project", "soak"}
+    assert tiers == {"unit", "integration", "project", "soak"}
 
 
 @for_each(sorted(TESTS.rglob("test_*.py")))

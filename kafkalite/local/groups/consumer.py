@@ -21,7 +21,7 @@ Three rules keep the commits correct:
 2. A step that takes a partition from the member commits its position there in the same transaction.
 3. None of these commits moves an offset back.
 
-`tests/default/local/groups/test_confirmed_positions.py` tries all orders of events.
+`tests/unit/local/groups/test_confirmed_positions.py` tries all orders of events.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
 """The rules of the in-sync replicas: who may lead and when, what is published, and when a leader may answer a read.
 
 They use no clock, thread or connection. `Leader` and `ReplicationNode` call them, and so does the simulation in
-`tests/default/replication/model.py`. The in-sync replicas change in this order:
+`tests/unit/network/replication/model.py`. The in-sync replicas change in this order:
 
 - A replica that has caught up is first waited for, then added in etcd, and only once it has everything that the leader
   had when it took over.

@@ -38,8 +38,8 @@ Each replica has a random id in its superblock. A host that lost its disk, or re
 different replica, so nothing relies on the old one's data. The leader periodically records a published position in
 etcd, and a replica that lacks it may not lead.
 
-`tests/default/replication/model.py` simulates these rules, and shows that breaking any of them causes harm. It runs the
-code of `in_sync`; keep the rest in step with it.
+`tests/unit/network/replication/model.py` simulates these rules, and shows that breaking any of them causes harm. It
+runs the code of `in_sync`; keep the rest in step with it.
 """
 
 import contextlib

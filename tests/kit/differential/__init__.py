@@ -6,5 +6,6 @@
     suite         runs them, stores Kafka's responses in `recordings`, and compares
     known         the differences that remain, each with its reason
 
-The default and system tiers compare kafkalite with the recordings. The soak tier compares the recordings with Kafka.
+The default and integration tiers compare kafkalite with the recordings. The soak tier compares the recordings with
+Kafka.
 """

@@ -42,7 +42,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Probe], None]]] = {
     for name, scenario in module.SCENARIOS.items()
 }
 LONG: Final = [name for name in SCENARIOS if "_in_" in name and not name.endswith(("_in_stable", "_in_ongoing"))]
-"""The scenarios that the system tier runs."""
+"""The scenarios that the integration tier runs."""
 
 Responses = Mapping[str, Any]
 

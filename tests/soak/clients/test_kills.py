@@ -17,10 +17,10 @@ from typing import Final
 import pytest
 
 import kafkalite
+from tests.integration.clients import workload
+from tests.integration.clients.workload import COPIES, EVENTS, PARTITIONS, PARTS
 from tests.kit.ports import reserve_port
 from tests.kit.procs import Child, function
-from tests.system.clients import workload
-from tests.system.clients.workload import COPIES, EVENTS, PARTITIONS, PARTS
 
 pytest.importorskip("confluent_kafka")
 

@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from tests.default.contrib.django_kit import configured, errors_of, tasks_setting, write_project
 from tests.kit import procs
 from tests.kit.forks import until
+from tests.unit.contrib.django_kit import configured, errors_of, tasks_setting, write_project
 
 # isort: split
 from kafkalite import RetryAfter
 from kafkalite.contrib.django import TaskCanceledError, WorkerLostError
-from tests.system.contrib.django_actions import act
+from tests.integration.contrib.django_actions import act
 
 KILLS, TASKS_PER_KILL = 50, 400
 ACTIONS = {"return": 8000, "fail": 1000, "slow": 400, "retry": 300, "defer": 300, "crash once": 2}

@@ -18,10 +18,10 @@ from typing import Any
 import pytest
 
 import kafkalite
-from tests.default.contrib.django_kit import APPS, compat, tasks_setting, write_project
 from tests.kit import procs
 from tests.kit.forks import until
 from tests.kit.ports import reserve_port
+from tests.unit.contrib.django_kit import APPS, compat, tasks_setting, write_project
 
 LITERAL_BLOCK = re.compile(r"^(?!\.\.).*::\n\n((?: {4}.*\n|\n)+)", re.MULTILINE)
 SESSION = re.compile(r"^\.\. code-block:: pycon\n\n((?: {4}.*\n|\n)+)", re.MULTILINE)

@@ -7,9 +7,9 @@ import pytest
 
 import kafkalite
 from kafkalite.tasks.task_store import TaskStore
-from tests.default.contrib.django_kit import tasks_setting
 from tests.kit import procs
 from tests.kit.forks import until
+from tests.unit.contrib.django_kit import tasks_setting
 
 PAGES = 20
 PUBLISH = f"""

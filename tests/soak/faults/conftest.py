@@ -1,5 +1,5 @@
-"""The fixtures of `tests/system/faults`."""
+"""The fixtures of `tests/integration/faults`."""
 
-from tests.system.faults.conftest import scratch, tasks
+from tests.integration.faults.conftest import scratch, tasks
 
 __all__ = ["scratch", "tasks"]

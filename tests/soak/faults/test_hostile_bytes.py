@@ -1,10 +1,10 @@
-"""Soak tests that extend `tests/system/faults/test_hostile_bytes.py`."""
+"""Soak tests that extend `tests/integration/faults/test_hostile_bytes.py`."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 
+from tests.integration.faults.test_hostile_bytes import DECODERS, bounded, hostile
 from tests.kit import LONG_SECONDS
-from tests.system.faults.test_hostile_bytes import DECODERS, bounded, hostile
 
 FAULT_CLASS = "hostile input"
 

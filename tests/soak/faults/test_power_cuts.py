@@ -1,4 +1,4 @@
-"""Soak tests that extend `tests/system/faults/test_power_cuts.py`."""
+"""Soak tests that extend `tests/integration/faults/test_power_cuts.py`."""
 
 import random
 import time
@@ -8,9 +8,17 @@ from pathlib import Path
 import pytest
 
 from kafkalite.storage.journal import segment
+from tests.integration.faults.outage import RecoveryChecker, ScenarioWriter, cuts, record
+from tests.integration.faults.test_power_cuts import (
+    DURABILITIES,
+    LAYOUTS,
+    SMALL_SEGMENT,
+    STORIES,
+    cut_again,
+    told,
+    workshop,
+)
 from tests.kit import LONG_SECONDS
-from tests.system.faults.outage import RecoveryChecker, ScenarioWriter, cuts, record
-from tests.system.faults.test_power_cuts import DURABILITIES, LAYOUTS, SMALL_SEGMENT, STORIES, cut_again, told, workshop
 
 __all__ = ["workshop"]  # fixtures
 

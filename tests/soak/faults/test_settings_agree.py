@@ -1,10 +1,10 @@
-"""Soak tests that extend `tests/system/faults/test_settings_agree.py`."""
+"""Soak tests that extend `tests/integration/faults/test_settings_agree.py`."""
 
 from pathlib import Path
 from typing import Final
 
+from tests.integration.faults.test_settings_agree import LENGTH, WORLDS, World, first_difference, play, script
 from tests.kit import LONG_SECONDS
-from tests.system.faults.test_settings_agree import LENGTH, WORLDS, World, first_difference, play, script
 
 FAULT_CLASS: Final = "settings"
 

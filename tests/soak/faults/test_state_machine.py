@@ -1,4 +1,4 @@
-"""Soak tests that extend `tests/system/faults/test_state_machine.py`."""
+"""Soak tests that extend `tests/integration/faults/test_state_machine.py`."""
 
 import time
 from typing import Final
@@ -8,8 +8,8 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
+from tests.integration.faults.test_state_machine import PLACES, QUIET, machine_of
 from tests.kit import LONG_SECONDS
-from tests.system.faults.test_state_machine import PLACES, QUIET, machine_of
 
 FAULT_CLASS: Final = "process crashes"
 pytestmark = pytest.mark.usefixtures("scratch")

@@ -1,10 +1,10 @@
-"""Soak tests that extend `tests/system/faults/test_ten_processes.py`."""
+"""Soak tests that extend `tests/integration/faults/test_ten_processes.py`."""
 
 from pathlib import Path
 from typing import Final
 
+from tests.integration.faults.test_ten_processes import create, hold
 from tests.kit import LONG_SECONDS
-from tests.system.faults.test_ten_processes import create, hold
 
 FAULT_CLASS: Final = "concurrency"
 

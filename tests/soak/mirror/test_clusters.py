@@ -1,4 +1,4 @@
-"""Soak tests that extend `tests/default/mirror/test_clusters.py`."""
+"""Soak tests that extend `tests/unit/mirror/test_clusters.py`."""
 
 import hashlib
 import os
@@ -12,10 +12,10 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 import kafkalite
 from kafkalite.mirror import Mirror, Status
-from tests.default.mirror.test_mirror import Rows, rows
+from tests.integration.mirror.test_kills import MIRROR, READ, WRITE
 from tests.kit import procs
 from tests.kit.apache_kafka import apache_kafka
-from tests.system.mirror.test_kills import MIRROR, READ, WRITE
+from tests.unit.mirror.test_mirror import Rows, rows
 
 pytestmark = pytest.mark.xdist_group("mirror")
 

@@ -1,5 +1,5 @@
-"""The fixtures of `tests/system/processes`."""
+"""The fixtures of `tests/integration/processes`."""
 
-from tests.system.processes.conftest import board, fork, place, scratch
+from tests.integration.processes.conftest import board, fork, place, scratch
 
 __all__ = ["board", "fork", "place", "scratch"]

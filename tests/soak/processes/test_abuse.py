@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import kafkalite
+from tests.integration.processes import abuse, history
+from tests.integration.processes.conftest import Fork
 from tests.kit import LONG_SECONDS
 from tests.kit.forks import Board, Forked
 from tests.kit.procs import AckFile
-from tests.system.processes import abuse, history
-from tests.system.processes.conftest import Fork
 
 MAX_CALL_S: Final = 10.0
 PROOF_EVERY_S: Final = 60.0

@@ -1,12 +1,12 @@
-"""Soak tests that extend `tests/system/processes/test_close_anywhere.py`."""
+"""Soak tests that extend `tests/integration/processes/test_close_anywhere.py`."""
 
 import random
 from pathlib import Path
 
 import pytest
 
+from tests.integration.processes.test_close_anywhere import Program, close_at_each, copy, iterate, produce, share
 from tests.kit import LONG_SECONDS
-from tests.system.processes.test_close_anywhere import Program, close_at_each, copy, iterate, produce, share
 
 
 @pytest.mark.parametrize("program", [iterate, copy, share, produce])

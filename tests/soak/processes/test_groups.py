@@ -1,12 +1,12 @@
-"""Soak tests that extend `tests/system/processes/test_groups.py`."""
+"""Soak tests that extend `tests/integration/processes/test_groups.py`."""
 
 import random
 from pathlib import Path
 
+from tests.integration.processes.conftest import Fork
+from tests.integration.processes.test_groups import run_turmoil
 from tests.kit import LONG_SECONDS
 from tests.kit.forks import Board
-from tests.system.processes.conftest import Fork
-from tests.system.processes.test_groups import run_turmoil
 
 
 def test_members_come_and_go_for_long(fork: Fork, board: Board, scratch: Path, seed: int) -> None:

@@ -1,13 +1,13 @@
-"""Soak tests that extend `tests/system/processes/test_kills.py`."""
+"""Soak tests that extend `tests/integration/processes/test_kills.py`."""
 
 from pathlib import Path
 
 import pytest
 
+from tests.integration.processes.conftest import Fork
+from tests.integration.processes.test_kills import KILLS, hunt
 from tests.kit import LONG_SECONDS
 from tests.kit.forks import Board
-from tests.system.processes.conftest import Fork
-from tests.system.processes.test_kills import KILLS, hunt
 
 
 @pytest.mark.parametrize("durability", ["commit", "interval", "none"])

@@ -6,8 +6,8 @@ import kafkalite
 
 pytest.importorskip("duckdb")
 
-from tests.system.sql.generated import check_persistent, check_transient
-from tests.system.sql.test_rule import small_chunks
+from tests.integration.sql.generated import check_persistent, check_transient
+from tests.integration.sql.test_rule import small_chunks
 
 __all__ = ["small_chunks"]  # fixtures
 

@@ -1,10 +1,10 @@
-"""Soak tests that extend `tests/default/storage/test_model.py`."""
+"""Soak tests that extend `tests/unit/storage/test_model.py`."""
 
 import pytest
 from hypothesis import settings
 
-from tests.default.storage.test_model import StoreMachine, _run
 from tests.kit import LONG_SECONDS
+from tests.unit.storage.test_model import StoreMachine, _run
 
 
 @pytest.mark.parametrize("durability", ["commit", "none"])

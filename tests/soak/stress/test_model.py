@@ -10,8 +10,8 @@ from typing import Final
 
 import pytest
 
-from tests.system.stress.model import Round
-from tests.system.stress.test_model import small_chunks  # noqa: F401  (a fixture)
+from tests.integration.stress.model import Round
+from tests.integration.stress.test_model import small_chunks  # noqa: F401  (a fixture)
 
 SECONDS: Final = float(os.environ.get("KAFKALITE_STRESS_SECONDS", "30"))
 SPARE_DESCRIPTORS: Final = 8

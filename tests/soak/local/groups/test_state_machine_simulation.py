@@ -1,10 +1,10 @@
-"""Soak tests that extend `tests/default/local/groups/test_state_machine_simulation.py`."""
+"""Soak tests that extend `tests/unit/local/groups/test_state_machine_simulation.py`."""
 
 import time
 
-from tests.default.local.groups.simulation import EVERY_ENTRY, World
-from tests.default.local.groups.test_state_machine_simulation import EVENTS, SEEDS
 from tests.kit import LONG_SECONDS
+from tests.unit.local.groups.simulation import EVERY_ENTRY, World
+from tests.unit.local.groups.test_state_machine_simulation import EVENTS, SEEDS
 
 
 def test_random_events_reach_every_transition() -> None:

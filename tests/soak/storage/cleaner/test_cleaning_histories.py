@@ -1,11 +1,11 @@
-"""Soak tests that extend `tests/default/storage/cleaner/test_cleaning_histories.py`."""
+"""Soak tests that extend `tests/unit/storage/cleaner/test_cleaning_histories.py`."""
 
 from pathlib import Path
 
 import pytest
 
-from tests.default.storage.cleaner.test_cleaning_histories import small_segments, tell
 from tests.kit import LONG_SECONDS
+from tests.unit.storage.cleaner.test_cleaning_histories import small_segments, tell
 
 __all__ = ["small_segments"]  # fixtures
 

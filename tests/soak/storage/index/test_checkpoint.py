@@ -1,4 +1,4 @@
-"""Soak tests that extend `tests/default/storage/index/test_checkpoint.py`."""
+"""Soak tests that extend `tests/unit/storage/index/test_checkpoint.py`."""
 
 import random
 import time
@@ -11,8 +11,8 @@ from kafkalite.api.store import engine_of
 from kafkalite.local.groups import admin
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import index
-from tests.default.storage.index.test_checkpoint import Recoveries, cut, recoveries, rows, take
 from tests.kit import LONG_SECONDS
+from tests.unit.storage.index.test_checkpoint import Recoveries, cut, recoveries, rows, take
 
 __all__ = ["recoveries"]  # fixtures
 

@@ -1,9 +1,9 @@
-"""Soak tests that extend `tests/default/storage/repair/test_salvage.py`."""
+"""Soak tests that extend `tests/unit/storage/repair/test_salvage.py`."""
 
 from pathlib import Path
 
-from tests.default.storage.repair.test_salvage import Twin, go_through, twin
 from tests.kit import LONG_SECONDS
+from tests.unit.storage.repair.test_salvage import Twin, go_through, twin
 
 __all__ = ["twin"]  # fixtures
 

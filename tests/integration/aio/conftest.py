@@ -1,0 +1,5 @@
+"""The fixtures of `tests/unit/aio`."""
+
+from tests.unit.aio.conftest import path
+
+__all__ = ["path"]

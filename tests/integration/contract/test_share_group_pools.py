@@ -1,0 +1,47 @@
+"""The worker pools of share groups behave the same on a store and on a kafkalite server."""
+
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from tests.integration.workers import worker_handlers as handlers
+from tests.integration.workers.test_pool import headers
+from tests.integration.workers.worker_handlers import values
+from tests.unit.contract.kit import blocking_only, over
+
+pytestmark = [
+    over(clusters="the share consumer cannot renew locks, so run() is refused", memory="same as a directory"),
+    blocking_only("asyncio has no `run`"),
+]
+
+
+@pytest.fixture(autouse=True)
+def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(handlers.DIRECTORY, str(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("handler", "job_timeout", "message"),
+    [(handlers.fail_at_bad, None, "this one is bad"), (handlers.die_of_bad, None, ""), (handlers.hang_at_bad, 1, "")],
+    ids=["raises", "is_killed", "times_out"],
+)
+def test_a_failing_job_becomes_a_dead_letter_without_waiting_for_its_lock(
+    store: kafkalite.Store, handler: object, job_timeout: float | None, message: str
+) -> None:
+    assert callable(handler)
+    jobs, dead = store.topic("jobs"), store.topic("dead")
+    jobs.append_many([b"bad", b"c"])
+    queue = store.share_group("g", jobs, max_delivery_count=2, acquire_timeout_ms=3_600_000, dead_letter=dead)
+    queue.run(handler, backoff=0.1, job_timeout=job_timeout, until="end")
+    assert (sorted(values("began")), values("handled")) == (["bad", "bad", "c"], ["c"])
+    (letter,) = dead.read()
+    assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")
+    assert message in headers(letter).get("message", "")
+
+
+@pytest.mark.full
+def test_a_job_that_outlasts_its_lock_runs_once(store: kafkalite.Store) -> None:
+    store.topic("jobs").append_many([b"slow", b"b"])
+    store.share_group("g", "jobs", acquire_timeout_ms=100).run(handlers.take_long_at_slow, workers=2, until="end")
+    assert sorted(values("began")) == sorted(values("handled")) == ["b", "slow"]

@@ -1,0 +1,75 @@
+"""A mirror is killed at random moments, while programs write and read: the copy has every record once, in order."""
+
+import random
+import time
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.mirror import Mirror
+from tests.kit import procs
+from tests.unit.mirror.test_mirror import offsets, rows
+
+WRITE = """
+import random, sys, time
+import kafkalite
+draw = random.Random(int(sys.argv[2]))
+with kafkalite.connect(sys.argv[1]) as store, store.producer(linger_ms=1) as producer:
+    print("ready", flush=True)
+    number = 0
+    while True:
+        for _ in range(draw.randrange(1, 400)):
+            number += 1
+            topic, size = draw.choice(["orders", "users"]), draw.choices([0, 10, 5000], [10, 10, 1])[0]
+            producer.send(topic, b"%d:" % number + bytes(size), key=b"%d" % draw.randrange(50))
+        producer.flush()
+        time.sleep(0.01)
+"""
+READ = """
+import sys
+import kafkalite
+with kafkalite.connect(sys.argv[1]) as store:
+    with store.consumer_group("billing", ["orders"], auto_commit_interval_ms=20) as group:
+        print("is a member", flush=True)
+        for record in group:
+            pass
+"""
+MIRROR = """
+import sys
+from kafkalite.mirror import Mirror, mirror
+mirror.COMMIT_BYTES = 100_000
+mirror.GROUP_SECONDS = 0.05
+mirror.TOPIC_SECONDS = 0.05
+Mirror(sys.argv[1], sys.argv[2], progress=lambda status: print(status.records, flush=True)).run()
+"""
+
+
+@pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.full)])
+def test_a_killed_mirror_copies_each_record_once(tmp_path: Path, seed: int, kills: int) -> None:
+    draw = random.Random(seed)
+    source, target = tmp_path / "shop.klite", tmp_path / "copy"
+    with kafkalite.connect(source) as store:
+        store.topic("orders", partitions=3)
+        store.topic("users", partitions=2)
+    with procs.python(WRITE, source, seed) as writer, procs.python(READ, source) as reader:
+        writer.wait_for("ready")
+        reader.wait_for("is a member")
+        for _ in range(kills):
+            with procs.python(MIRROR, source, target) as mirror:
+                mirror.wait_for("")
+                time.sleep(draw.random() * 0.1)
+                mirror.kill()
+        with kafkalite.connect(source) as store:
+            while sum(map(len, rows(store).values())) <= 100 * kills:
+                time.sleep(0.01)
+        writer.kill()
+        reader.kill()
+    with kafkalite.connect(source) as store:
+        store.admin.groups()  # commits what the dead reader had confirmed
+    assert Mirror(source, target).run(until="end").lag == 0
+    with kafkalite.connect(source) as store, kafkalite.connect(target) as copy:
+        assert rows(copy) == rows(store)
+        assert offsets(copy, "billing") == offsets(store, "billing")
+        assert store.check().ok
+        assert copy.check().ok

@@ -1,0 +1,80 @@
+"""Integration tests that extend `tests/unit/network/client/test_store.py`."""
+
+import socket
+import subprocess
+import sys
+
+import pytest
+
+import kafkalite
+from kafkalite import (
+    KafkaTimeoutError,
+)
+from tests.unit.network.client.test_store import QUICK
+
+
+def test_an_unreachable_host_is_named() -> None:
+    with socket.socket() as silent:  # it does not listen, and nobody else can
+        silent.bind(("127.0.0.1", 0))
+        address = f"kafka://127.0.0.1:{silent.getsockname()[1]}"
+        with pytest.raises(KafkaTimeoutError, match=rf"no broker of {address} .* within 1 s: .*refused"):
+            kafkalite.connect(address, config=QUICK)
+
+
+def test_the_extra_is_named_where_it_is_missing() -> None:
+    program = "import sys; sys.modules['confluent_kafka'] = None; import kafkalite; kafkalite.connect('kafka://host')"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, timeout=60)
+    assert "UnsupportedError: connecting to kafka:// requires the 'kafka' extra" in done.stderr
+
+
+FORKING = """
+import os, sys, kafkalite
+with kafkalite.connect(sys.argv[1]) as cluster:
+    orders = cluster.topic("orders", value=str)
+    orders.append("parent")
+    producer, records = cluster.producer(), orders.read(until=None)
+    next(records)
+    child = os.fork()
+    if not child:
+        producer.send(orders, "producer").result()
+        try:
+            next(records)
+        except kafkalite.errors.ForkedError:
+            orders.append("child")
+        sys.exit()
+    print(os.waitpid(child, 0)[1])
+"""
+FORKING_TWICE = """
+import os, sys, kafkalite
+with kafkalite.connect(sys.argv[1]) as cluster:
+    slept = []
+    kafkalite.system.clock.monotonic, kafkalite.system.clock.sleep = lambda: sum(slept), slept.append
+    again = kafkalite.connect(sys.argv[1])
+    for _ in range(2):
+        os.waitpid(os.fork() or os._exit(0), 0)
+    print(slept)
+"""
+
+
+def test_a_fork_gives_a_new_client_time_to_look_up_addresses(server: kafkalite.Server) -> None:
+    """Or the child may inherit the held lock of `getaddrinfo`."""
+    program = [sys.executable, "-c", FORKING_TWICE, f"kafka://{server.bootstrap}"]
+    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
+    assert done.stdout == "[0.5]\n", done.stderr
+
+
+def test_a_forked_child_reconnects(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
+    program = [sys.executable, "-c", FORKING, f"kafka://{server.bootstrap}"]
+    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
+    assert (done.stdout, done.returncode) == ("0\n", 0), done.stderr
+    assert [record.value for record in cluster.topic("orders", value=str).read()] == ["parent", "producer", "child"]
+
+
+@pytest.mark.full
+def test_more_acls_are_deleted_than_one_request_may_name() -> None:
+    acls = [kafkalite.Acl("User:alice", "READ", "TOPIC", f"t{number}") for number in range(1001)]
+    with kafkalite.connect(":memory:") as store, kafkalite.serve(store, port=0) as server:
+        store.admin.add_acls(*acls, kafkalite.Acl("User:ANONYMOUS", "ALL", "CLUSTER", "kafka-cluster"))
+        with kafkalite.connect(f"kafka://{server.host}:{server.port}") as remote:
+            remote.admin.delete_acls(*acls)
+        assert len(store.admin.acls()) == 1

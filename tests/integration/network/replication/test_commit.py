@@ -1,0 +1,46 @@
+"""The Commit API on a replicated store."""
+
+from typing import Any
+
+import pytest
+
+from kafkalite.backend import Commit, Topics
+from kafkalite.common.operation import Cancellation
+from kafkalite.network.client.connection import BrokerLink
+from kafkalite.network.client.native import extensions
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis.commit import COMMIT
+from tests.integration.network.replication.kit import Hosts, needs_etcd
+from tests.kit.manual_clock import until
+from tests.unit.network.client.test_extensions import TIMEOUT, append, conditional, connected, writer_of
+
+pytestmark = needs_etcd
+
+
+def test_a_new_leader_returns_the_first_outcome(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+    hosts.start("abc")
+    until(lambda: not hosts.problems())
+    stopped: list[str] = []
+    call = BrokerLink.call
+
+    def lose_the_leader(link: BrokerLink, api: Api, request: Any, *arguments: Any, **named: Any) -> Any:
+        response = call(link, api, request, *arguments, **named)
+        if api is COMMIT and not stopped and response.results and response.results[0].failure is None:
+            stopped.extend(name for name, port in hosts.ports.items() if port == link.address[1])
+            hosts.stop(stopped[0])
+            raise ConnectionResetError
+        return response
+
+    monkeypatch.setattr(BrokerLink, "call", lose_the_leader)
+    with connected(f"127.0.0.1:{hosts.ports['b']}") as connection:
+        topic = extensions.call(connection, Topics.create, "t", 1, {"key_index": True})
+        commits = [conditional(topic, b"%d" % number, number - 1) for number in range(8)]
+        writer, ids = writer_of(connection), [b"\x10" * 16, b"\x11" * 16]
+        scheduling, early, late = Commit([append(topic, b"a", b"b")._replace(schedule_ids=ids)]), Commit(), Commit()
+        early.cancellations, late.cancellations = ([Cancellation(topic, one)] for one in ids)
+        writer.commit_all([*commits[:7], scheduling, early], TIMEOUT)
+        writer.commit_all([*commits[7:], late], TIMEOUT)
+        assert (early.error, late.error, extensions.call(connection, Topics.scheduled_count, topic)) == (None, None, 0)
+    assert [(one.error, list(one.offsets)) for one in commits] == [(None, [number]) for number in range(8)]
+    for name in {*"abc"} - {stopped[0]}:
+        until(lambda name=name: hosts.values(name) == [b"%d" % number for number in range(8)])  # type: ignore[misc]

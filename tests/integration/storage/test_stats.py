@@ -1,0 +1,35 @@
+"""Integration tests that extend `tests/unit/storage/test_stats.py`."""
+
+from pathlib import Path
+
+import kafkalite
+from tests.kit.procs import function
+from tests.unit.storage.test_stats import path
+
+__all__ = ["path"]  # fixtures
+
+
+def write(path: str, count: int) -> None:
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t", create=False)
+        for number in range(count):
+            topic.append(b"%d" % number)
+
+
+def test_stats_count_all_processes(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t", partitions=3)
+        before = store.admin.stats()
+        children = [function(f"{__name__}:write", path, 20) for _ in range(3)]
+        for child in children:
+            with child:
+                child.succeed()
+        topic.append_many([b"x"] * 40, keys=[b"%d" % number for number in range(40)])
+        found = store.admin.stats()
+        assert found.records - before.records == 100
+        assert found.commits - before.commits == 61
+        assert found.batches - before.batches == 63
+        assert before.flushes < found.flushes <= before.flushes + 61
+        assert found.flush_seconds > before.flush_seconds
+        assert (found.topics, found.partitions, found.unpublished_bytes) == (1, 3, 0)
+        assert store.check().ok

@@ -1,0 +1,34 @@
+"""A few rounds of the model of features together. `tests/soak/stress` runs it for minutes."""
+
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from kafkalite.formats.tables import chunk
+from tests.integration.stress.model import Round
+
+
+@pytest.fixture
+def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a statement commit every few records, so that it can be stopped while it is behind."""
+    monkeypatch.setattr(chunk, "CHUNK_RECORDS", 5)
+
+
+@pytest.mark.usefixtures("small_chunks")
+@pytest.mark.parametrize("number", [0, 1], ids=["share group", "repartitions"])
+def test_no_reader_loses_or_repeats_a_record(number: int, tmp_path: Path) -> None:
+    counts = Counter[str]()
+    Round(number, tmp_path, counts).run()
+    assert counts["restores"]
+    assert counts["deleted keys"]
+    assert counts["merged batches"]
+    assert counts["purges"]
+    assert counts["repartitions"] or not number
+
+
+def test_a_mirror_notices_a_restore_that_reopens_transactions(tmp_path: Path) -> None:
+    """In this round the restored log has the same records and the same end, but they are undecided again."""
+    counts = Counter[str]()
+    Round(3761079871, tmp_path, counts).run()
+    assert counts["mirror conflicts"]

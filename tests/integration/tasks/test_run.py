@@ -1,0 +1,130 @@
+"""`kafkalite tasks run`, with real workers."""
+
+import contextlib
+import runpy
+import signal
+import sys
+from collections.abc import Iterator
+from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import kafkalite
+from tests.kit import procs
+from tests.kit.forks import until
+from tests.unit.tasks.kit import declare, errors_of
+
+SHOP = """
+import asyncio, ctypes, os
+from kafkalite.tasks import Tasks
+app = Tasks({target!r}, max_lost_workers=3)
+together = asyncio.Barrier(5)
+
+@app.task(takes_context=True, retries=1, backoff=0.2)
+def chain(context, left: int) -> int:
+    if left:
+        chain.using(transaction=context.transaction).enqueue(left - 1)
+    return left // (context.attempt - 1)
+
+@app.task(timeout=0.5, queue_name="slow")
+def hang():
+    ctypes.PyDLL(None).sleep(600)  # holds the GIL
+
+@app.task
+def crash():
+    os._exit(3)
+
+@app.task
+async def meet() -> int:
+    return await together.wait()
+
+if __name__ == "__main__":
+    result = chain.enqueue(0)
+    app.run(burst=True)
+    print(result.state.name, result.get(0))
+"""
+
+pytestmark = pytest.mark.needs("signals")
+
+
+@pytest.fixture(params=["file", pytest.param("server", marks=pytest.mark.full)])
+def shop(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
+    with contextlib.ExitStack() as stack:
+        target = str(tmp_path / "jobs.klite")
+        if request.param == "server":
+            server = kafkalite.serve(stack.enter_context(kafkalite.connect(target)), port=0)
+            target = f"kafka://{stack.enter_context(server).bootstrap}"
+        (tmp_path / "shop.py").write_text(SHOP.format(target=target))
+        module = SimpleNamespace(**runpy.run_path(str(tmp_path / "shop.py"), run_name="shop"))
+        stack.callback(module.app.close)
+        yield module
+
+
+def pool(directory: Path, *options: str) -> procs.Child:
+    return procs.Child([sys.executable, "-m", "kafkalite", "tasks", "run", "shop:app", *options], cwd=directory)
+
+
+@pytest.mark.parametrize("concurrency", ["1", pytest.param("3", marks=pytest.mark.full)])
+def test_a_burst_finishes_what_it_can_and_reports_the_rest(shop: Any, tmp_path: Path, concurrency: str) -> None:
+    hung, crashed, unknown = (
+        shop.hang.enqueue(),
+        shop.crash.enqueue(),
+        declare(shop.app, lambda: 1, queue_name="new").enqueue(),
+    )
+    shop.chain.enqueue(2)
+    shop.chain.using(run_after=timedelta(days=1)).enqueue(0)
+    with pool(tmp_path, "--burst", "-w", "2", "--concurrency", concurrency) as command:
+        command.succeed()
+    log = "\n".join(command.complaints)
+    assert shop.app.task_store.counts() == {"READY": 2, "RUNNING": 0, "SUCCESSFUL": 3, "FAILED": 2}, log
+    assert (errors_of(hung)[-1], errors_of(crashed)) == ("TaskTimeoutError", ["WorkerLostError"] * 3)
+    assert f"task job {unknown.id} is still READY" in log
+    assert f"task shop.hang {hung.id} timed out" in log
+    assert "offset" not in log
+
+
+def test_async_tasks_share_a_loop_and_a_pool_runs_only_its_queues(shop: Any, tmp_path: Path) -> None:
+    other = shop.hang.using(priority=1).enqueue()
+    with pool(tmp_path, "--concurrency", "5", "--queue", "default") as command:
+        results = [shop.meet.enqueue() for _ in range(5)]
+        assert sorted(one.get(procs.PATIENCE_S) for one in results) == list(range(5))
+        command.signal(signal.SIGTERM)
+        command.succeed()
+    assert other.state.started_at is None
+
+
+@pytest.mark.full
+def test_a_script_names_its_tasks_as_its_module_does(shop: Any, tmp_path: Path) -> None:
+    with procs.Child([sys.executable, "shop.py"], cwd=tmp_path) as script:
+        assert script.succeed() == ["shop.chain 0"]
+
+
+@pytest.mark.full
+def test_reload_survives_a_syntax_error_and_starts_a_new_schedule(shop: Any, tmp_path: Path) -> None:
+    code = (source := tmp_path / "shop.py").read_text()
+    with pool(tmp_path, "--reload") as command:
+        shop.chain.enqueue(0).get(procs.PATIENCE_S)
+        source.write_text(code + "def")
+        until(lambda: "SyntaxError" in "".join(command.complaints), "the error")
+        source.write_text(code + "@app.task(cron='* * * * * *')\ndef tick(): pass\n")
+        until(lambda: len(list(shop.app.task_store.find("SUCCESSFUL", name="tick"))) > 1, "two runs")
+        command.signal(signal.SIGTERM)
+        command.succeed()
+
+
+@pytest.mark.full
+def test_a_worker_is_set_up_by_the_module_that_the_command_names(shop: Any, tmp_path: Path) -> None:
+    (tmp_path / "shop.py").rename(tmp_path / "jobs.py")
+    with (tmp_path / "jobs.py").open("a") as jobs:
+        jobs.write("@app.task(name='job')\ndef job(): return app.close() or app.site.get()\n")
+    (tmp_path / "shop.py").write_text(
+        "import contextvars, logging\nfrom jobs import app\nlogging.basicConfig(filename='log', level='INFO')\n"
+        "app.site = contextvars.ContextVar('site')\napp.site.set(7)\n"
+    )
+    result = declare(shop.app, lambda: None).enqueue()
+    with pool(tmp_path, "--burst", "--concurrency", "2") as command:
+        command.succeed()
+    assert (result.get(0), result.id in (tmp_path / "log").read_text()) == (7, True)

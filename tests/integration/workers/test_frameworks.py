@@ -1,0 +1,65 @@
+"""What a pool offers to frameworks: names of jobs, time limits, and a function that ends it."""
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.errors import WorkerError
+from kafkalite.workers import time_limit
+from tests.integration.workers.test_async_and_lifespan import both_kinds, run
+from tests.kit.procs import is_running
+from tests.unit.workers.test_pool import fill, store
+
+__all__ = ["store"]
+
+
+def name_of(record: Any) -> str:
+    return f"job {record.value.decode()}"
+
+
+def limited(record: Any) -> None:
+    with time_limit(600), time_limit(0.2 if record.value == b"slow" else None):
+        time.sleep(600 * (record.value == b"slow"))
+
+
+async def limited_in_thread(record: Any) -> None:
+    await asyncio.to_thread(limited, record)
+
+
+@both_kinds
+@pytest.mark.parametrize("handler", [limited, limited_in_thread])
+def test_a_time_limit_is_reported_by_name_before_the_kill(
+    store: kafkalite.Store, is_queue: bool, handler: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    fill(store, [b"a", b"slow"])
+    reported, names = [], set()
+
+    def on_timeout(name: str, pid: int) -> None:
+        assert is_running(pid)
+        reported.append(name)
+
+    run(
+        store, handler, is_queue=is_queue, attempts=1, name_of=name_of, on_timeout=on_timeout, watch_seconds=0,
+        until=lambda: list(store.topic("dead").read()), watch=lambda status: names.add(status.workers[0].job_name),
+    )  # fmt: skip
+    assert reported == ["job slow"]
+    assert "job slow" in names
+    assert "job slow timed out after its time limit of 0.2 s" in caplog.text
+    assert not any("offset" in one.getMessage() for one in caplog.records if one.name == "kafkalite.workers")
+
+
+@both_kinds
+@pytest.mark.needs("signals")  # Windows cannot remove a working directory
+def test_a_pool_whose_directory_was_removed_says_so(
+    store: kafkalite.Store, is_queue: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(store, [b"a"])
+    (release := tmp_path / "release").mkdir()
+    monkeypatch.chdir(release)
+    release.rmdir()
+    with pytest.raises(WorkerError, match="working directory"):
+        run(store, limited, is_queue=is_queue)

@@ -1,0 +1,253 @@
+"""A rolling upgrade and the replacement of hosts, under load: no write fails, is lost or is stored twice.
+
+KAFKALITE_PREVIOUS is the Git revision to upgrade from. The hosts use a secret and run their own etcd.
+"""
+
+import contextlib
+import io
+import itertools
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tarfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient
+
+import kafkalite
+from kafkalite.network.client.connection import METADATA_MAX_AGE
+from kafkalite.network.replication.etcd_process import own_etcd
+from kafkalite.network.replication.member import parse_peers
+from kafkalite.network.replication.secret import Secret
+from kafkalite.system import disk
+from tests.kit.ports import reserve_host_ports
+from tests.kit.replicas import MAX_OUTAGE_S, NAMES, Replicas
+
+ROOT = Path(__file__).parents[4]
+PREVIOUS = os.environ.get("KAFKALITE_PREVIOUS", "1b25d71e")
+"""By default, an earlier commit with the format and the extension APIs of the first release."""
+WRITES_PER_STEP = 100
+PREVIOUS_CLIENT = """
+import sys, kafkalite
+with kafkalite.connect(sys.argv[1], config={"security.protocol": "SSL", "ssl.ca.location": sys.argv[2]}) as store:
+    table = store.topic("table", key_index=True)
+    table.append(b"value", key=b"key", expected_key_offset=-1)
+    assert table.get(b"key").value == b"value"
+    assert store.admin.stats()
+"""
+"""Uses each extension API."""
+
+pytestmark = [pytest.mark.needs("etcd", "openssl"), pytest.mark.timeout(600)]
+
+
+class Load:
+    """Two writers with default retries, each on its own topic. They know only the first addresses and certificate."""
+
+    def __init__(self, hosts: Replicas) -> None:
+        self._hosts = hosts
+        self.tls = {"security.protocol": "SSL", "ssl.ca.location": str(hosts.directory / "cluster-certificate.pem")}
+        self._acknowledged: dict[str, list[tuple[int, bytes]]] = {"confluent": [], "own": []}
+        self._times: dict[str, list[float]] = {"confluent": [], "own": []}
+        self._failures: list[str] = []
+        self._stop = threading.Event()
+        with kafkalite.connect(hosts.url, config=self.tls) as store:
+            for name in self._acknowledged:
+                store.topic(name, partitions=1)
+        self._threads = [threading.Thread(target=self._run, args=(one,)) for one in (self._confluent, self._own)]
+        for thread in self._threads:
+            thread.start()
+
+    def _run(self, write: Callable[[], None]) -> None:
+        try:
+            write()
+        except Exception as error:
+            self._failures.append(f"{write.__name__}: {error!r}")
+
+    def _record(self, topic: str, offset: int, value: bytes) -> None:
+        self._acknowledged[topic].append((offset, value))
+        self._times[topic].append(time.monotonic())
+
+    def _confluent(self) -> None:
+        def on_delivery(error: Any, message: Any) -> None:
+            if error:
+                self._failures.append(f"confluent-kafka: {error}")
+            else:
+                self._record("confluent", message.offset(), message.value())
+
+        servers = self._hosts.url.removeprefix("kafka://")
+        producer = Producer({"bootstrap.servers": servers, "enable.idempotence": True, "log_level": 0, **self.tls})
+        for number in itertools.count():
+            producer.produce("confluent", b"%d" % number, on_delivery=on_delivery)
+            producer.poll(0)
+            if self._stop.wait(0.002):
+                break
+        assert not producer.flush(MAX_OUTAGE_S), "records stay undelivered"
+
+    def _own(self) -> None:
+        with kafkalite.connect(self._hosts.url, config=self.tls) as store:
+            topic = store.topic("own")
+            for number in itertools.count():
+                self._record("own", topic.append(b"%d" % number).offset, b"%d" % number)
+                if self._stop.wait(0.002):
+                    break
+
+    def step(self, name: str) -> None:
+        """Wait until both writers have made progress, and print the longest pause of each since the last step."""
+        end, before = time.monotonic() + MAX_OUTAGE_S, {topic: len(times) for topic, times in self._times.items()}
+        while any(len(times) < before[topic] + WRITES_PER_STEP for topic, times in self._times.items()):
+            assert not self._failures
+            assert time.monotonic() < end, f"the writers are stuck after: {name}"
+            time.sleep(0.05)
+        pauses = []
+        for topic, times in self._times.items():
+            seen = times[:]
+            pauses.append(f"{topic} {max(two - one for one, two in itertools.pairwise(seen)):.2f} s")
+            del times[: len(seen) - 1]
+        print(f"{name}: longest pause: {', '.join(pauses)}")
+
+    def stop(self) -> None:
+        self._stop.set()
+        for thread in self._threads:
+            thread.join()
+
+    def verify(self) -> None:
+        """Each replica has exactly the acknowledged records, in the order in which they were written."""
+        self.stop()
+        assert not self._failures
+        while len({row.published for row in self._hosts.status()}) > 1:
+            time.sleep(0.1)
+        for name in NAMES:  # processes with different index schemas cannot share a store
+            assert self._hosts.wait(name, terminate=True) == 0
+        for topic, acknowledged in self._acknowledged.items():
+            assert acknowledged == [(number, b"%d" % number) for number in range(len(acknowledged))]
+            for name in NAMES:
+                with kafkalite.connect(self._hosts.directory / name, create=False) as store:
+                    assert [(one.offset, one.value) for one in store.topic(topic).read()] == acknowledged
+                    assert store.check().ok
+            print(f"{topic}: {len(acknowledged)} writes acknowledged, each once on all replicas; none failed")
+
+
+def cluster(hosts: Replicas, *arguments: object) -> None:
+    """Run `kafkalite cluster` from the hosts' source."""
+    command = [sys.executable, "-P", "-m", "kafkalite", "cluster", *map(str, arguments), "--peers", hosts.peers]
+    subprocess.run(command, env=os.environ | {"PYTHONPATH": str(hosts.source)}, check=True)
+
+
+@contextlib.contextmanager
+def loaded(directory: Path, source: Path) -> Iterator[tuple[Replicas, Load]]:
+    hosts = Replicas(directory)
+    hosts.source, hosts.secret = source, directory / "cluster.pem"
+    cluster(hosts, "secret", hosts.secret)
+    with contextlib.ExitStack() as stack:
+        stack.callback(hosts.stop)
+        hosts.start()
+        hosts.leader()
+        load = Load(hosts)
+        stack.callback(load.stop)
+        load.step("start")
+        yield hosts, load
+        load.verify()
+
+
+@pytest.fixture
+def previous(tmp_path: Path) -> Path:
+    """The package as of `PREVIOUS`."""
+    found = subprocess.run(["git", "archive", PREVIOUS, "kafkalite"], cwd=ROOT, capture_output=True, check=False)
+    assert not found.returncode, f"fetch the repository's history, or set KAFKALITE_PREVIOUS: {found.stderr!r}"
+    with tarfile.open(fileobj=io.BytesIO(found.stdout)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path / "previous")
+    return tmp_path / "previous"
+
+
+@pytest.mark.needs("git")
+def test_a_rolling_upgrade_and_downgrade(tmp_path: Path, previous: Path) -> None:
+    """The upgrade restarts the followers first, and the downgrade the leader, so each release leads the other."""
+    with loaded(tmp_path, previous) as (hosts, load):
+        for what, source in (("upgrade", ROOT), ("downgrade", previous)):
+            hosts.source, leader = source, hosts.leader()
+            for name in sorted(NAMES, key=lambda name: (name == leader) == (source == ROOT)):
+                role = "leader" if name == hosts.leader() else "follower"
+                assert hosts.wait(name, terminate=True) == 0
+                hosts.start()
+                hosts.leader()
+                load.step(f"{what} of the {role} {name}")
+                if what == "downgrade" and name == leader:
+                    assert hosts.leader() != name, "an upgraded host leads the downgraded one"
+            (version,) = {row.version for row in hosts.status()}
+            print(f"all hosts run {version}")
+            if source == ROOT:
+                assert str(version).startswith(kafkalite.__version__)
+                command = [sys.executable, "-P", "-c", PREVIOUS_CLIENT, hosts.url, load.tls["ssl.ca.location"]]
+                subprocess.run(command, env=os.environ | {"PYTHONPATH": str(previous)}, check=True)
+
+
+def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
+    """In the end, none of the addresses is left that the clients were given."""
+    with loaded(tmp_path, ROOT) as (hosts, load):
+        first, left = hosts.peers, set(NAMES)
+        for number, (is_leader, is_dead) in enumerate([(True, False), (False, True), (True, True), (False, False)], 2):
+            leader = hosts.leader()
+            name = leader if is_leader else min(set(NAMES) - {leader}, key=lambda name: (name not in left, name))
+            left.discard(name)
+            replace(hosts, name, f"127.0.0.{number}", is_dead=is_dead)
+            load.step(f"replacement of the {'dead' if is_dead else 'live'} {'leader' if is_leader else 'follower'}")
+            if number == 2:
+                stale = min(left)
+                assert hosts.wait(stale, terminate=True) == 0
+                current, hosts.peers, secret = hosts.peers, first, hosts.secret
+                hosts.secret = tmp_path / "cluster.pem"
+                hosts.start()
+                hosts.peers, hosts.secret = current, secret
+                hosts.leader()
+                load.step("restart with the first --peers and secret")
+        for number, name in enumerate(sorted(left), 6):
+            replace(hosts, name, f"127.0.0.{number}", is_dead=False)
+            load.step("replacement of the last of the first hosts")
+        assert hosts.secret is not None
+        members = list(parse_peers(hosts.peers, Secret(hosts.secret)).values())
+        with contextlib.closing(own_etcd(members)) as etcd:
+            listed = etcd.call("cluster/member/list", {})["members"]
+        assert {one["name"]: one["peerURLs"] for one in listed} == {one.name: [one.etcd_peer] for one in members}
+        for member in members:
+            admin = AdminClient({"bootstrap.servers": member.bootstrap, **load.tls})
+            brokers = {one.id: (one.host, one.port) for one in admin.list_topics(timeout=60).brokers.values()}
+            assert brokers == {number: (one.host, one.port) for number, one in enumerate(members, 1)}
+
+
+def replace(hosts: Replicas, name: str, address: str, *, is_dead: bool) -> None:
+    """Follow the documented procedure. Then the old host comes back, and must stop."""
+    directory, old_peers, old_secret = hosts.directory, hosts.peers, hosts.secret
+    time.sleep(METADATA_MAX_AGE)  # until the clients know the host that came before
+    if is_dead:
+        hosts.kill(name)
+        for pid, _ in disk.processes_with(directory / f"{name}-etcd" / "etcd.log"):
+            os.kill(pid, signal.Signals["SIGKILL"])
+    hosts.peers = old_peers.replace(parse_peers(old_peers)[name].bootstrap, f"{address}:{reserve_host_ports()}")
+    hosts.secret = directory / f"{address}.pem"
+    cluster(hosts, "secret", hosts.secret, "--from", old_secret)
+    cluster(hosts, "replace", name, "--secret", hosts.secret)
+    if not is_dead:
+        assert hosts.wait(name) != 0
+        assert f"host {name} was replaced" in (directory / f"{name}.log").read_text()
+    old = f"before-{address}"
+    for suffix in ("", "-etcd"):
+        shutil.move(directory / f"{name}{suffix}", directory / f"{old}{suffix}")
+    hosts.start()
+    hosts.leader()
+    new_secret, hosts.secret = hosts.secret, old_secret
+    returned = hosts.spawn(name, old, old_peers)
+    hosts.secret = new_secret
+    try:
+        assert returned.wait(MAX_OUTAGE_S) != 0
+    finally:
+        returned.kill()
+    assert f"host {name} was replaced" in (directory / f"{old}.log").read_text()

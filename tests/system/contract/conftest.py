@@ -1,5 +1,0 @@
-"""The fixtures of `tests/default/contract`."""
-
-from tests.default.contract.conftest import connect, pytest_itemcollected, served_store, store, target
-
-__all__ = ["connect", "pytest_itemcollected", "store", "served_store", "target"]

@@ -1,0 +1,58 @@
+"""`kafkalite info`."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.cli.commands.info import disk_bytes
+from kafkalite.system import disk
+from kafkalite.system.disk import processes_with
+from tests.unit.cli.conftest import Run
+
+
+def test_info_describes_both_layouts(run: Run, layout_path: Path) -> None:
+    with kafkalite.connect(layout_path, durability="interval") as store:
+        store.topic("a", partitions=3).append_many([b"x"] * 10)
+        store.topic("b")
+    result = run("info", layout_path, "--json")
+    found = json.loads(result.stdout)
+    assert (found["store"], found["state"]) == (str(layout_path), "sealed")
+    assert found["layout"] == ("single file" if layout_path.suffix else "directory")
+    assert found["settings"]["durability"] == "interval"
+    assert found["topics"] == [
+        {"topic": "a", "partitions": 3, "records": 10}, {"topic": "b", "partitions": 1, "records": 0},
+    ]  # fmt: skip
+    assert [each["segment"] for each in found["segments"]] == [1]
+    assert found["positions"]["unflushed"] is False
+    assert found["positions"]["tail"] == found["positions"]["durable"]
+    assert found["disk_bytes"]["journal"] >= 512 * 1024
+    shown = run("info", layout_path).stdout
+    holders = "no other process" if disk.LISTS_PROCESSES else "unknown on this system"
+    for expected in ("2 topics, 4 partitions, 10 records", "closed cleanly", "1 segment, era 0", holders):
+        assert expected in shown
+
+
+@pytest.mark.needs("processes")
+def test_info_names_who_has_it_open(run: Run, orders: Path) -> None:
+    with kafkalite.connect(orders):
+        found = json.loads(run("info", orders, "--json").stdout)
+        assert [each["pid"] for each in found["open_by"]] == [os.getpid()]
+        shown = run("info", orders).stdout
+    assert "state       in use" in shown
+    assert f"open by     {os.getpid()} " in shown
+    assert processes_with(orders) == []
+
+
+def test_info_of_a_store_without_topics(run: Run, path: Path) -> None:
+    kafkalite.connect(path).close()
+    result = run("info", path)
+    assert result.exit_code == 0
+    assert "0 topics, 0 partitions, 0 records" in result.stdout
+
+
+def test_missing_files_use_no_disk_space(tmp_path: Path) -> None:
+    assert disk_bytes(tmp_path / "absent") == 0
+    assert processes_with(tmp_path / "absent") == []

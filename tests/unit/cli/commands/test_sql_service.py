@@ -1,0 +1,71 @@
+"""`kafkalite sql` with persistent queries and retractions. Signals are tested in the integration tier."""
+
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.cli.sql_shell.result_output import Format, print_rows
+from tests.unit.cli.conftest import Run
+
+pytest.importorskip("duckdb")
+
+LARGE = "CREATE STREAM large AS SELECT * FROM orders WHERE amount > 1000 EMIT CHANGES"
+
+
+@pytest.fixture
+def shop(path: Path) -> Path:
+    with kafkalite.connect(path) as store:
+        store.topic("orders", value=kafkalite.JSON).append_many([{"item": "tea", "amount": n} for n in (1500, 2)])
+    return path
+
+
+def test_a_declaration_creates_the_store_and_prints_a_sentence(run: Run, path: Path) -> None:
+    assert (run("sql", path, LARGE).exit_code, path.exists()) == (1, False)
+    result = run("sql", path, input="-- first\ncreate stream orders (id BIGINT);")
+    assert (result.exit_code, result.stdout.count("\n"), path.exists()) == (0, 1, True)
+    assert "orders" in result.stdout
+
+
+@pytest.mark.real_time
+def test_run_once_catches_up_and_shows_the_queries(run: Run, shop: Path) -> None:
+    result = run("sql", shop, "-", "--run", "--once", input=LARGE)
+    assert result.exit_code == 0, result.output
+    assert result.stdout.endswith(run("sql", shop, "SHOW QUERIES").stdout)
+    assert run("consume", shop, "large").stdout == '{"item":"tea","amount":1500}\n'
+
+
+@pytest.mark.real_time
+def test_a_failed_query_is_exit_status_1(run: Run, shop: Path) -> None:
+    create = "CREATE STREAM numbers AS SELECT item::INTEGER AS n FROM orders EMIT CHANGES"
+    assert run("sql", shop, create).exit_code == 0
+    result = run("sql", shop, "--run", "--once")
+    assert (result.exit_code, "numbers" in result.stdout, "tea" in result.stderr) == (1, True, True)
+
+
+@pytest.mark.parametrize(
+    ("row_format", "expected"),
+    [
+        ("table", ["item        n", "tea         1", "tea         -           <TOMBSTONE>"]),
+        ("csv", ["item,n,_deleted", "tea,1,false", "tea,,true"]),
+        ("json", ['{"item": "tea", "n": 1}', '{"item": "tea", "n": null, "_deleted": true}']),
+    ],
+)
+def test_a_retraction_is_marked(row_format: Format, expected: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    with kafkalite.connect(":memory:") as store:
+        orders = store.topic("orders", value=kafkalite.JSON)
+        orders.append({"item": "tea"})
+        result = store.sql("SELECT item, count(*) AS n FROM orders GROUP BY item HAVING count(*) < 2 EMIT CHANGES")
+        first = next(result)
+        orders.append({"item": "tea"})
+        print_rows(result, iter([first, next(result)]), row_format)
+    assert capsys.readouterr().out.splitlines() == expected
+
+
+def test_warnings_go_to_standard_error(run: Run, path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("orders").append_many([b'{"n": 1}', b'{"n": 2}', b"{not JSON"])
+        result = store.sql("SELECT sum(n) FROM orders")
+        assert list(result) == [(3,)]
+        (warning,) = result.warnings
+    assert run("sql", path, "SELECT sum(n) FROM orders").stderr == f"warning: {warning}\n"

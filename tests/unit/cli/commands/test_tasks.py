@@ -1,0 +1,58 @@
+"""`kafkalite tasks`, except for `run`."""
+
+import contextlib
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kafkalite.tasks import Tasks
+from tests.kit.manual_clock import ManualClock
+from tests.unit.cli.conftest import Run
+from tests.unit.tasks.kit import declare, throw
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def ids(path: Path, manual_clock: ManualClock) -> Iterator[dict[str, str]]:
+    """Tasks of two applications, an hour apart."""
+    found = {}
+    with contextlib.closing(Tasks(path)) as shop, contextlib.closing(Tasks(path, prefix="django.default")) as site:
+        for name, app in {"old": shop, "good": site, "bad": site, "canceled": shop, "ready": shop}.items():
+            manual_clock.suspend(3600)
+            result = declare(app, lambda it: it == "good" or throw(OSError("\x1b[2J")), f"jobs.{name}").enqueue(name)
+            found[name] = result.id
+            assert name == "ready" or (result.cancel() if name == "canceled" else app.run_due())
+        yield found
+
+
+def listed(run: Run, path: Path, options: str = "") -> str:
+    result = run("tasks", "list", path, "--json", *options.split())
+    assert result.exit_code == 0, result.output
+    return " ".join(json.loads(line)["name"].removeprefix("jobs.") for line in result.stdout.splitlines())
+
+
+def test_list_and_show(run: Run, path: Path, ids: dict[str, str]) -> None:
+    expected = {
+        "": "ready canceled bad good old", "--status failed --since 150m": "canceled bad", "--until 150m": "good old",
+        "--prefix tasks -n 2": "ready canceled", "--status ready --status successful": "ready good",
+        "--until 2001-01-01": "", "--name bad": "bad",
+    }  # fmt: skip
+    assert {options: listed(run, path, options) for options in expected} == expected
+    assert "FAILED      jobs.bad  OSError: \\x1b[2J\n" in run("tasks", "list", path).stdout
+    shown = run("tasks", "show", path, ids["bad"]).stdout
+    assert ("in throw" in shown, '{"it":"bad"}' in shown, "\x1b" in shown) == (True, True, False)
+    assert json.loads(run("tasks", "show", path, ids["good"], "--json").stdout)["return_value"] == "true"
+    assert "there is no task 'a'" in run("tasks", "show", path, "a").stderr
+
+
+def test_retry_and_cancel(run: Run, path: Path, ids: dict[str, str]) -> None:
+    for refused in ("", "--status successful", f"{ids['bad']} --name bad", "--since 5", "--since soon"):
+        assert run("tasks", "retry", path, *refused.split()).exit_code == 2
+    assert run("tasks", "retry", path, "--status", "failed").stderr == "2 tasks retried\n"
+    assert listed(run, path, "--status failed") == "canceled"
+    assert run("tasks", "retry", path, ids["canceled"], ids["good"]).exit_code == 1
+    assert run("tasks", "cancel", path, "--prefix", "tasks").stderr == "3 tasks canceled\n"
+    assert listed(run, path, "--status ready") == "bad"

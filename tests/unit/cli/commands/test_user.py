@@ -1,0 +1,51 @@
+"""`kafkalite user`."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.api.store import engine_of
+from kafkalite.storage.access import users
+from tests.unit.cli.conftest import Run
+
+
+def password_is(path: Path, name: str, password: str) -> bool:
+    with kafkalite.connect(path) as store:
+        found = users.credentials(engine_of(store), name)
+    return found["SCRAM-SHA-256"].matches(password.encode(), "SCRAM-SHA-256")
+
+
+def test_a_password_comes_from_standard_input_or_the_environment(
+    run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    result = run("user", "add", orders, "alice", input="from a file\n")
+    assert (result.exit_code, result.output) == (0, "user alice added\n")
+    assert password_is(orders, "alice", "from a file")
+    monkeypatch.setenv("KAFKALITE_PASSWORD", "from there")
+    assert run("user", "add", orders, "alice").output == "user alice has a new password\n"
+    assert password_is(orders, "alice", "from there")
+
+
+def test_without_a_password_nothing_is_added(run: Run, orders: Path) -> None:
+    result = run("user", "add", orders, "alice", input="")
+    assert result.exit_code == 1
+    assert "KAFKALITE_PASSWORD" in result.stderr
+    assert run("user", "list", orders).stdout == ""
+
+
+def test_a_store_can_begin_with_its_users(run: Run, path: Path) -> None:
+    assert run("user", "add", path, "alice", input="x").exit_code == 0
+    assert run("user", "list", path).stdout == "alice\n"
+
+
+def test_list_and_delete(run: Run, orders: Path) -> None:
+    for name in ("bob", "alice"):
+        run("user", "add", orders, name, input="x")
+    assert run("user", "list", orders).stdout == "alice\nbob\n"
+    assert run("user", "delete", orders, "bob").exit_code == 0
+    assert json.loads(run("user", "list", orders, "--json").stdout) == {"user": "alice"}
+    result = run("user", "delete", orders, "bob")
+    assert result.exit_code == 1
+    assert "there is no user 'bob'" in result.stderr

@@ -1,0 +1,91 @@
+"""`kafkalite work`: what it refuses before it starts a worker."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.unit.cli.conftest import Run
+
+HANDLERS = """
+import dataclasses, logging, os, pathlib, time
+
+@dataclasses.dataclass
+class Order:
+    item: str
+
+def bill(record):
+    logging.info("bill %s for %s", record.key, record.value.item)
+
+def handle(record):
+    logging.info("handling %s", record.value)
+
+def wait(record):
+    logging.info("began %s", record.value)
+    while not pathlib.Path("release").exists():
+        time.sleep(0.01)
+
+async def opened():
+    yield "the client"
+    logging.info("closed")
+
+async def post(record, client):
+    logging.info("posting with %s", client)
+
+class Desk:
+    @staticmethod
+    def fail(record):
+        raise ValueError("no")
+"""
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    (tmp_path / "handlers.py").write_text(HANDLERS)
+    return tmp_path
+
+
+def test_unknown_share_group_setting_is_reported(run: Run, directory: Path, orders: Path) -> None:
+    settings = ("--share", "-c", "auto.offset.reset=latest", "--path", directory)
+    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "orders", *settings)
+    assert (done.exit_code, "cannot be used with --share" in " ".join(done.stderr.split())) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("handler", "status", "why"),
+    [
+        ("handlers", 2, "is not MODULE:FUNCTION"),
+        ("nowhere:handle", 1, "there is no module 'nowhere'"),
+        ("handlers:handel", 1, "did you mean 'handle'?"),
+        ("handlers:HANDLE", 1, "specify a top-level function"),
+        ("handlers:os", 1, "pass a function that takes a record"),
+    ],
+)
+def test_missing_handler_is_reported(
+    run: Run, directory: Path, orders: Path, monkeypatch: pytest.MonkeyPatch, handler: str, status: int, why: str
+) -> None:
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.delitem(sys.modules, "handlers", raising=False)
+    done = run("work", "-s", orders, handler, "-g", "g", "-t", "orders", "--path", directory)
+    assert (done.exit_code, why in " ".join(done.stderr.split())) == (status, True), done.stderr
+
+
+def test_unknown_topic_is_reported_with_a_hint(run: Run, directory: Path, orders: Path) -> None:
+    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "order", "--burst", "--path", directory)
+    assert (done.exit_code, "did you mean 'orders'?" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("option", "why"),
+    [
+        ("--backoff=soon", "pass seconds, or some of 'initial=1"),
+        ("--backoff=first=1", "pass seconds, or some of 'initial=1"),
+        ("--backoff=initial=9,maximum=2", "maximum=2.0 is not valid"),
+        ("--dead-letter=nowhere", "there is no topic 'nowhere'"),
+    ],
+)
+def test_mistakes_are_reported_before_waiting_for_a_topic(
+    run: Run, directory: Path, orders: Path, option: str, why: str
+) -> None:
+    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "later", option, "--path", directory)
+    assert why in " ".join(done.stderr.replace("│", "").split())

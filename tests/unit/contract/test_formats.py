@@ -1,0 +1,166 @@
+"""A topic records the formats of its keys and values, and its classes can evolve."""
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+import kafkalite
+from kafkalite.errors import TopicSettingsError, UnsupportedError
+from tests.unit.contract.kit import CLUSTERS, SERVERS, only, over
+
+AnyTopic = kafkalite.Topic[Any, Any]
+Write = Callable[[kafkalite.Store, AnyTopic, Any, Any], None]
+
+recording = over(clusters="Apache Kafka records no formats")
+
+
+@dataclass
+class Trip:
+    km: float
+
+
+@dataclass
+class TripV2:
+    miles: float
+
+
+class Latin1:
+    def serialize(self, value: str) -> bytes:
+        return value.encode("latin-1")
+
+    def deserialize(self, data: bytes | None) -> str:
+        return (data or b"").decode("latin-1")
+
+
+def append(_: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
+    topic.append(value, key=key)
+
+
+def append_many(_: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
+    topic.append_many([value], keys=[key])
+
+
+def send(store: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
+    with store.producer() as producer:
+        producer.send(topic, value, key=key)
+
+
+def send_many(store: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
+    with store.producer() as producer:
+        producer.send_many(topic, [value], keys=[key])
+
+
+def send_in_transaction(store: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
+    with store.transaction() as transaction:
+        transaction.send(topic, value, key=key)
+
+
+def send_many_in_transaction(store: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
+    with store.transaction() as transaction:
+        transaction.send_many(topic, [value], keys=[key])
+
+
+WRITES: list[Write] = [append, append_many, send, send_many, send_in_transaction, send_many_in_transaction]
+
+
+@recording
+def test_a_new_topic_records_the_formats_of_its_types(store: kafkalite.Store) -> None:
+    types: dict[str, list[Any]] = {
+        "bytes": [None, bytes, Latin1()],
+        "str": [str],
+        "int": [int, int | None],
+        "uuid": [UUID],
+        "json": [Trip, Trip | TripV2, dict, kafkalite.JSON, kafkalite.json(int)],
+        "msgpack": [kafkalite.MSGPACK],
+    }
+    for expected, examples in types.items():
+        for number, tp in enumerate(examples):
+            settings = store.topic(f"{expected}{number}", key=tp, value=tp).settings
+
+            assert settings["key_format"] == expected
+            assert settings["value_format"] == expected
+
+
+@recording
+def test_opening_and_writing_record_nothing(store: kafkalite.Store) -> None:
+    store.topic("t", key=str)
+
+    topic = store.topic("t", key=int, value=int)
+    topic.append(1)
+
+    assert topic.formats == ("str", "bytes")
+
+
+@recording
+@pytest.mark.parametrize("write", WRITES)
+def test_another_format_is_refused_until_the_topic_is_altered(store: kafkalite.Store, write: Write) -> None:
+    old = store.topic("t", key=str, value=kafkalite.JSON)
+    new = store.topic("t", key=str, value=kafkalite.MSGPACK)
+    write(store, old, None, [1])
+
+    with pytest.raises(TopicSettingsError, match=re.escape("topic.alter(value_format='msgpack')")):
+        write(store, new, None, [2])
+    with pytest.raises(TopicSettingsError, match=re.escape("topic.alter(key_format='int')")):
+        write(store, store.topic("t", key=int), 7, b"")
+    new.alter(value_format="msgpack")
+    write(store, new, None, [3])
+    with pytest.raises(TopicSettingsError):
+        write(store, old, None, [4])
+
+    assert [record.value for record in store.topic("t").read()] == [b"[1]", b"\x91\x03"]
+
+
+@recording
+def test_a_producer_checks_the_records_that_join_an_open_batch(store: kafkalite.Store) -> None:
+    topic = store.topic("t", value=int)
+    with store.producer(linger_ms=60_000) as producer:
+        producer.send(topic, 1)
+
+        with pytest.raises(TopicSettingsError):
+            producer.send(store.topic("t", value=str), "2")
+
+    assert [record.value for record in topic.read()] == [1]
+
+
+@only(*SERVERS)
+def test_another_client_can_allow_a_format_at_once(store: kafkalite.Store, target: str) -> None:
+    store.topic("t", value=int)
+    topic = store.topic("t", value=str)
+    with kafkalite.connect(target) as other:
+        other.topic("t").alter(value_format="str")
+
+    assert topic.append("text").offset == 0
+
+
+def test_bytes_custom_serdes_and_nulls_are_not_checked(store: kafkalite.Store) -> None:
+    store.topic("t", key=int, value=int)
+
+    store.topic("t").append(b"raw", key=b"k")
+    store.topic("t", key=Latin1(), value=Latin1()).append("é", key="k")
+    store.topic("t", key=str, value=kafkalite.optional(str)).append(None)
+
+    assert [record.value for record in store.topic("t").read()] == [b"raw", b"\xe9", None]
+
+
+@only(*CLUSTERS)
+def test_a_cluster_records_nothing(store: kafkalite.Store) -> None:
+    topic = store.topic("t", key=str, value=int)
+
+    store.topic("t", value=str).append("text")
+
+    assert topic.formats == ("bytes", "bytes")
+    with pytest.raises(UnsupportedError, match="value_format"):
+        topic.alter(value_format="int")
+
+
+def test_a_topic_that_began_with_one_class_is_read_as_a_union(store: kafkalite.Store) -> None:
+    store.topic("trips", value=Trip).append(Trip(8.0))
+
+    trips = store.topic("trips", value=Trip | TripV2)
+    trips.append(TripV2(5.0))
+
+    assert [record.value for record in trips.read()] == [Trip(8.0), TripV2(5.0)]

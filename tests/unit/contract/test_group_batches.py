@@ -1,0 +1,137 @@
+"""`ConsumerGroup.batches(max_records=, max_wait=)`."""
+
+import random
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any
+
+import pytest
+
+from kafkalite import Store
+from kafkalite.errors import ConfigError
+from kafkalite.system import background, clock
+from tests.kit.manual_clock import ManualClock
+from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
+
+AN_HOUR = 3600
+everywhere = only("file", *SERVERS, *CLUSTERS)
+
+
+def values(batches: Iterator[Any], count: int | None = None) -> list[list[int]]:
+    return [list(batch.values) for batch in islice(batches, count)]
+
+
+@everywhere
+@pytest.mark.parametrize("size", [7, 1300])
+def test_batches_are_full_however_the_records_were_stored(store: Store, seed: int, size: int) -> None:
+    topic = store.topic("t", value=int)
+    chance = random.Random(seed)
+    numbers: list[int] = []
+    for _ in range(20):
+        appended = range(len(numbers), len(numbers) + chance.choice([1, 3, 40, 700]))
+        topic.append_many(appended)
+        numbers += appended
+
+    with store.consumer_group("g", topic) as group:
+        batches = values(group.batches(max_records=size, max_wait=AN_HOUR, until="end"))
+
+    assert batches == [numbers[start : start + size] for start in range(0, len(numbers), size)]
+
+
+@everywhere
+def test_only_the_batches_before_the_last_request_are_confirmed(store: Store) -> None:
+    topic = store.topic("t", value=int)
+    for start in range(0, 3000, 600):
+        topic.append_many(range(start, start + 600))
+    with store.consumer_group("g", topic) as group:
+        values(group.batches(max_records=1000, max_wait=AN_HOUR), 2)
+
+    with store.consumer_group("g", topic) as group:
+        assert [record.value for record in group.records(until="end")] == list(range(1000, 3000))
+
+
+@everywhere
+def test_a_full_batch_does_not_wait_for_another_partition(store: Store) -> None:
+    topic = store.topic("t", partitions=3, value=int)
+    for partition, count in enumerate([1, 3, 2]):
+        topic.append_many(range(count), partition=partition)
+
+    with store.consumer_group("g", topic) as group:
+        assert next(group.batches(max_records=3, max_wait=AN_HOUR)).partition == 1
+
+
+@everywhere
+def test_a_partial_batch_arrives_in_the_end(store: Store) -> None:
+    topic = store.topic("t", value=int)
+    topic.append(1)
+
+    with store.consumer_group("g", topic) as group:
+        assert values(group.batches(max_wait=0.05), 1) == [[1]]
+
+
+@everywhere
+def test_an_invalid_record_splits_its_batch_without_another_wait(store: Store) -> None:
+    topic = store.topic("t", value=int)
+    topic.append_many(range(600))
+    store.topic("t").append(b"no int")
+    topic.append_many(range(600, 1200))
+
+    with store.consumer_group("g", topic, on_error="skip") as group:
+        batches = values(group.batches(max_records=1201, max_wait=AN_HOUR), 2)
+
+    assert batches == [list(range(600)), list(range(600, 1200))]
+
+
+@only("file")
+@pytest.mark.parametrize(
+    "arguments", [{"max_records": 0}, {"max_wait": -1}, {"max_wait": float("nan")}, {"max_wait": "1"}]
+)
+def test_invalid_arguments_are_refused(store: Store, arguments: dict[str, Any]) -> None:
+    with store.consumer_group("g", store.topic("t")) as group, pytest.raises(ConfigError, match=next(iter(arguments))):
+        group.batches(**arguments)
+
+
+@only("file")
+@blocking_only("it uses the manual clock")
+class TestWaiting:
+    @pytest.fixture(autouse=True)
+    def _run_tasks_during_sleeps(self, manual_clock: ManualClock) -> Iterator[None]:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(clock, "sleep", manual_clock.advance)
+            yield
+
+    def test_the_wait_starts_with_the_first_record(self, store: Store) -> None:
+        topic = store.topic("t", value=int)
+        for second in (1, 2, 5):
+            background.after(second, lambda value=second: topic.append(value))
+        started = clock.monotonic()
+
+        with store.consumer_group("g", topic) as group:
+            batches = group.batches(max_records=10, max_wait=3, timeout=2)
+
+            assert values(batches, 1) == [[1, 2]]
+            assert clock.monotonic() - started == pytest.approx(4, abs=0.01)
+            assert values(batches) == [[5]]
+
+    def test_a_stop_leaves_the_waiting_records_unconfirmed(self, store: Store) -> None:
+        topic = store.topic("t", value=int)
+        topic.append(1)
+        with store.consumer_group("g", topic) as group:
+            background.after(2, group.stop)
+
+            assert values(group.batches(max_wait=AN_HOUR)) == []
+
+        assert store.admin.groups("g")[0].lag == 1
+
+    def test_a_busy_partition_starves_no_other(self, store: Store) -> None:
+        topic = store.topic("t", partitions=2, value=int)
+        topic.append_many(range(100), partition=1)
+        topic.append(0, partition=0)
+
+        partitions = []
+        with store.consumer_group("g", topic) as group:
+            for batch in islice(group.batches(max_records=2, max_wait=1.5), 4):
+                partitions.append(batch.partition)
+                clock.sleep(1)
+
+        assert partitions == [1, 1, 0, 1]

@@ -1,0 +1,296 @@
+"""Every later version opens the stores of a release, and continues them. `tests/kit/release_stores.py` writes them.
+
+If a test here fails, fix the code: users have such stores.
+"""
+
+import hashlib
+import json
+import re
+import struct
+import tarfile
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import lmdb
+import msgpack
+import pytest
+from confluent_kafka.schema_registry import SchemaRegistryClient
+
+import kafkalite
+from kafkalite import Store
+from kafkalite.api.store import engine_of
+from kafkalite.formats.codec import internal_records
+from kafkalite.formats.records import compression, control, envelope
+from kafkalite.local.groups.joined_topics import JoinedTopics
+from kafkalite.registry import Registry
+from kafkalite.sql import QueryRunner
+from kafkalite.storage import delayed
+from kafkalite.storage.access import users
+from kafkalite.storage.index import index, ledger, secondary
+from kafkalite.storage.journal import frame
+from kafkalite.system import clock
+from tests.conftest import OpenStore
+from tests.kit import independent_reader as reader
+from tests.kit import release_stores
+from tests.kit.manual_clock import until
+from tests.kit.release_stores import LAYOUTS, NOW_MS, RELEASES, SCHEMAS, contents, produce
+from tests.kit.wire_client import WireClient
+from tests.unit.tasks.kit import deliver, errors_of
+
+CHECKSUMS = {
+    "0.1.0-directory.json": "7d16c5ee7657571b63ff7cecd95304a9b415d251a029e3cf19eccecfc6fa1746",
+    "0.1.0-file.json": "4d811d0eaa6b279999d69950c89c48faf9fbb50fb907cffb9a554254e49052a8",
+    "0.1.0.tar.xz": "1c5b0b964ccba71be3f620ac1f56942f3a93c3ca3c94d15e5b60a18a776d5b15",
+    "0.1.0-2-directory.json": "36f9695ef835bf512455d0c4faf42c1546549e831c23b34b39d2ec7326e183ae",
+    "0.1.0-2-file.json": "74e57b0fd5b8b507f203a3e282fa18556d30623d2201c63261b779602a7177a5",
+    "0.1.0-2.tar.xz": "6b676673568f4ebdbbca165da91bc8506217398a005ce46e1071d956b673cd08",
+    "0.1.0-3-directory.json": "dcd30348ecf065f0d9785d55b02769514dcb7b9b18fc15f53d2c9a975d88180a",
+    "0.1.0-3-file.json": "32e6f5f68940a08fd9850f7131009a28c5297f4f5d25230c42125d706d864ce7",
+    "0.1.0-3.tar.xz": "940b7ea300c6d103035c0a9cc1a1c4a7dfcf8a3ba3f4d99309a0f86d110e9135",
+}
+"""The SHA-256 of each file, oldest release first. Add lines, and never change one."""
+VERSIONS = [name.removesuffix(".tar.xz") for name in CHECKSUMS if name.endswith(".tar.xz")]
+NEVER_WRITTEN = {"ShareGroupMemberMetadata"}
+"""Kafka's internal records that kafkalite can decode, but does not append to a journal."""
+FORMAT = Path(__file__).parents[3] / "docs" / "format.md"
+
+every_release = pytest.mark.parametrize("version", VERSIONS)
+every_layout = pytest.mark.parametrize("layout", LAYOUTS)
+
+
+def extract(version: str, state: str, layout: str, directory: Path) -> Path:
+    with tarfile.open(RELEASES / f"{version}.tar.xz") as files:
+        files.extraction_filter = getattr(tarfile, "data_filter", None)
+        files.extractall(directory, [one for one in files if one.name.startswith(state)])
+    return directory / state / LAYOUTS[layout]
+
+
+def set_time(monkeypatch: pytest.MonkeyPatch, hours: int) -> None:
+    monkeypatch.setattr(clock, "wall_ns", lambda: (NOW_MS + hours * 3_600_000) * 1_000_000)
+
+
+def values(store: Store, topic: str) -> list[bytes | None]:
+    return [record.value for record in store.topic(topic, create=False).read()]
+
+
+def test_the_files_of_a_release_never_change() -> None:
+    assert {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in RELEASES.iterdir()} == CHECKSUMS
+
+
+@pytest.mark.parametrize("name", ["1.tar.xz", "1-file.json", "1-directory.json"])
+def test_the_generator_overwrites_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setattr(release_stores, "RELEASES", tmp_path)
+    (tmp_path / name).write_text("old")
+    with pytest.raises(SystemExit, match=name):
+        release_stores.main("1")
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
+
+
+def test_this_version_has_golden_stores() -> None:
+    if re.fullmatch(r"[\d.]+", kafkalite.__version__):  # a development version or a release candidate needs none
+        assert VERSIONS[-1].partition("-")[0] == kafkalite.__version__, "run `python -m tests.kit.release_stores`"
+
+
+@every_release
+@every_layout
+@pytest.mark.parametrize("state", ["closed", "killed"])
+@pytest.mark.parametrize("deleted", ["nothing", pytest.param("*index", marks=pytest.mark.full), "*index*"])
+def test_a_store_has_what_its_release_read(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    open_store: OpenStore,
+    version: str,
+    layout: str,
+    state: str,
+    deleted: str,
+) -> None:
+    """With its index, with only the index's checkpoint, and from the journal alone."""
+    set_time(monkeypatch, 0)
+    path = extract(version, state, layout, tmp_path)
+    for file in list(tmp_path.rglob(deleted)):
+        file.unlink()
+    expected = json.loads((RELEASES / f"{version}-{layout}.json").read_bytes())
+    store = open_store(path, create=False)
+    found = contents(store)
+    assert {name: found.get(name) for name in expected} == expected
+    assert store.topics() == [name.removesuffix(": records") for name in expected if name.endswith(": records")]
+
+
+@every_release
+@every_layout
+@pytest.mark.parametrize("state", ["closed", "killed"])
+@pytest.mark.real_time
+@pytest.mark.slow
+def test_applications_continue(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, open_store: OpenStore, version: str, layout: str, state: str
+) -> None:
+    set_time(monkeypatch, 0)
+    path = extract(version, state, layout, tmp_path)
+    store = open_store(path, create=False)
+
+    assert {one.key: one.value for one in store.topic("table").items()} == {b"1": b"7", b"2": b"8"}
+    events = store.topic("events")
+    assert [one.offset for one in events.read(key=b"long")] == list(range(40))
+    assert not list(events.read(key=b"erased"))
+    assert events.append(b"closed", key=b"k" * 300, expected_key_offset=41).offset == 42
+    with pytest.raises(kafkalite.OffsetConflictError):
+        store.topic("mails.ids").append(b"", key=b"welcome", expected_key_offset=-1)
+    with store.consumer_group("billing", "trimmed") as group:
+        assert [one.value for one in group.records(until="end")] == [b"3"]
+    (letter,) = kafkalite.dead_letters(store, "jobs.dead")
+    assert (letter.record.value, letter.source_offset, letter.group_id) == (b"rejected", 5, "workers")
+    mails = store.topic("mails")
+    assert mails.cancel([one.schedule_id for one in mails.scheduled()][1])
+    with store.share_group("workers", "jobs") as workers:
+        due = [one.value for _ in range(3) for one in workers.poll(max_records=1, timeout=30)]
+        assert sorted(due) == [b"in flight", b"released", b"waiting"]
+        assert not workers.poll(timeout=0)
+
+    store.topic("sales", value=kafkalite.JSON).append({"item": "tea", "amount": 100})
+    QueryRunner(store).run(until="end")
+    assert list(store.sql("SELECT item, total FROM totals ORDER BY item")) == [("pot", 42), ("tea", 108)]
+    assert list(store.sql("SELECT item FROM avro")) == [("tea",)]
+    login = {"basic.auth.user.info": "alice:secret"}
+    with Registry(store, port=0) as registry, SchemaRegistryClient({"url": registry.url, **login}) as schemas:
+        assert [schemas.get_schema(number).schema_type for number in (1, 2, 3)] == list(SCHEMAS)
+        assert schemas.get_subjects() == ["avro-value", "json-value", "protobuf-value"]
+        assert schemas.get_compatibility("avro-value") == "FULL"
+    assert [one.matches(b"secret", name) for name, one in users.credentials(engine_of(store), "alice").items()] == [
+        True
+    ] * 2
+    store.admin.delete_user("alice")
+    store.admin.clear_acls()
+    with (
+        kafkalite.serve(store, port=0) as server,
+        WireClient("127.0.0.1", int(server.bootstrap.split(":")[1])) as client,
+    ):
+        assert produce(client, "idempotent", values(store, "idempotent")[1]) == (0, 0)  # a retry, and not a new record
+    store.close()
+
+    set_time(monkeypatch, 3)
+    store = open_store(path, create=False)
+    with kafkalite.serve(store, port=0):
+        until(lambda: values(store, "open") == [b"after the open transaction"], "the open transaction is aborted")
+    until(lambda: values(store, "mails") == [b"unique"], "the scheduled record is delivered")
+    with store.share_group("workers", "jobs") as workers:
+        counts = {one.value: one.delivery_count for one in workers.records(until="end")}
+    assert (counts[b"retried"], counts[b"deferred"]) == (2, 1)
+    assert not {b"accepted", b"rejected"} & set(counts)
+    store.compact(purge=True)
+    assert values(store, "transactions") == [b"committed"]
+
+
+@pytest.mark.parametrize("version", VERSIONS[1:])  # the first set is older than these features
+@every_layout
+@pytest.mark.parametrize("state", ["closed", "killed"])
+@pytest.mark.real_time
+@pytest.mark.slow
+def test_tasks_and_queues_continue(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, open_store: OpenStore, version: str, layout: str, state: str
+) -> None:
+    set_time(monkeypatch, 3)
+    store = open_store(extract(version, state, layout, tmp_path), create=False)
+    assert [one.offset for one in store.topic("merged.indexed").read(key=b"1")] == list(range(1, 30, 3))
+    assert [one.traceback for one in kafkalite.dead_letters(store, "traced.dead")] == ["Traceback: line 1"]
+    store.compact()
+    assert values(store, "joined") == values(store, "named") == [b"job"]
+    store.admin.delete_group("idle")
+    store.compact()
+    assert (values(store, "joined"), values(store, "named")) == ([], [b"job"])
+
+    app, parse = release_stores.tasks_of(store)
+    with closing(app):
+        results = {one.key: app.get_result(one.value) for one in store.topic("task.ids", key=str, value=str).read()}
+        assert app.counts() == {"READY": 5, "RUNNING": 1, "SUCCESSFUL": 1, "FAILED": 2}
+        assert results.pop("canceled").state.is_canceled
+        assert parse.using(unique="key").enqueue("0").id == results["unique"].id
+        app._schedules[0].advance(app.task_store)
+        deliver(app, results["running"], count=2)
+        app.run_due(skip_delays=True)
+        assert app.counts() == {"READY": 0, "RUNNING": 0, "SUCCESSFUL": 7, "FAILED": 3}  # with one run of cron
+        assert [errors_of(results.pop(name)) for name in ("failed", "retrying")] == [["ValueError"] * 2] * 2
+        assert [one.get(30) for one in results.values()] == [1, 2, 3, 4, 5, 6]
+
+
+def documented(start: str, pattern: str) -> list[str]:
+    """Return the matches in the table of docs/format.md that has the row `start`."""
+    (table,) = [part for part in FORMAT.read_text("utf-8").split("\n\n") if f"\n| {start}" in part]
+    return re.findall(pattern, table, re.MULTILINE)
+
+
+def kinds_in_the_code() -> Iterator[tuple[str, object]]:
+    yield from (("frame", kind) for kind in frame.KINDS)
+    yield from (("frame flag", flag) for flag in (frame.COMMIT, frame.RELOCATED))
+    yield from (("magic", magic) for magic in envelope.MAGICS)
+    yield from (("codec", codec) for codec in compression.CODEC_NAMES)
+    yield from (("attribute bit", int(bit)) for bit in documented("0 to 2", r"^\| (\d+) \|"))
+    for name in ("LOG_APPEND_TIME", "TRANSACTIONAL", "CONTROL", "DELETE_HORIZON", "NO_TIMESTAMPS", "NEXT_EPOCH"):
+        yield "attribute bit", getattr(envelope, name).bit_length() - 1
+    yield from (("marker", kind) for kind in (control.ABORT, control.COMMIT))
+    yield from (("fact", name) for name in documented('`["topic"', r'^\| `\["(\w+)"'))
+    yield from (("topic field", name) for name in ("unchosen", "grown", "added_start"))
+    yield from (("record", kind.__name__) for kind in internal_records.KINDS if kind.__name__ not in NEVER_WRITTEN)
+    yield "record", JoinedTopics.__name__
+    yield from (
+        ("transaction field", name)
+        for name in ("begins", "groups", "offsets", "is_renewed", "ended_start_timestamp_ms")
+    )
+    yield from (("delayed", kind) for kind in constants(delayed, 1))
+    yield from (("index table", table) for table in (*constants(index, 1), *ledger.TABLES))
+    yield from (("secondary index", name) for name in constants(secondary, 2) if name.startswith(index.SECONDARY))
+
+
+def constants(module: object, size: int) -> list[bytes]:
+    return [one for name, one in vars(module).items() if name.isupper() and isinstance(one, bytes) and len(one) == size]
+
+
+def kinds_in_the_journal(path: Path) -> Iterator[tuple[str, object]]:
+    block = reader.superblock((path / "superblock" if path.is_dir() else path).read_bytes()[:8192])
+    segments = list(reader.segments(path, block["id"]))
+    followed = reader.find_path({one.number: one for one in segments if one.first[0]}, block["era"])
+    assert any(one.is_linked for one in followed)
+    assert path.is_dir() or any(one.data.startswith(b"klvacant") for one in segments)
+    for one in reader.frames(followed, segments, block["seal"]):
+        yield "frame", one.kind
+        yield from (("frame flag", 1 << bit) for bit in range(8) if one.flags >> bit & 1)
+        if one.kind == frame.BATCH:
+            magic, attributes = struct.unpack_from(">16xb4xh", one.batch)
+            yield from (("magic", magic), ("codec", attributes & 7))
+            yield from (("attribute bit", bit) for bit in range(16) if attributes >> bit & 1)
+            if attributes & envelope.CONTROL:
+                marker = control.decode(envelope.parse(one.batch), one.batch[envelope.HEADER_SIZE :])
+                yield "marker", marker.type
+            for _, _, key, value, _ in reader.records(one.batch) if one.log_id <= 4 else ():
+                yield from kinds_of_record(one.log_id, key, value) if value is not None else ()
+
+
+def kinds_of_record(log_id: int, key: bytes, value: bytes) -> Iterator[tuple[str, object]]:
+    if log_id == 0:
+        yield "fact", (name := msgpack.unpackb(key)[0])
+        yield from (("topic field", field) for field in (msgpack.unpackb(value) if name == "topic" else ()))
+    elif log_id == 4:
+        yield "delayed", key[:1]
+    elif (log_id, int.from_bytes(key[:2])) == (1, JoinedTopics.KIND):
+        yield "record", JoinedTopics.__name__
+    else:
+        record = internal_records.decode(log_id, key, value)
+        yield "record", type(record).__name__
+        if isinstance(record, internal_records.TransactionLog):
+            yield from (
+                ("transaction field", name) for name in dir(record) if (getattr(record, name, None) or -1) != -1
+            )
+
+
+def kinds_in_the_index(path: Path) -> Iterator[tuple[str, object]]:
+    file = path / "index" if path.is_dir() else f"{path}-index"
+    with lmdb.open(str(file), subdir=False, readonly=True, lock=False) as environment, environment.begin() as rows:
+        for key in rows.cursor().iternext(values=False):
+            yield from (("index table", key[:1]), ("secondary index", key[:2]))
+
+
+@every_layout
+def test_the_newest_golden_store_has_every_kind_of_record(tmp_path: Path, layout: str) -> None:
+    path = extract(VERSIONS[-1], "killed", layout, tmp_path)
+    missing = set(kinds_in_the_code()) - {*kinds_in_the_journal(path), *kinds_in_the_index(path)}
+    assert not missing, "add these to tests/kit/release_stores.py, and write a new set of stores"

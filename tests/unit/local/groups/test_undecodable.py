@@ -1,0 +1,103 @@
+"""Records that cannot be decoded, without `on_error`: each raises an error, and the group continues after it."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite import Topic
+from kafkalite.errors import DeserializationError
+from tests.conftest import OpenStore
+from tests.unit.local.groups.kit import FIRST, Store, next_offset, one
+
+
+@pytest.fixture
+def store(layout: Path | str, open_store: OpenStore) -> Store:
+    """In each layout, not flushed: nothing here is about the disk."""
+    return open_store(layout, durability="none")
+
+
+@pytest.fixture
+def spoiled(store: Store) -> Topic[Any, Any]:
+    """1, bad, 3, bad; 5."""
+    raw = store.topic("t")
+    raw.append_many([b"1", b"{", b"3", b"{"])
+    raw.append(b"5")
+    return store.topic("t", value=kafkalite.JSON)
+
+
+def collected(records: Iterator[Any]) -> list[Any]:
+    """Values, and in the place of bad records their offsets as strings."""
+    found: list[Any] = []
+    while True:
+        try:
+            found.append(next(records).value)
+        except StopIteration:
+            return found
+        except DeserializationError as error:
+            found.append(f"bad {error.record and error.record.offset}")
+
+
+def test_iteration_continues_after_an_undecodable_record(store: Store, spoiled: Topic[Any, Any]) -> None:
+    with store.consumer_group("g", spoiled) as group:
+        assert collected(group.records(until="end")) == [1, "bad 1", 3, "bad 3", 5]
+    assert next_offset(store) == 5
+
+
+def test_new_loop_continues_after_the_record_that_raised(store: Store, spoiled: Topic[Any, Any]) -> None:
+    with store.consumer_group("g", spoiled) as group:
+        found: list[Any] = []
+        for position in (1, 3):
+            with pytest.raises(DeserializationError, match=r"the next record.*on_error='skip', or dead_letter=TOPIC"):
+                found.extend(record.value for record in group.records(until="end"))
+            assert group.position() == {FIRST: position}
+        assert [record.value for record in group.records(until="end")] == [5]
+        assert found == [1, 3]
+        group.seek(FIRST, 1)
+        with pytest.raises(DeserializationError):
+            one(group)
+
+
+def test_leaving_right_at_the_raised_record_repeats_it(store: Store, spoiled: Topic[Any, Any]) -> None:
+    for _ in range(2):
+        with pytest.raises(DeserializationError), store.consumer_group("g", spoiled) as group:
+            list(group)
+        assert next_offset(store) == 1
+    with store.consumer_group("g", spoiled) as group:
+        with pytest.raises(DeserializationError):
+            one(group)
+        group.commit()
+        assert group.committed() == {FIRST: 2}
+        assert one(group).value == 3
+
+
+def test_max_records_and_batches_survive_raising(store: Store, spoiled: Topic[Any, Any]) -> None:
+    with store.consumer_group("g", spoiled) as group:
+        assert collected(group.records(until="end", max_records=4)) == [1, "bad 1", 3, "bad 3"]
+        assert one(group).value == 5
+    with store.consumer_group("other", spoiled) as group:
+        batches = group.batches(until="end")
+        assert next(batches).values == [1]
+        with pytest.raises(DeserializationError):
+            next(batches)
+        assert next(batches).values == [3]
+
+
+def test_partial_poll_loses_no_record_after_a_bad_one(store: Store) -> None:
+    store.topic("t").append_many([b"0", b"{", b"2", b"3", b"4"])
+    with store.consumer_group("g", store.topic("t", value=kafkalite.JSON), on_error="skip") as group:
+        found = [[record.value for record in group.poll(timeout=0, max_records=3)] for _ in range(3)]
+    assert found == [[0], [2, 3, 4], []]
+
+
+def test_poll_raises_the_bad_record_in_its_place(store: Store, spoiled: Topic[Any, Any]) -> None:
+    with store.consumer_group("g", spoiled) as group:
+        found: list[Any] = []
+        for _ in range(6):
+            try:
+                found.append([record.value for record in group.poll(timeout=0)])
+            except DeserializationError as error:
+                found.append(error.record and error.record.offset)
+        assert found == [[1], 1, [3], 3, [5], []]

@@ -1,0 +1,187 @@
+"""Runs of small batches: the same records as batch by batch, in fewer calls, and no more than a reader asks for."""
+
+import asyncio
+import random
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite import Store, aio
+from kafkalite.api.store import engine_of
+from kafkalite.errors import CorruptRecordError, DeserializationError
+from kafkalite.formats.records import batch, compression, control, envelope, native, runs
+from kafkalite.formats.records.envelope import LOG_APPEND_TIME, NO_TIMESTAMPS
+from kafkalite.local.read.log_reader import LogReader
+from tests.kit import v2_batches
+from tests.kit.cost import cost_of
+from tests.unit.local.read.test_log_reader_isolation import Wire, put
+from tests.unit.storage.kit import LOG, flip, frames_of
+
+pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
+
+Row = tuple[int, int, bytes | None, bytes | None, Any]
+"""A record's offset, timestamp, key, value and headers."""
+
+
+@pytest.fixture
+def store(open_store: Callable[..., Store], path: Path) -> Store:
+    return open_store(path, durability="none")
+
+
+def singles(store: Store, count: int, name: str = "t", **settings: Any) -> kafkalite.Topic[Any, Any]:
+    topic = store.topic(name, **settings)
+    for number in range(count):
+        topic.append(b"%d" % number, key=b"k%d" % number)
+    return topic
+
+
+def mixed_log(store: Store, chance: random.Random) -> tuple[list[Row], set[int]]:
+    """Append batches of all kinds to "t". Return the committed records, and the offsets of the aborted ones."""
+    store.topic("t", retention_ms=-1)
+    other, engine = store.topic("other"), engine_of(store)
+    model, aborted, end, wire = list[Row](), set[int](), 0, Wire(engine, native.encode, 7)
+    for _ in range(150):
+        if chance.random() < 0.1:
+            other.append(bytes(chance.choice((10, 40_000))))
+        if chance.random() < 0.05:
+            wire.send(b"in a transaction")
+            wire.end(outcome := chance.choice((control.COMMIT, control.ABORT)))
+            if outcome == control.COMMIT:
+                model.append((end, 1_000, None, b"in a transaction", ()))
+            else:
+                aborted.add(end)
+            end += 2
+            continue
+        count = chance.choice((1, 1, 1, 3, 12))
+        deltas = sorted(chance.sample(range(count + 2), count)) if chance.random() < 0.1 else list(range(count))
+        attributes = chance.choice((0,) * 20 + (LOG_APPEND_TIME, NO_TIMESTAMPS, NO_TIMESTAMPS))
+        stamps = [-1 if attributes == NO_TIMESTAMPS else chance.randrange(10**6) for _ in deltas]
+        keys = [chance.choice((None, b"", b"key")) for _ in deltas]
+        values = [chance.choice((None, b"", b"%d" % (end + one), b"%d" % end * 100)) for one in deltas]
+        headers: list[Any] = [chance.choice(((), (), (("h", None), ("i", b"1")))) for _ in deltas]
+        sealed = (v2_batches.encode if chance.random() < 0.1 else native.encode)(
+            values,
+            keys=None if keys == [None] * count else keys,
+            base_timestamp=stamps[0],
+            timestamp_deltas=[stamp - stamps[0] for stamp in stamps],
+            headers=[one or None for one in headers] if any(headers) else None,
+            offset_deltas=None if deltas == list(range(count)) else deltas,
+            codec=chance.choice((compression.NONE, compression.ZSTD)),
+            attributes=attributes,
+        )
+        put(engine, sealed)
+        stamps = [max(stamps)] * count if attributes == LOG_APPEND_TIME else stamps
+        model += zip([end + one for one in deltas], stamps, keys, values, headers, strict=True)
+        end += deltas[-1] + 1
+    return model, aborted
+
+
+def rows_of(records: Iterable[kafkalite.Record[Any, Any]]) -> list[Any]:
+    return [record[2:] for record in records]
+
+
+def test_readers_and_groups_get_the_records_of_a_mixed_log(store: Store, seed: int) -> None:
+    chance = random.Random(seed)
+    model, _ = mixed_log(store, chance)
+    topic = store.topic("t")
+    assert rows_of(topic.read()) == model
+    assert len(list(topic.batches())) < 90
+    for _ in range(10):
+        start, end = sorted(chance.sample(range(model[-1][0]), 2))
+        assert rows_of(topic.read(start=start, until=end)) == [row for row in model if start <= row[0] < end]
+    with store.consumer_group("g", topic) as group:
+        found = []
+        while polled := group.poll(0, max_records=(limit := chance.choice((1, 2, 7, 100)))):
+            assert len(polled) <= limit
+            found += rows_of(polled)
+    assert found == model
+
+
+@pytest.mark.parametrize(
+    ("leader_epoch", "attributes", "payload"),
+    [(1, 0, b"\x95\x91\xc0\xc0\xc0\xc0\xc0"), (0, NO_TIMESTAMPS, b"\x95\x91\xc0\xc0\xc0\xc0\xc0"), (0, 0, b"\x95\x91")],
+    ids=["another epoch", "no timestamps", "malformed"],
+)
+def test_a_run_ends_before_a_batch_that_differs(leader_epoch: int, attributes: int, payload: bytes) -> None:
+    plain = [envelope.to_bytes(native.encode([b"v"], base_timestamp=5), offset) for offset in (0, 1, 3)]
+    odd = envelope.to_bytes(envelope.seal(payload, 1, 5, 5, attributes), 2, leader_epoch)
+    header, columns, added = runs.extend(*batch.decode(plain[0]), map(memoryview, (plain[1], odd, plain[2])))
+    assert (header.last_offset, list(columns.offsets), added) == (1, [0, 1], 1)
+
+
+def test_a_run_is_limited_in_records_and_in_uncompressed_bytes(store: Store) -> None:
+    assert list(map(len, singles(store, 600).batches())) == [500, 100]
+    topic = store.topic("z", compression_type="zstd")
+    for _ in range(10):
+        topic.append(bytes(100_000))
+    assert list(map(len, topic.batches())) == [4, 4, 2]
+
+
+def test_damage_in_a_run_costs_only_its_batch(store: Store, path: Path) -> None:
+    records = singles(store, 9).read()
+    damaged = frames_of(path, LOG)[4].position + 105
+    flip(path, damaged)
+    assert [next(records).offset for _ in range(4)] == [0, 1, 2, 3]
+    with pytest.raises(CorruptRecordError, match="offsets 4 to 4"):
+        next(records)
+    assert [record.offset for record in records] == [5, 6, 7, 8]
+    flip(path, damaged)
+
+
+def test_a_batch_that_has_moved_ends_a_run_and_is_looked_up_again(store: Store) -> None:
+    reader = LogReader(engine_of(store), singles(store, 6)._state, 0, 0)
+    assert reader.has_next()
+    reader._rows[2] = reader._rows[2]._replace(position=reader._rows[2].position + 8)
+    assert [list(run.columns.offsets) for run in iter(reader.next_run, None)] == [[0, 1, 2], [3, 4, 5]]
+
+
+def test_a_run_of_a_group_stops_at_the_end_that_was_taken_at_the_call(store: Store) -> None:
+    topic = singles(store, 3)
+    with store.consumer_group("g", topic) as group:
+        batches = group.batches(until="end")
+        topic.append(b"late")
+        assert [list(one.offsets) for one in batches] == [[0, 1, 2]]
+
+
+@pytest.mark.real_time
+def test_an_undecodable_record_in_a_run_costs_only_itself_with_asyncio(store: Store, path: Path) -> None:
+    for value in (b"a", b"b", b"\xff", b"c"):
+        store.topic("t").append(value)
+
+    async def read() -> None:
+        async with aio.connect(path) as same:
+            batches = (await same.topic("t", value=str)).batches()
+            assert list((await anext(batches)).values) == ["a", "b"]
+            with pytest.raises(DeserializationError, match="offset 2"):
+                await anext(batches)
+            assert [list(one.values) async for one in batches] == [["c"]]
+
+    asyncio.run(read())
+
+
+def test_a_record_of_a_run_costs_a_few_calls(store: Store) -> None:
+    topic = singles(store, 400)
+    with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
+        for read in (
+            lambda: list(topic.read()),
+            lambda: list(group.records(until="end")),
+            lambda: jobs.poll(max_records=400),
+        ):
+            assert cost_of(read).calls < 400 * 9
+
+
+def test_a_reader_of_one_record_decodes_one_batch(store: Store) -> None:
+    topic = singles(store, 50)
+    with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
+        for read in (
+            lambda: list(topic.read(start=3, until=4)),
+            lambda: group.poll(max_records=1),
+            lambda: list(group.records(until="end", max_records=1)),
+            lambda: jobs.poll(max_records=1),
+        ):
+            functions = cost_of(read).by_function
+            assert native.unpack.__code__ in functions
+            assert runs.extend.__code__ not in functions

@@ -1,0 +1,101 @@
+"""Fetch: embedded and wire batches, long polls, and what cannot be fetched."""
+
+import pytest
+
+import kafkalite
+from kafkalite.formats.records import batch
+from kafkalite.network.protocol.apis.fetch import FETCH, FetchPartition, FetchTopic
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from tests.kit.manual_clock import until
+from tests.kit.wire_client import WireClient
+from tests.unit.network.server.kit import BY_NAME, fetch, fetch_request, produce, sent
+
+
+def until_a_fetch_waits(server: kafkalite.Server) -> None:
+    watch = server._broker.watch
+    assert watch is not None
+    until(lambda: watch._asleep, "a fetch waits")
+
+
+def test_a_client_reads_what_clients_and_embedded_producers_append(client: WireClient, store: kafkalite.Store) -> None:
+    store.topic("orders").append(b"embedded", key=b"k")
+    wire = sent(b"one", b"two")
+    produce(client, "orders", wire)
+    found = fetch(client, "orders", 0)
+    assert (found.high_watermark, found.last_stable_offset, found.log_start_offset) == (3, 3, 0)
+    raw = b"".join(found.records or ())
+    assert raw.endswith(wire[21:])  # stored and sent as it came, but for its place
+    first = len(raw) - len(wire)
+    assert batch.decode(raw[:first])[1].values == [b"embedded"]
+
+
+def test_a_fetch_waits_for_an_append(client: WireClient, server: kafkalite.Server, store: kafkalite.Store) -> None:
+    topic = store.topic("orders")
+    client.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000), BY_NAME)
+    until_a_fetch_waits(server)
+    topic.append(b"late")
+    found = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
+    assert batch.decode(b"".join(found.records))[1].values == [b"late"]
+
+
+def test_a_fetch_waits_for_min_bytes(client: WireClient, server: kafkalite.Server, store: kafkalite.Store) -> None:
+    topic = store.topic("orders")
+    topic.append(b"small")
+    client.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000, min_bytes=5000), BY_NAME)
+    until_a_fetch_waits(server)
+    topic.append(b"x" * 5000)
+    found = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
+    assert found.high_watermark == 2
+
+
+def test_a_fetch_returns_after_max_wait_ms(client: WireClient, store: kafkalite.Store) -> None:
+    store.topic("orders")
+    found = fetch(client, "orders", 0, max_wait_ms=10)
+    assert (found.error_code, b"".join(found.records or ())) == (0, b"")
+
+
+def test_a_fetch_ends_when_its_topic_is_deleted(
+    client: WireClient, server: kafkalite.Server, store: kafkalite.Store
+) -> None:
+    store.topic("orders")
+    client.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000), BY_NAME)
+    until_a_fetch_waits(server)
+    store.delete_topic("orders")
+    assert client.receive(FETCH, BY_NAME).responses[0].partitions[0].error_code == 3
+
+
+@pytest.mark.parametrize(
+    ("topic", "offset", "epoch", "code"),
+    [
+        pytest.param("orders", 5, -1, 1, id="behind_the_end"),
+        pytest.param("missing", 0, -1, 3, id="no_topic"),
+        pytest.param("orders", 0, 99, 75, id="unknown_epoch"),
+    ],
+)
+def test_an_error_ends_the_wait(
+    client: WireClient, store: kafkalite.Store, topic: str, offset: int, epoch: int, code: int
+) -> None:
+    store.topic("orders")
+    wanted = FetchPartition(partition=0, fetch_offset=offset, current_leader_epoch=epoch, partition_max_bytes=1)
+    topics = [FetchTopic(topic=topic, partitions=[wanted])]
+    assert fetch(client, topic, offset, max_wait_ms=60_000, topics=topics).error_code == code
+
+
+def test_sessions_are_declined(client: WireClient, store: kafkalite.Store) -> None:
+    store.topic("orders")
+    begun = client.call(FETCH, fetch_request("orders", 0, session_epoch=0), BY_NAME)
+    assert (begun.error_code, begun.session_id, len(begun.responses)) == (0, 0, 1)
+    assert client.call(FETCH, fetch_request("orders", 0, session_id=7, session_epoch=1), BY_NAME).error_code == 70
+
+
+def test_a_topic_can_be_named_by_its_id(client: WireClient, store: kafkalite.Store) -> None:
+    store.topic("orders").append(b"one")
+    (described,) = client.call(METADATA, MetadataRequest(topics=None)).topics
+    wanted = [FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1)]
+    topics = [
+        FetchTopic(topic_id=described.topic_id, partitions=wanted),
+        FetchTopic(topic_id=b"x" * 16, partitions=wanted),
+    ]
+    found = client.call(FETCH, fetch_request("", 0, topics=topics)).responses
+    assert [one.topic_id for one in found] == [described.topic_id, b"x" * 16]
+    assert [one.partitions[0].error_code for one in found] == [0, 100]

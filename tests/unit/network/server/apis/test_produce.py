@@ -1,0 +1,75 @@
+"""Produce: what a client appends is there for everybody, and what is refused says why."""
+
+import pytest
+
+import kafkalite
+from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
+from tests.kit.wire_client import WireClient
+from tests.unit.network.server.kit import BY_NAME, produce, produce_request, sent
+
+
+def test_embedded_readers_see_what_clients_append(client: WireClient, store: kafkalite.Store) -> None:
+    topic = store.topic("orders")
+    topic.append(b"embedded")
+    outcome = produce(client, "orders", sent(b"one", b"two"))
+    assert (outcome.error_code, outcome.base_offset) == (0, 1)
+    assert [record.value for record in topic.read()] == [b"embedded", b"one", b"two"]
+
+
+def test_a_topic_can_be_named_by_its_id(client: WireClient, store: kafkalite.Store) -> None:
+    store.topic("orders")
+    (found,) = client.call(METADATA, MetadataRequest(topics=None)).topics
+    data = [PartitionProduceData(index=0, records=sent(b"one"))]
+    for topic_id, code in ((found.topic_id, 0), (b"x" * 16, 100)):
+        request = ProduceRequest(
+            acks=1, timeout_ms=1000, topic_data=[TopicProduceData(topic_id=topic_id, partition_data=data)]
+        )
+        (topic,) = client.call(PRODUCE, request).responses
+        assert (topic.topic_id, topic.partition_responses[0].error_code) == (topic_id, code)
+    assert store.topic("orders").end_offsets() == {0: 1}
+
+
+def test_each_partition_has_its_own_outcome(client: WireClient, store: kafkalite.Store) -> None:
+    store.topic("orders", partitions=2)
+    damaged = sent(b"one")[:-1] + b"!"
+    request = produce_request("orders", damaged, sent(b"two"), sent(b"three"))
+    (topic,) = client.call(PRODUCE, request, BY_NAME).responses
+    assert [one.error_code for one in topic.partition_responses] == [2, 0, 3]
+    assert "checksum" in topic.partition_responses[0].error_message
+    assert store.topic("orders").end_offsets() == {0: 0, 1: 1}
+
+
+@pytest.mark.parametrize(
+    ("version", "acks", "code"),
+    [pytest.param(2, 1, 43, id="old_record_format"), pytest.param(BY_NAME, 2, 21, id="acks")],
+)
+def test_a_request_that_cannot_be_served_is_refused(
+    client: WireClient, store: kafkalite.Store, version: int, acks: int, code: int
+) -> None:
+    store.topic("orders")
+    (topic,) = client.call(PRODUCE, produce_request("orders", sent(b"one"), acks=acks), version).responses
+    assert topic.partition_responses[0].error_code == code
+    assert store.topic("orders").end_offsets() == {0: 0}
+
+
+def test_without_acks_there_is_no_answer(client: WireClient, store: kafkalite.Store) -> None:
+    topic = store.topic("orders")
+    client.send(PRODUCE, produce_request("orders", sent(b"one"), acks=0), BY_NAME)
+    assert produce(client, "orders", sent(b"two")).base_offset == 1
+    assert [record.value for record in topic.read()] == [b"one", b"two"]
+
+
+def test_without_acks_an_error_ends_the_connection(client: WireClient) -> None:
+    client.send(PRODUCE, produce_request("missing", sent(b"one"), acks=0), BY_NAME)
+    with pytest.raises(ConnectionResetError):
+        client.receive_frame()
+
+
+def test_what_was_sent_before_the_connection_ended_is_appended(client: WireClient, store: kafkalite.Store) -> None:
+    topic = store.topic("orders")
+    for value in (b"one", b"two", b"three"):
+        client.send(PRODUCE, produce_request("orders", sent(value), acks=0), BY_NAME)
+    client.socket.close()
+    found = topic.read(until=None)
+    assert [next(found).value for _ in range(3)] == [b"one", b"two", b"three"]

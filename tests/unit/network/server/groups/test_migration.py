@@ -1,0 +1,211 @@
+"""A classic group and embedded members, across restarts of the server. The differential suite has Kafka's cases."""
+
+import itertools
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.api.store import engine_of
+from kafkalite.errors import ConfigError, GroupNotEmptyError
+from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
+from kafkalite.local.groups.group_log import Committed
+from kafkalite.model import TopicPartition
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.error_code import RefusalError
+from kafkalite.network.server.groups.classic_events import (
+    AssignmentProtocol,
+    ClassicHeartbeat,
+    ClassicJoin,
+    ClassicSync,
+)
+from kafkalite.network.server.groups.classic_groups import ClassicGroups, new_member_id
+from kafkalite.network.server.groups.consumer_groups import ConsumerGroups
+from kafkalite.network.server.groups.coordinator import GroupsByProtocol
+from kafkalite.network.server.groups.migration import Migration
+from tests.kit.manual_clock import ManualClock
+from tests.unit.local.groups.kit import filled
+from tests.unit.network.server.groups.test_classic_groups import serving
+
+SESSION_MS = 10_000
+TOPIC = b"\0\0\0\1\0\1t"
+NULL = b"\xff" * 4
+numbers = itertools.count(1)
+
+
+def listed(partitions: set[int]) -> bytes:
+    return TOPIC + b"".join(one.to_bytes(4) for one in (len(partitions), *sorted(partitions)))
+
+
+class Server:
+    """The groups of a server."""
+
+    def __init__(self, store: kafkalite.Store) -> None:
+        self._engine = engine_of(store)
+        self.start()
+
+    def start(self) -> None:
+        self.groups = GroupsByProtocol(ClassicGroups(self._engine), ConsumerGroups(self._engine, 45_000))
+        self.migration = Migration(self._engine, *self.groups)
+        self.migration.resume()
+
+    def restart(self) -> None:
+        self.groups.consumer.close()
+        self.start()
+
+    def ask(self, event: Any) -> Any:
+        return {one.request: one for one in self.migration.step("g", event)}.get(event.request)
+
+
+class Member:
+    """A cooperative member with the classic protocol. As the leader, it assigns itself `leads_with`."""
+
+    def __init__(self, server: Server, user_data: bytes = NULL) -> None:
+        self._server, self._user_data = server, user_data
+        self.member_id, self.generation = "", -1
+        self.partitions: set[int] = set()
+        self.leads_with = {0, 1}
+        self.rejoin()
+
+    def rejoin(self) -> None:
+        protocols = (AssignmentProtocol("sticky", b"\0\1" + TOPIC + NULL + listed(self.partitions)),)
+        event = ClassicJoin(
+            next(numbers), self.member_id, new_member_id("c"), "consumer", protocols, SESSION_MS, must_know_id=False
+        )
+        joined = self._server.ask(event)
+        self.member_id, self.generation = joined.member_id, joined.generation
+        assignments = {self.member_id: b"\0\1" + listed(self.leads_with) + self._user_data} if joined.members else {}
+        synced = self._server.ask(ClassicSync(next(numbers), self.member_id, self.generation, assignments))
+        self.partitions = {*ConsumerProtocolAssignment.read(synced.assignment).partitions.get("t", ())}
+
+    def beat(self) -> int:
+        try:
+            return int(self._server.ask(ClassicHeartbeat(next(numbers), self.member_id, self.generation)).code)
+        except RefusalError as error:
+            return error.kafka_code
+
+    def commit(self, partition: int, offset: int) -> ErrorCode:
+        groups, sender = self._server.groups, (self.member_id, self.generation)
+        groups.check_commit("g", *sender, is_old=True)
+        offsets = {TopicPartition("t", partition): Committed(offset)}
+        (code,) = groups.of("g", self.member_id).commit("g", offsets, *sender).values()
+        return code
+
+
+@pytest.fixture
+def clock() -> Iterator[ManualClock]:
+    manual = ManualClock()
+    with manual.installed():
+        yield manual
+
+
+@pytest.fixture
+def store(clock: ManualClock, open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> kafkalite.Store:
+    found = open_store(tmp_path / "s.klite")
+    filled(found, 3, partitions=2)
+    return found
+
+
+@pytest.fixture
+def server(store: kafkalite.Store) -> Iterator[Server]:
+    with serving(store):
+        found = Server(store)
+        yield found
+        found.groups.consumer.close()
+
+
+def read(group: kafkalite.ConsumerGroup[Any, Any]) -> list[tuple[int, int]]:
+    return sorted((one.partition, one.offset) for one in group.records(until="end"))
+
+
+def test_an_embedded_member_gets_only_what_a_classic_member_has_released(
+    store: kafkalite.Store, server: Server
+) -> None:
+    classic = Member(server)
+    with store.consumer_group("g", ["t"]) as group:
+        assert (group.poll(timeout=2), group.assignment) == ([], [])
+        assert classic.commit(1, 1) is ErrorCode.NONE, "the server has not noticed the new member"
+        assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
+        classic.rejoin()
+        assert (classic.partitions, group.poll(timeout=0)) == ({0}, [])
+        assert classic.commit(1, 2) is ErrorCode.NONE
+        classic.rejoin()
+        assert (classic.beat(), read(group)) == (ErrorCode.NONE, [(1, 2)])
+        assert classic.commit(1, 0) is ErrorCode.ILLEGAL_GENERATION
+    assert (classic.beat(), store.admin.groups()[0].type) == (ErrorCode.REBALANCE_IN_PROGRESS, "Classic")
+    server.restart()
+    assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS, "otherwise the other partition would stay unread"
+    classic.rejoin()
+    assert (classic.beat(), classic.partitions) == (ErrorCode.NONE, {0, 1})
+
+
+def test_a_partition_that_is_being_revoked_keeps_its_owner_in_an_upgrade(
+    store: kafkalite.Store, server: Server
+) -> None:
+    classic = Member(server)
+    classic.leads_with = {0}
+    classic.rejoin()
+    with store.consumer_group("g", ["t"]) as group:
+        classic.beat()
+        assert group.poll(timeout=2) == []
+        assert classic.commit(1, 2) is ErrorCode.NONE
+        classic.rejoin()
+        assert read(group) == [(1, 2)]
+
+
+def test_a_classic_member_that_has_died_does_not_block_an_embedded_one(
+    store: kafkalite.Store, server: Server, clock: ManualClock
+) -> None:
+    classic = Member(server)
+    with store.consumer_group("g", ["t"]) as group:
+        clock.advance(SESSION_MS / 1000 + 1)
+        server.migration.tick()
+        server.groups.consumer.tick(may_be_late=False)
+        assert len(read(group)) == 6
+        assert (classic.beat(), classic.commit(0, 0)) == (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID)
+
+
+def test_an_embedded_member_that_leaves_unnoticed_changes_nothing(store: kafkalite.Store, server: Server) -> None:
+    classic = Member(server)
+    for _ in range(2):
+        with store.consumer_group("g", ["t"]) as group:
+            assert group.poll(timeout=0) == []
+    with pytest.raises(GroupNotEmptyError):
+        store.admin.delete_group("g")
+    assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
+    classic.rejoin()
+    assert (classic.partitions, store.admin.groups()[0].type) == ({0, 1}, "Classic")
+
+
+def test_a_classic_member_of_a_consumer_group_outlasts_the_server(store: kafkalite.Store, server: Server) -> None:
+    with store.consumer_group("g", ["t"]) as group:
+        classic = Member(server)
+        group.poll(timeout=0)
+        classic.rejoin()
+        (partition,) = classic.partitions
+        server.restart()
+        assert (classic.commit(partition, 1), classic.beat()) == (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS)
+        classic.rejoin()
+        assert (classic.partitions, classic.beat()) == ({partition}, ErrorCode.NONE)
+
+
+def test_classic_members_that_were_replaced_without_a_server_block_no_member(store: kafkalite.Store) -> None:
+    with serving(store):
+        server = Server(store)
+        classic = Member(server)
+    with store.consumer_group("g", ["t"]) as group:
+        group.poll(timeout=0)
+    with serving(store):
+        server.restart()
+        server.migration.tick()
+        with store.consumer_group("g", ["t"]) as group:
+            assert (len(group.assignment), classic.beat()) == (2, ErrorCode.UNKNOWN_MEMBER_ID)
+
+
+def test_an_assignor_with_data_of_its_own_keeps_its_group(store: kafkalite.Store, server: Server) -> None:
+    classic = Member(server, user_data=b"\0\0\0\1x")
+    with pytest.raises(ConfigError, match="assignor 'sticky' sends them data"), store.consumer_group("g", ["t"]):
+        pass
+    assert classic.beat() == ErrorCode.NONE

@@ -1,0 +1,227 @@
+"""Every API that is served checks its permissions. Each request is made from its table, so a new API is tested too."""
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgpack
+import pytest
+
+import kafkalite
+from kafkalite import Acl
+from kafkalite.api.store import engine_of
+from kafkalite.common.acls import CLUSTER
+from kafkalite.formats.codec.fields import MISSING, NO_UUID, Array, FieldSpec, Fixed, Struct, Text, fields_of
+from kafkalite.model import ResourceType
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis import APIS
+from kafkalite.network.protocol.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN
+from kafkalite.network.protocol.apis.add_partitions_to_txn import ADD_PARTITIONS_TO_TXN
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.apis.commit import COMMIT
+from kafkalite.network.protocol.apis.consumer_group_describe import (
+    CONSUMER_GROUP_DESCRIBE,
+    ConsumerGroupDescribeRequest,
+)
+from kafkalite.network.protocol.apis.delete_topics import DELETE_TOPICS, DeleteTopicsRequest, DeleteTopicState
+from kafkalite.network.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
+from kafkalite.network.protocol.apis.describe_share_group_offsets import (
+    DESCRIBE_SHARE_GROUP_OFFSETS,
+    DescribeShareGroupOffsetsRequest,
+    RequestGroup,
+)
+from kafkalite.network.protocol.apis.list_groups import LIST_GROUPS
+from kafkalite.network.protocol.apis.list_transactions import LIST_TRANSACTIONS
+from kafkalite.network.protocol.apis.offset_commit import OFFSET_COMMIT
+from kafkalite.network.protocol.apis.offset_fetch import OFFSET_FETCH
+from kafkalite.network.protocol.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
+from kafkalite.network.protocol.apis.txn_offset_commit import TXN_OFFSET_COMMIT
+from kafkalite.network.protocol.error_codes import ErrorCode
+from kafkalite.network.server.apis import ENDPOINTS
+from kafkalite.network.server.security.permissions import AUTHORIZATION_ERRORS
+from tests.kit.wire_client import WireClient
+from tests.unit.network.server.kit import sent
+
+pytestmark = pytest.mark.slow
+
+UNSUPPORTED: Final = (ErrorCode.UNSUPPORTED_VERSION, ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT)
+LEAVES_OUT: Final = {LIST_GROUPS.key, LIST_TRANSACTIONS.key}
+"""These leave out what a client may not see, which is no error."""
+VALUES: Final = {
+    "name": "t", "topic": "t", "topic_name": "t", "resource_name": "t", "group_id": "g", "groups": "g",
+    "groups_names": "g", "transactional_id": "x", "v3_and_below_transactional_id": "x", "transactional_ids": "x",
+    "key": "g", "coordinator_keys": "g", "protocol_type": "consumer", "principal": "User:bob", "host": "*",
+    "records": sent(b"1"), "acks": -1, "session_timeout_ms": 10_000, "transaction_timeout_ms": 10_000,
+    "resource_type": 2, "operation": 3, "permission_type": 3, "resource_type_filter": 2, "config_operation": 1,
+    "subscribed_topic_names": "t", "method": "Topics.get", "arguments": msgpack.packb({"name": "t"}),
+    "entity_type": "user", "resource_types": 2,
+    "count": 2, "num_partitions": 1, "replication_factor": 1, "partition_max_bytes": 1000,
+}  # fmt: skip
+"""What a request says in the fields of these names."""
+
+LISTS: Final = ("coordinator_keys", "subscribed_topic_names", "resource_types")
+"""Fields with a default that say something nevertheless."""
+
+
+@pytest.fixture
+def client(store: kafkalite.Store) -> Iterator[WireClient]:
+    store.topic("t")
+    with kafkalite.serve(store, port=0) as server, WireClient(server.host, server.port) as connected:
+        yield connected
+
+
+def request_of(kind: type[Struct], version: int, topic_id: bytes) -> Struct:
+    """A request about the topic `t`, the group `g` and the transactional id `x`."""
+    return kind(
+        **{one.name: value_of(one, one.type, version, topic_id) for one in fields_of(kind) if version in one.versions}
+    )
+
+
+def value_of(field: FieldSpec, kind: Any, version: int, topic_id: bytes) -> Any:
+    if isinstance(kind, Array):
+        item = value_of(field, kind.item, version, topic_id)
+        return None if item is None else [item]
+    if isinstance(kind, type) and issubclass(kind, Struct):
+        return None if version in field.nullable and field.default is None else request_of(kind, version, topic_id)
+    if field.name == "topic_id":
+        return topic_id
+    if field.name in VALUES and (field.default in (MISSING, "") or field.name in LISTS):
+        return VALUES[field.name]
+    if field.default not in (MISSING, ()):
+        return field.default
+    if kind == Fixed("16s"):
+        return NO_UUID
+    return "" if isinstance(kind, Text) else 0 if isinstance(kind, Fixed) else b""
+
+
+def codes(message: Any) -> set[int]:
+    """All error codes in a response."""
+    if isinstance(message, (list, tuple)):
+        return {code for one in message for code in codes(one)}
+    if not isinstance(message, Struct):
+        return set()
+    fields = {one.name: getattr(message, one.name) for one in fields_of(type(message))}
+    own = {
+        value for name, value in fields.items() if name.endswith("error_code") and not name.startswith("topic_config")
+    }
+    return own | {code for value in fields.values() for code in codes(value)}
+
+
+def granted(operation: Any, kind: ResourceType) -> Acl:
+    return Acl("User:ANONYMOUS", operation, kind, CLUSTER if kind == "CLUSTER" else "*")
+
+
+@pytest.mark.parametrize(
+    "key",
+    [key for key in sorted(ENDPOINTS) if ENDPOINTS[key].permissions],
+    ids=lambda key: str(APIS[key].request.__name__),
+)
+def test_a_request_is_refused_exactly_when_it_lacks_its_permissions(
+    store: kafkalite.Store, client: WireClient, key: int
+) -> None:
+    api, refusals = APIS[key], set(AUTHORIZATION_ERRORS.values())
+    version = api.last
+    request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
+    store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
+    found = codes(client.call(api, request, version))
+    assert found & refusals or key in LEAVES_OUT
+    assert found <= refusals | {0}
+    store.admin.add_acls(*(granted(operation, kind) for kind, operation in ENDPOINTS[key].permissions.items()))
+    if api is COMMIT:  # for its expectation and its offset
+        store.admin.add_acls(granted("READ", "TOPIC"))
+    assert not codes(client.call(api, request, version)) & refusals
+    store.admin.clear_acls()
+    assert not codes(client.call(api, request, version)) & refusals
+
+
+def test_every_advertised_version_is_served(store: kafkalite.Store) -> None:
+    """No version is refused as such. The differential suite compares their responses with Kafka's."""
+    topic_id, refusals = store.topic("t")._state.topic_id, {*AUTHORIZATION_ERRORS.values(), *UNSUPPORTED}
+    refused = []
+    with kafkalite.serve(store, port=0) as server, WireClient(server.host, server.port) as first:
+        for row in first.call(API_VERSIONS, ApiVersionsRequest(), 0).api_keys:
+            api = APIS[row.api_key]
+            for version in range(row.min_version, row.max_version + 1):
+                with WireClient(server.host, server.port) as client:
+                    request = request_of(api.request, version, topic_id)
+                    if hasattr(request, "group_id"):  # a new member would wait for the previous one
+                        request.group_id = f"g{api.key}-{version}"
+                    if codes(client.call(api, request, version)) & refusals:
+                        refused.append((api.request.__name__, version))
+    assert refused == [("ProduceRequest", version) for version in range(3)]  # as by Kafka; see `api_versions`
+
+
+@pytest.mark.parametrize(
+    "api",
+    [OFFSET_COMMIT, OFFSET_FETCH, ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, TXN_OFFSET_COMMIT],
+    ids=lambda api: str(api.request.__name__),
+)
+def test_a_request_about_several_resources_needs_all_its_permissions(
+    store: kafkalite.Store, client: WireClient, api: Api
+) -> None:
+    version = api.last
+    request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
+    rights = [granted(operation, kind) for kind, operation in ENDPOINTS[api.key].permissions.items()]
+    for missing in rights:
+        store.admin.add_acls(*(one for one in rights if one != missing))
+        assert AUTHORIZATION_ERRORS[missing.resource_type] in codes(client.call(api, request, version))
+        store.admin.delete_acls(*store.admin.acls())
+
+
+def test_no_response_depends_on_resources_that_the_client_may_not_see(
+    store: kafkalite.Store, client: WireClient
+) -> None:
+    """Every API, in its first and last version, before and after its topic, group, id and user exist."""
+    store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
+    store.delete_topic("t")
+
+    def responses() -> dict[str, Any]:
+        found = {}
+        for api in (APIS[key] for key in sorted(ENDPOINTS) if ENDPOINTS[key].permissions):
+            for version in {api.first, min(api.last, api.last)}:
+                request = request_of(api.request, version, NO_UUID)
+                found[f"{api.request.__name__} {version}"] = client.call(api, request, version)
+        return found
+
+    before = responses()
+    store.topic("t").append(b"1")
+    with store.consumer_group("g", ["t"]) as member, store.producer(transactional_id="x"):
+        member.poll(timeout=0)
+        assert responses() == before
+
+
+def test_a_group_does_not_reveal_its_topics(store: kafkalite.Store, client: WireClient) -> None:
+    topic_id = store.topic("secret")._state.topic_id
+    store.topic("secret").append(b"1")
+    store.topic("secret-to-go")
+    store.admin.add_acls(granted("ALL", "GROUP"), Acl("User:ANONYMOUS", "ALL", "TOPIC", "t"))
+    with (
+        store.consumer_group("g", ["secret"]) as member,
+        store.consumer_group("waiting", [re.compile("t"), "secret-to-go"]),
+        store.share_group("s", ["secret"]) as worker,
+    ):
+        store.delete_topic("secret-to-go")
+        for one in (member, worker):
+            one.poll(timeout=0)
+        groups = ["g", "waiting", "s"]
+        for api, request in [
+            (DESCRIBE_GROUPS, DescribeGroupsRequest(groups=groups)),
+            (CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest(group_ids=groups)),
+            (SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest(group_ids=groups)),
+            (
+                DESCRIBE_SHARE_GROUP_OFFSETS,
+                DescribeShareGroupOffsetsRequest(groups=[RequestGroup(group_id="s", topics=None)]),
+            ),
+            (DELETE_TOPICS, DeleteTopicsRequest(topics=[DeleteTopicState(name="t", topic_id=topic_id)], timeout_ms=1)),
+        ]:
+            client.send(api, request)
+            assert b"secret" not in client.receive_frame(), request
+
+
+def test_a_refusal_does_not_reveal_the_name_of_a_topic(store: kafkalite.Store, client: WireClient) -> None:
+    topic_id = store.topic("secret")._state.topic_id
+    store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
+    wanted = DeleteTopicsRequest(topics=[DeleteTopicState(name=None, topic_id=topic_id)], timeout_ms=1000)
+    (outcome,) = client.call(DELETE_TOPICS, wanted).responses
+    assert (outcome.error_code, outcome.name) == (AUTHORIZATION_ERRORS["TOPIC"], None)
+    assert "secret" not in outcome.error_message

@@ -1,0 +1,161 @@
+"""Vacuum: the file gets shorter, and holds the same records."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.api.store import engine_of
+from kafkalite.errors import CorruptRecordError, StoreBusyError
+from kafkalite.storage import catalog_changes
+from kafkalite.storage.catalog import CATALOG_LOG
+from kafkalite.storage.cleaner.cleaner import Cleaner
+from kafkalite.storage.cleaner.log_start import remove_before
+from kafkalite.storage.cleaner.segment_space import _append_state
+from tests.unit.storage.kit import LOG, append, flip, frames_of, values
+
+Open = Callable[..., kafkalite.Store]
+SEGMENT_BYTES = 512 * 1024
+
+
+def make(path: Path) -> int:
+    """A store of which little is left; returns the length of its file."""
+    with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
+        kept, busy = store.topic("kept", partitions=2), store.topic("busy", retention_bytes=1)
+        keyed = store.topic("keyed", cleanup_policy="compact")
+        for number in range(30):
+            kept.append(b"%d" % number, partition=number % 2)
+            keyed.append(b"%d" % number, key=b"%d" % (number % 3))
+            busy.append(bytes(100_000))
+        engine_of(store).commit(append(b"wire", log_id=LOG, producer_id=7, producer_epoch=0, base_sequence=0))
+        store.compact()
+    return path.stat().st_size
+
+
+def verify_store(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        assert store.check().ok
+        assert sorted(values(store, "kept")) == sorted([*(b"%d" % number for number in range(30)), b"wire"])
+        assert values(store, "keyed") == [b"27", b"28", b"29"]
+        assert store.topic("busy").end_offsets() == {0: 30}
+        assert engine_of(store).commit(
+            append(b"wire", log_id=LOG, producer_id=7, producer_epoch=0, base_sequence=0)
+        ).offsets == [15], "the producer is still known"
+
+
+def test_file_shrinks_to_its_contents(tmp_path: Path) -> None:
+    path = tmp_path / "s.klite"
+    before = make(path)
+    assert before > 3_000_000
+    report = kafkalite.vacuum(path)
+    assert report == (before, path.stat().st_size, ())
+    assert report.bytes_after < before / 2
+    verify_store(path)
+    assert {one.name for one in tmp_path.iterdir()} <= {
+        f"s.klite{end}" for end in ("", "-index", "-index-lock", "-run")
+    }
+
+
+def test_interleaved_removed_records_are_dropped(tmp_path: Path) -> None:
+    path = tmp_path / "s.klite"
+    with kafkalite.connect(path) as store:
+        kept, trimmed, gone = store.topic("kept"), store.topic("trimmed"), store.topic("gone")
+        for number in range(20):
+            kept.append(b"%d" % number * 20_000)
+            trimmed.append(b"trimmed" * 3_000)
+            gone.append(b"gone" * 50_000)
+        store.delete_topic("gone")
+        trimmed.delete_records({0: 20})
+    assert b"gone" * 50_000 in path.read_bytes()
+    report = kafkalite.vacuum(path)
+    assert report.bytes_after < report.bytes_before
+    assert not any(word in path.read_bytes() for word in (b"gone" * 50_000, b"trimmed" * 3_000))
+    with kafkalite.connect(path) as store:
+        assert store.check().ok
+        assert values(store, "kept") == [b"%d" % number * 20_000 for number in range(20)]
+        assert store.topic("trimmed").append(b"next").offset == 20
+        assert store.topic("gone").append(b"anew").offset == 0
+
+
+def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The record that created it is still there, and so are some of its batches. The one that deleted it is gone."""
+    monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
+    path = tmp_path / "s.klite"
+    with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
+        kept, gone, busy = store.topic("kept"), store.topic("gone"), store.topic("busy")
+
+        def fill(*topics: kafkalite.Topic[bytes, Any]) -> None:
+            """A segment."""
+            for number in range(5):
+                topics[number % len(topics)].append(bytes(100_000))
+
+        fill(kept)
+        fill(gone)
+        fill(kept, gone)
+        fill(busy)
+        catalog_changes.delete_topic(engine_of(store), "gone")
+        fill(busy)
+        fill(busy)
+        remove_before(engine_of(store), {busy._state.log_id(0): 15})
+        _append_state(engine_of(store), CATALOG_LOG)
+        store.compact()
+        assert store.check().ok
+    assert kafkalite.vacuum(path).bytes_after
+    with kafkalite.connect(path) as store:
+        assert (store.topics(), store.topic("kept").end_offsets()) == (["busy", "kept"], {0: 8})
+
+
+def test_a_file_does_not_get_longer(tmp_path: Path) -> None:
+    path = tmp_path / "s.klite"
+    with kafkalite.connect(path) as store:
+        store.topic("t").append(b"a")
+    before = path.stat().st_size
+    assert kafkalite.vacuum(path) == (before, before, ())
+    with kafkalite.connect(path) as store:
+        assert store.check().ok
+        assert values(store) == [b"a"]
+    assert {one.name for one in tmp_path.iterdir()} <= {"s.klite", "s.klite-index", "s.klite-index-lock", "s.klite-run"}
+
+
+def test_a_store_in_use_and_a_damaged_one_stay_as_they_are(open_store: Open, tmp_path: Path) -> None:
+    path = tmp_path / "s.klite"
+    make(path)
+    with kafkalite.connect(path), pytest.raises(StoreBusyError, match=r"is open"):
+        kafkalite.vacuum(path)
+    flip(path, frames_of(path, LOG)[-1].position + 60)
+    data = path.read_bytes()
+    with pytest.raises(CorruptRecordError, match="repair it first"):
+        kafkalite.vacuum(path)
+    assert len(path.read_bytes()) == len(data)
+    assert [one.name for one in tmp_path.iterdir() if ".replac" in one.name] == []
+
+
+def test_a_directory_store_reports_the_length_of_its_segments(tmp_path: Path) -> None:
+    def length() -> int:
+        return sum(one.stat().st_size for one in tmp_path.glob("s/*.segment"))
+
+    make(tmp_path / "s")
+    before = length()
+    assert kafkalite.vacuum(tmp_path / "s") == (before, length(), ())
+    verify_store(tmp_path / "s")
+
+
+def test_a_vacuum_names_a_damaged_original_and_keeps_it(path: Path) -> None:
+    kafkalite.connect(path).close()
+    original = Path(f"{path}.damaged-1")
+    original.touch()
+    (problem,) = kafkalite.vacuum(path).problems
+    assert original.name in problem
+    assert original.exists()
+
+
+@pytest.mark.slow
+def test_little_of_the_last_segment_stays_empty(tmp_path: Path) -> None:
+    with kafkalite.connect(path := tmp_path / "s.klite", durability="none") as store:
+        for _ in range(90):
+            store.topic("t").append(bytes(50_000))
+    assert 4_500_000 < kafkalite.vacuum(path).bytes_after < 4_900_000
