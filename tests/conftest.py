@@ -356,8 +356,8 @@ def open_to_all() -> Iterator[Path]:
 @pytest.fixture(autouse=True)
 def _no_hook_is_left() -> Iterator[None]:
     yield
-    assert disk.on_step is None
-    assert disk.on_read_step is None
+    assert disk.on_fault_point is None
+    assert disk.on_read_fault_point is None
 
 
 @pytest.fixture(autouse=True)

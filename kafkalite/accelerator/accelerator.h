@@ -70,8 +70,8 @@ enum { AT_TAIL = 0, AT_CHAIN = 8, AT_DURABLE = 16, AT_PUBLISHED = 24, AT_FLUSH_F
     X(_stopped_reader) X(_write_frames) X(abort) X(appends) X(awake_ns) X(begin) X(commit) X(committer) X(cursor) \
     X(decide) X(end) X(epoch) X(error) X(expectations) X(fd) X(fixed) X(get) X(has_append_rules) X(id) X(is_closed) \
     X(is_compacted) X(is_done) X(is_held) X(item) X(key_index) X(last) X(leadership) X(log_ids) X(max_future_ms) \
-    X(name) X(next) X(offsets) X(on_step) X(prev) X(publishes_at_once) X(put) X(root) X(segments) X(set_range) \
-    X(settings) X(state) X(step) X(take) X(wall_ns) X(write)
+    X(name) X(next) X(offsets) X(on_fault_point) X(prev) X(publishes_at_once) X(put) X(root) X(segments) X(set_range) \
+    X(settings) X(state) X(fault_point) X(take) X(wall_ns) X(write)
 
 #define NAME_FIELD(name) PyObject *name;
 extern struct Names {

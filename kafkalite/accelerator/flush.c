@@ -37,9 +37,9 @@ static bool lead(Commit *commit, PyObject *flusher, uint64_t end, PyObject *dead
     volatile uint64_t *slot = words + FLUSH_ENDS + words[FLUSH_COUNT] % 2 * 2; /* SharedPage.set_flushed */
     slot[0] = tail, slot[1] = tail ^ FLUSH_CHECK;
     words[FLUSH_TOOK] += (uint64_t)(finished - started) / 1000, words[FLUSH_COUNT] += 1, words[FLUSH_DUE] = 0;
-    return (hook = attribute(commit, FIXED(DISK), names.on_step)) &&
+    return (hook = attribute(commit, FIXED(DISK), names.on_fault_point)) &&
            (hook == Py_None ||
-            own(commit, PyObject_CallFunction(attribute(commit, FIXED(DISK), names.step), "s", "published"))) &&
+            own(commit, PyObject_CallFunction(attribute(commit, FIXED(DISK), names.fault_point), "s", "published"))) &&
            set(flusher, names._last_ns, own(commit, PyLong_FromLongLong(last_ns + (finished - started - last_ns) / 5)));
 }
 

@@ -52,7 +52,7 @@ static bool is_segment_linked(Commit *commit, PyObject *journal, int64_t number,
 bool write_directly(Commit *commit, bool checks_link)
 {
     PyObject *disk = FIXED(DISK), *plain = FIXED(PLAIN_WRITE);
-    if (plain == Py_None || attribute(commit, disk, names.on_step) != Py_None ||
+    if (plain == Py_None || attribute(commit, disk, names.on_fault_point) != Py_None ||
         attribute(commit, disk, names.write) != PyTuple_GetItem(plain, 0) ||
         attribute(commit, disk, names._pwritev) != PyTuple_GetItem(plain, 1))
         return false;

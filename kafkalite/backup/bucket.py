@@ -92,7 +92,7 @@ class Bucket:
             disk.refuse_links(root / name, *(root / one for one in Path(name).parents[:-1]))
 
     def _request(self, what: str, call: Callable[[], T]) -> T:
-        disk.step(f"bucket {what}")
+        disk.fault_point(f"bucket {what}")
         try:
             result = call()
         except (exceptions.BaseError, OSError, ValueError) as error:
@@ -103,7 +103,7 @@ class Bucket:
                 raise
             raise ConfigError(f"{self.url} cannot be used to {what}: check the provider's variables") from None
         else:
-            disk.step(f"bucket answered {what}")
+            disk.fault_point(f"bucket answered {what}")
             return result
         if is_denied:
             raise AuthenticationError(

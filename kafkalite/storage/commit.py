@@ -626,8 +626,8 @@ class Committer:
             if isinstance(error, FileNotFoundError):
                 self._journal.check_linked(segment.number_of(end))
             raise _append_failed(error) from error
-        if is_last and disk.on_step is not None:
-            disk.step("index commit")
+        if is_last and disk.on_fault_point is not None:
+            disk.fault_point("index commit")
 
     def _put(self, transaction: lmdb.Transaction, group: _Group) -> None:
         """Write the group's frames, unless that is done, then its rows and the new positions."""
@@ -655,8 +655,8 @@ class Committer:
                 group.bytes, group.flushes, group.flush_us,
             ),
         )  # fmt: skip
-        if disk.on_step is not None:
-            disk.step("index commit")
+        if disk.on_fault_point is not None:
+            disk.fault_point("index commit")
 
     def _put_again(self, transaction: lmdb.Transaction, group: _Group) -> None:
         """Repeat the transaction of a group whose frames are confirmed."""

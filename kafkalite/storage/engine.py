@@ -433,7 +433,7 @@ class Engine:
             self.journal.copy_over(at, at + 1)
         if not self.index.old_readers(transaction.id()):  # with one, the index of an idle store would grow forever
             index.write_positions(transaction, now)
-        disk.step("index commit")
+        disk.fault_point("index commit")
 
     # Copies of the index
 

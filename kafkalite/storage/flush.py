@@ -151,7 +151,7 @@ class Flusher:
             self._change(deadline, _recovered)
         took_ns = clock.awake_ns() - started
         self._page.set_flushed(now.tail, took_ns // 1000)
-        disk.step("published")
+        disk.fault_point("published")
         self._last_ns += (took_ns - self._last_ns) // 5
 
     def copy_position_to_index(self, deadline: Deadline) -> None:
@@ -176,14 +176,14 @@ class Flusher:
             self._change(deadline, _failed, FAILED_PERMANENTLY)
             self._mark_failed()
             raise flush_failed(self._index.positions()) from error
-        disk.step("flushed")
+        disk.fault_point("flushed")
 
     def _change(self, deadline: Deadline, change: Callable[..., Positions], *by: Any) -> None:
         """Change the positions, in one transaction under WRITE."""
 
         def write(transaction: lmdb.Transaction) -> None:
             index.write_positions(transaction, change(index.read_positions(transaction), *by))
-            disk.step("index commit")
+            disk.fault_point("index commit")
 
         self._locks.write.holding(deadline.timeout(), self._index.write, write)
 

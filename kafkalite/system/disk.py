@@ -1,9 +1,9 @@
 """Files, memory maps and locks, on top of the system calls of `platform.native`.
 
 Every file operation of the engine goes through a function here, so a test can count the steps, make one fail, or kill
-the process at one. If set, `on_step` is called with the step's name before each step that changes anything, and
-`on_read_step` before each one that only opens, maps or reads a file. An exception from either hook is treated as a
-system error.
+the process at one. If set, `on_fault_point` is called with the step's name before each step that changes anything, and
+`on_read_fault_point` before each one that only opens, maps or reads a file. An exception from either hook is treated as
+a system error.
 
 Whoever made a store's directory may be a stranger, so nothing here opens, creates or removes a file through a symbolic
 link, or writes to one that has a second name. A store's own path may be a link, which `place.resolve` has followed.
@@ -34,9 +34,9 @@ from kafkalite.system import descriptors
 from kafkalite.system.access import FileAccess
 from kafkalite.system.platform import native
 
-on_step: Callable[[str], None] | None = None
+on_fault_point: Callable[[str], None] | None = None
 """A test hook, called with the name of each step that changes the disk, before it happens."""
-on_read_step: Callable[[str], None] | None = None
+on_read_fault_point: Callable[[str], None] | None = None
 """A test hook, called with the name of each step that changes nothing but can still fail."""
 
 IOV_MAX: Final = 1024
@@ -64,16 +64,16 @@ _LINK_FIX: Final = "kafkalite follows no links inside or beside a store: remove 
 _KEPT_ERRORS: Final = (KafkaliteError, FileNotFoundError, FileExistsError, NotADirectoryError, IsADirectoryError)
 
 
-def step(name: str) -> None:
-    """Report the next step to `on_step`, if it is set."""
-    if on_step is not None:
-        on_step(name)
+def fault_point(name: str) -> None:
+    """Report the next step to `on_fault_point`, if it is set."""
+    if on_fault_point is not None:
+        on_fault_point(name)
 
 
-def read_step(name: str) -> None:
-    """Report the next step to `on_read_step`, if it is set."""
-    if on_read_step is not None:
-        on_read_step(name)
+def read_fault_point(name: str) -> None:
+    """Report the next step to `on_read_fault_point`, if it is set."""
+    if on_read_fault_point is not None:
+        on_read_fault_point(name)
 
 
 def translate_error(error: OSError, doing: str) -> Exception:
@@ -171,9 +171,9 @@ def open_file(
         refuse_links(path.parent)
     with translated(f"cannot open {path}"):
         if not create:
-            read_step(f"open {path.name}")
+            read_fault_point(f"open {path.name}")
             return _verified(native.open_file(path, flags, mode, directory), path, may_have_links)
-        step(f"create {path.name}")
+        fault_point(f"create {path.name}")
         if isinstance(create, FileAccess):
             with contextlib.suppress(FileExistsError):
                 fd = native.open_file(path, flags | os.O_CREAT | os.O_EXCL, mode, directory)
@@ -212,15 +212,15 @@ def opened(
 
 def write(fd: int, buffers: Sequence[bytes | memoryview], position: int, size: int) -> None:
     """Write all buffers, `size` bytes in total, at `position`. Continue after partial writes."""
-    if on_step is not None:
-        on_step("write")
+    if on_fault_point is not None:
+        on_fault_point("write")
     written = _pwritev(fd, buffers if len(buffers) <= IOV_MAX else buffers[:IOV_MAX], position)
     if written != size:
         _write_rest(fd, buffers, position, written)
 
 
 PLAIN_WRITE: Final = (write, _pwritev) if native.NAME == "Linux" else None
-"""Unless a test has replaced one of these or set `on_step`, the accelerator makes their system call by itself."""
+"""Unless a test has replaced one of these or set `on_fault_point`, the accelerator makes their system call by itself."""
 
 
 def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, written: int) -> None:
@@ -232,7 +232,7 @@ def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, w
         if not rest:
             return
         rest[0] = rest[0][written:]
-        step("write on")
+        fault_point("write on")
         written = _pwritev(fd, list(islice(rest, IOV_MAX)), position)
 
 
@@ -241,7 +241,7 @@ def read(fd: int, size: int, position: int) -> bytes:
     with translated("cannot read a file of the store"):
         parts = []
         while size > 0:
-            read_step("read")
+            read_fault_point("read")
             part = native.pread(fd, min(size, 1 << 30), position)
             if not part:
                 break
@@ -259,14 +259,14 @@ def read_file(path: Path, size: int, position: int = 0) -> bytes:
 
 def flush(fd: int) -> None:
     """Flush the file's data, and the metadata needed to read it, to disk. Raises `OSError` on failure."""
-    step("flush")
+    fault_point("flush")
     native.flush(fd)
 
 
 def flush_directory(path: Path, directory: int | None = None) -> None:
     """Make creations, renames and removals in a directory durable."""
     with translated("cannot flush a directory of the store"):
-        step("flush directory")
+        fault_point("flush directory")
         if directory is not None:
             native.flush_directory(directory)
             return
@@ -284,7 +284,7 @@ def fill_with_zeros(fd: int, start: int, end: int) -> None:
     although the data was lost. That does not happen with written extents.
     """
     while start < end:
-        step("zeros")
+        fault_point("zeros")
         start += _pwritev(fd, (ZEROS[: end - start],), start)
 
 
@@ -306,7 +306,7 @@ def erase(fd: int, start: int, end: int) -> bool:
 
 def preallocate(fd: int, start: int, end: int) -> None:
     """Allocate disk space for [start, end) without writing it. It reads as zeros."""
-    step("preallocate")
+    fault_point("preallocate")
     if not native.preallocate(fd, start, end):
         fill_with_zeros(fd, start, end)
 
@@ -317,7 +317,7 @@ def punch_hole(fd: int, start: int, end: int) -> bool:
     Return False on a file system that cannot do this. Raises `BlockingIOError` if a map of the file prevents it.
     """
     try:
-        step("punch hole")
+        fault_point("punch hole")
         return native.punch_hole(fd, start, end)
     except BlockingIOError:
         raise
@@ -327,7 +327,7 @@ def punch_hole(fd: int, start: int, end: int) -> bool:
 
 def truncate(fd: int, size: int) -> None:
     with translated("cannot truncate a file of the store"):
-        step("truncate")
+        fault_point("truncate")
         os.ftruncate(fd, size)
 
 
@@ -421,7 +421,7 @@ def link_count(fd: int) -> int:
 def rename(source: Path, target: Path) -> None:
     refuse_links(source, source.parent, target.parent)
     with translated(f"cannot rename {source}"):
-        step(f"rename {source.name}")
+        fault_point(f"rename {source.name}")
         native.rename(source, target)
 
 
@@ -430,14 +430,14 @@ def unlink(path: Path, directory: int | None = None) -> None:
     if directory is None:
         refuse_links(path.parent)
     with translated(f"cannot remove {path}"), contextlib.suppress(FileNotFoundError):
-        step(f"unlink {path.name}")
+        fault_point(f"unlink {path.name}")
         native.unlink(path, directory)
 
 
 def make_directory(path: Path, mode: int = 0o775) -> None:
     refuse_links(path)
     with translated(f"cannot create the directory {path}"):
-        step(f"mkdir {path.name}")
+        fault_point(f"mkdir {path.name}")
         try:
             path.mkdir(mode=mode, parents=True, exist_ok=True)
         except (NotADirectoryError, FileExistsError) as error:
@@ -466,7 +466,7 @@ def remove_tree(path: Path) -> None:
     """Like `remove_files`, but raise an error if anything is left."""
     refuse_links(path.parent)
     with translated(f"cannot remove {path}"):
-        step(f"rmtree {path.name}")
+        fault_point(f"rmtree {path.name}")
         remove_files(path)
         if path_identity(path):
             raise PermissionError(errno.EACCES, "some of it cannot be removed")
@@ -475,7 +475,7 @@ def remove_tree(path: Path) -> None:
 def open_directory(path: Path) -> int:
     refuse_links(path, path.parent)
     with translated(f"cannot open {path}"):
-        read_step(f"open {path.name}")
+        read_fault_point(f"open {path.name}")
         return native.open_directory(path, None)
 
 
@@ -527,7 +527,7 @@ address_space_limit = native.address_space_limit
 def map_read_only(fd: int, start: int, size: int) -> memoryview:
     """Return a read-only view of [start, start + size). The map is aligned to as much as 64 KiB."""
     with translated("cannot map a file of the store"):
-        read_step("map")
+        read_fault_point("map")
         before = start % MAP_ALIGNMENT
         mapped = descriptors.above_standard(
             lambda: mmap.mmap(fd, before + size, access=mmap.ACCESS_READ, offset=start - before)
@@ -554,7 +554,7 @@ def find(data: bytes | memoryview, pattern: bytes, start: int) -> int:
 def map_shared(fd: int, size: int) -> Map:
     """Return a writable map that is shared between processes."""
     with translated("cannot map the shared page"):
-        read_step("map")
+        read_fault_point("map")
         return descriptors.above_standard(lambda: mmap.mmap(fd, size))
 
 
@@ -631,7 +631,7 @@ def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
     The kernel copies the data, and shares the blocks if it can. If it cannot copy between these file systems, the data
     goes through memory.
     """
-    step("copy")
+    fault_point("copy")
     if copied := native.copy_range(source, start, target, at, size):
         return copied
     data = native.pread(source, min(size, len(ZEROS)), start)
@@ -641,7 +641,7 @@ def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
 def rename_new(source: Path, target: Path) -> None:
     """Rename a file without replacing anything. Raises `FileExistsError` if the target exists."""
     refuse_links(source, source.parent, target.parent)
-    step(f"rename {source.name}")
+    fault_point(f"rename {source.name}")
     if native.rename_new(source, target):
         return
     if target.exists():
@@ -651,5 +651,5 @@ def rename_new(source: Path, target: Path) -> None:
 
 def remove_directory(path: Path) -> None:
     """Remove an empty directory."""
-    step(f"rmdir {path.name}")
+    fault_point(f"rmdir {path.name}")
     path.rmdir()

@@ -64,9 +64,9 @@ def requests(directory: Path, seconds: float) -> None:
         topic = store.topic("orders")
         for state, work in [("idle", lambda: None), ("busy", lambda: topic.append(VALUES[0]))]:
             uploader.sync()
-            disk.on_step = steps.append
+            disk.on_fault_point = steps.append
             rate(lambda work=work: (work(), time.sleep(0.001)), seconds)
-            disk.on_step = None
+            disk.on_fault_point = None
             count = sum(step.startswith("bucket answered") for step in steps)
             print(f"{state}: {count} requests in {seconds:.0f} s, {count * 3600 / seconds:,.0f} per hour")
 

@@ -180,9 +180,9 @@ class Injector:
         self._refuses_rest = False
 
     def __enter__(self) -> Self:
-        assert disk.on_step is None
-        assert disk.on_read_step is None
-        disk.on_step, disk.on_read_step = self._step, self._read_step
+        assert disk.on_fault_point is None
+        assert disk.on_read_fault_point is None
+        disk.on_fault_point, disk.on_read_fault_point = self._step, self._read_step
         self._kept = disk._pwritev, disk.flush
         disk._pwritev, disk.flush = self._pwritev, self._flush
         return self
@@ -190,7 +190,7 @@ class Injector:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        disk.on_step = disk.on_read_step = None
+        disk.on_fault_point = disk.on_read_fault_point = None
         disk._pwritev, disk.flush = self._kept
 
     def _step(self, name: str) -> None:

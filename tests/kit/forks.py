@@ -250,7 +250,7 @@ def die_at(step: int, step_file: Path) -> Callable[[], int]:
             step_file.write_text(name)
             os.kill(os.getpid(), signal.SIGKILL)
 
-    disk.on_step = hook
+    disk.on_fault_point = hook
     return lambda: count
 
 
@@ -259,8 +259,8 @@ def signal_at(name: str, number: signal.Signals, *, after: Callable[[], object] 
 
     def hook(step: str) -> None:
         if step == name:
-            disk.on_step = None
+            disk.on_fault_point = None
             os.kill(os.getpid(), number)
             after()
 
-    disk.on_step = hook
+    disk.on_fault_point = hook

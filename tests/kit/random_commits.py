@@ -211,10 +211,10 @@ def leaked(path: Path, calls: int) -> int:
                     ("index commit", lambda: topic.append_many([value], keys=[key])),
                     ("published", engine.flush),
                 ):
-                    disk.on_step = partial(fail_at, step)
+                    disk.on_fault_point = partial(fail_at, step)
                     with contextlib.suppress(Killed):
                         call()
-                    disk.on_step = None
+                    disk.on_fault_point = None
                 topic.append(value, key=key)
                 engine.flush()
             gc.collect()

@@ -89,7 +89,7 @@ class _Update:
                 log_id = index.next_log(transaction, ledger.CHANGED, log_id + 1)
             self._left = 0 if self._deadline.passed() else self._left - ROWS_PER_LOG
         if self._has_deleted:
-            disk.step("index commit")
+            disk.fault_point("index commit")
         return log_id
 
     def _some(self, rows: Iterator[T], min_count: int = 1) -> tuple[list[T], bool]:

@@ -291,7 +291,7 @@ def _delete(engine: Engine, keys: Sequence[bytes]) -> None:
 
     def delete_some(transaction: lmdb.Transaction, first: int) -> None:
         index.put_rows(transaction, [(key, None) for key in keys[first : first + ROWS_PER_STEP]])
-        disk.step("index commit")
+        disk.fault_point("index commit")
 
     for first in range(0, len(keys), ROWS_PER_STEP):
         engine.write_index(delete_some, first)

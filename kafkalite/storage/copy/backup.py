@@ -257,7 +257,7 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
 
         def write(transaction: lmdb.Transaction) -> None:
             index.write_positions(transaction, whole)
-            disk.step("index commit")
+            disk.fault_point("index commit")
 
         environment.write(write)
         environment.sync()

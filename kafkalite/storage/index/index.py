@@ -399,7 +399,7 @@ class Index:
                         raise self._closed()
                     with self.begin() as transaction:
                         positions = self.visible_positions(transaction)
-                        disk.step("copy index")
+                        disk.fault_point("copy index")
                         self.env.copyfd(fd, compact=True, txn=transaction)
                         return positions
             except lmdb.MapResizedError as error:

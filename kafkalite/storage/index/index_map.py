@@ -179,7 +179,7 @@ def copy_compactly(env: lmdb.Environment, source: Path, target: Path) -> bool:
     number = env.info()["last_txnid"] + 1 | 1  # odd numbers belong in the second page
     disk.unlink(target)
     file = disk.OpenFile(disk.open_file(target, write=True, create=disk.access_of(source)))
-    disk.step("copy index")
+    disk.fault_point("copy index")
     env.copyfd(file.fd, compact=True)
     with disk.translated(f"cannot write {target}"):
         disk.write(file.fd, [_NUMBER.pack(number)], env.stat()["psize"] + _NUMBER_AT, _NUMBER.size)

@@ -254,7 +254,7 @@ class FollowerJournal:
             now = now._replace(tail=end, chain=chain, durable=end, published=end, spare_size=size)
             index.write_positions(transaction, now)
             self._engine.committer.wants_checkpoint |= now.batches >= check_at
-            disk.step("index commit")
+            disk.fault_point("index commit")
             return transaction.id()
 
         number = self._engine.index.write(write)

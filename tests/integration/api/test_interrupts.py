@@ -40,13 +40,13 @@ store = kafkalite.connect(sys.argv[1])
 topic = store.topic("t")
 topic.append(b"before")
 
-def on_step(name):
+def on_fault_point(name):
     if name == sys.argv[2]:
-        disk.on_step = None
+        disk.on_fault_point = None
         print("holds")
         os.kill(os.getpid(), signal.SIGSTOP)
 
-disk.on_step = on_step
+disk.on_fault_point = on_fault_point
 topic.append(b"held")
 print("done")
 input()
@@ -179,13 +179,13 @@ from kafkalite.system import disk
 
 store = kafkalite.connect(sys.argv[1])
 
-def on_step(name):
+def on_fault_point(name):
     if name == "flush":
-        disk.on_step = None
+        disk.on_fault_point = None
         print("holds")
         os.kill(os.getpid(), signal.SIGSTOP)
 
-disk.on_step = on_step
+disk.on_fault_point = on_fault_point
 store.topic("t").append(b"held")
 print("done")
 input()
@@ -232,15 +232,15 @@ import os, signal, sys
 import kafkalite
 from kafkalite.system import disk
 
-def on_step(name):
-    disk.on_step = None
+def on_fault_point(name):
+    disk.on_fault_point = None
     if name.startswith(("create", "mkdir")):  # not yet under the lock
-        disk.on_step = on_step
+        disk.on_fault_point = on_fault_point
         return
     print("holds")
     os.kill(os.getpid(), signal.SIGSTOP)
 
-disk.on_step = on_step
+disk.on_fault_point = on_fault_point
 kafkalite.connect(sys.argv[1]).close()
 print("done")
 """

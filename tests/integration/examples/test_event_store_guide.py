@@ -126,7 +126,7 @@ def arm(buyer, load=load):
         for ticket in pathlib.Path().glob("*.kill") if not steps else ():
             ticket.unlink()
             steps.append(int(ticket.stem))
-            disk.on_step = count_down
+            disk.on_fault_point = count_down
             break
     return load(buyer)
 

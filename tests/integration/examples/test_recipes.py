@@ -39,7 +39,7 @@ def interrupted(work: Work, directory: Path, step: int, interruption: str) -> bo
     """Do the work in a child, and interrupt it at that step. Return whether it has that many steps."""
     steps = itertools.count()
 
-    def on_step(_: str) -> None:
+    def on_fault_point(_: str) -> None:
         if next(steps) == step:
             (directory / "interrupted").touch()
             if interruption == "kill":
@@ -48,12 +48,12 @@ def interrupted(work: Work, directory: Path, step: int, interruption: str) -> bo
 
     def trace(frame, event, _):
         if event == "line":
-            on_step(event)
+            on_fault_point(event)
         return trace if frame.f_code.co_filename == RECIPE else None
 
     def main() -> None:
         if interruption == "kill":
-            disk.on_step = on_step
+            disk.on_fault_point = on_fault_point
         sys.settrace(trace)
         work(directory)
 

@@ -343,8 +343,8 @@ def _strike_at(most: int, draw: random.Random, number: signal.Signals, recorder:
         with counting:
             left -= 1
             if left == 0:
-                disk.on_step = None
+                disk.on_fault_point = None
                 recorder.annotate("fault", doing=doing[0].doing if doing else "open", step=step, kind=number.name)
                 os.kill(os.getpid(), number)
 
-    disk.on_step = hook
+    disk.on_fault_point = hook

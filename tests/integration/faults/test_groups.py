@@ -46,13 +46,13 @@ class Crash:
         self._shared: dict[Path, bytes] = {}
 
     def __enter__(self) -> Self:
-        disk.on_step = self._step
+        disk.on_fault_point = self._step
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        disk.on_step = None
+        disk.on_fault_point = None
 
     def _step(self, name: str) -> None:
         if threading.get_ident() != self._thread:

@@ -179,7 +179,7 @@ class _Listener(logging.Handler):
 
 def heal() -> None:
     """The disk works again, whatever interrupted an `Injector`."""
-    disk.on_step = disk.on_read_step = None
+    disk.on_fault_point = disk.on_read_fault_point = None
     disk._pwritev, disk.flush = _SYSTEM
 
 

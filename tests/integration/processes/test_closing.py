@@ -35,7 +35,7 @@ def close_during_preparation(path: Path, acks: Path, board: Board) -> None:
 
     with kafkalite.connect(path, segment_bytes=512 * 1024) as store:
         scribe = history.Scribe(store, 1, AckFile(acks))
-        disk.on_step = hook
+        disk.on_fault_point = hook
         for _ in range(5):
             scribe.append(65_000, 0)
         until(lambda: board[BEGUN], "the background thread")

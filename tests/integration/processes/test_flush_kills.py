@@ -28,12 +28,12 @@ def stop_at(path: Path, acks: Path, writer: int, stage: str) -> None:
 
         def hook(step: str) -> None:
             if step == stage:
-                disk.on_step = None
+                disk.on_fault_point = None
                 os.kill(os.getpid(), signal.SIGSTOP)
 
-        disk.on_step = hook
+        disk.on_fault_point = hook
         scribe.append(100)
-        assert disk.on_step is None, f"there was no step {stage!r}"
+        assert disk.on_fault_point is None, f"there was no step {stage!r}"
 
 
 def wait_for_flush(path: Path, acks: Path, writer: int, board: Board) -> None:
@@ -46,7 +46,7 @@ def wait_for_flush(path: Path, acks: Path, writer: int, board: Board) -> None:
             if step == "index commit":
                 board[writer] = APPENDED
 
-        disk.on_step = hook
+        disk.on_fault_point = hook
         scribe.append(100)
         board[writer] = DONE
 
@@ -131,7 +131,7 @@ def append_until_dead(path: Path, acks: Path, writer: int, step: int) -> None:
             if count == step:
                 os.kill(os.getpid(), signal.SIGKILL)
 
-        disk.on_step = hook
+        disk.on_fault_point = hook
         while True:
             scribe.append(100)
 

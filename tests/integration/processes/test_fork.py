@@ -220,10 +220,10 @@ def parent_whose_child_closed(path: Path, acks: Path, board: Board, how: str) ->
         until(lambda: board[GO], "being told to continue")
 
         def hook(step: str) -> None:
-            disk.on_step = None
+            disk.on_fault_point = None
             os.kill(os.getpid(), signal.SIGSTOP)
 
-        disk.on_step = hook
+        disk.on_fault_point = hook
         scribe.append()
 
 

@@ -192,7 +192,7 @@ def stopped_in(store: kafkalite.Store, where: str) -> Iterator[None]:
 
     def stop(step: object = where) -> None:
         if not isinstance(step, str) or step == where:
-            disk.on_step = None
+            disk.on_fault_point = None
             has_arrived.set()
             may_continue.wait()
 
@@ -203,7 +203,7 @@ def stopped_in(store: kafkalite.Store, where: str) -> Iterator[None]:
             with engine_module._registry():
                 stop()
         else:
-            disk.on_step = stop
+            disk.on_fault_point = stop
         store.topic("t").append(b"parent")
 
     thread = threading.Thread(target=work)

@@ -46,7 +46,7 @@ def test_no_file_gets_a_standard_descriptor(fork: Fork, path: Path) -> None:
         os.closerange(0, 3)
         workload.use_server(path, close_streams)
         with ManualClock().installed():  # pauses the background threads
-            disk.on_step = disk.on_read_step = close_streams
+            disk.on_fault_point = disk.on_read_fault_point = close_streams
             workload.use_files(path, close_streams)
         return found
 

@@ -77,7 +77,7 @@ def acknowledge_too_early(path: Path, acks: Path, step: int) -> None:
         die_at(step, acks.with_suffix(".step"))
         AckFile(acks).append(1, 1, 1)
         topic.append(history.value(1, 1, 0, 1, 50), key=b"1.0")
-        disk.on_step = None
+        disk.on_fault_point = None
 
 
 @pytest.mark.parametrize("step", [1, 2])

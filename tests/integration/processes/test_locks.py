@@ -29,10 +29,10 @@ def stopped_at(path: Path, acks: Path, stage: str) -> None:
 
         def hook(step: str) -> None:
             if step == stage:
-                disk.on_step = None
+                disk.on_fault_point = None
                 os.kill(os.getpid(), signal.SIGSTOP)
 
-        disk.on_step = hook
+        disk.on_fault_point = hook
         scribe.append(100)
 
 

@@ -314,7 +314,7 @@ def life(path: Path, acks: Path, step: int) -> int:
             notes.append(1, ACCEPTED)
             list(group.records(until="end", max_records=2))
             notes.append(2, ACCEPTED)
-        disk.on_step = None
+        disk.on_fault_point = None
     return steps()
 
 

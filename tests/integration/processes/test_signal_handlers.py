@@ -29,7 +29,7 @@ def handle() -> Iterator[Handle]:
     before = signal.getsignal(signal.SIGUSR1)
     yield lambda call: signal.signal(signal.SIGUSR1, lambda *_: call()) and None
     signal.signal(signal.SIGUSR1, before)
-    disk.on_step = None
+    disk.on_fault_point = None
     sys.setprofile(None)
 
 
@@ -50,10 +50,10 @@ def interrupt_at(step: str) -> None:
 
     def hook(name: str) -> None:
         if name == step and threading.current_thread() is threading.main_thread():
-            disk.on_step = None
+            disk.on_fault_point = None
             signal.raise_signal(signal.SIGUSR1)
 
-    disk.on_step = hook
+    disk.on_fault_point = hook
 
 
 def interrupt_in(*functions: str) -> None:

@@ -1,6 +1,6 @@
 """SIGKILL at every step in turn: of appends that roll, of flushes, of creation, of closing, of recovery.
 
-A child counts its steps (`disk.on_step`) and kills itself at number 1, then another in a fresh store at
+A child counts its steps (`disk.on_fault_point`) and kills itself at number 1, then another in a fresh store at
 number 2, and so on until one runs through. After each, another process opens the store, which finds what a crash of a
 process left, proves it, appends to it; then the index is thrown away and what a rebuild makes of the journal is
 proved as well: frames that were written and never committed must not come to life beside those that took their place.
@@ -49,7 +49,7 @@ def appends(path: Path, acks: Path, step: int, settings: dict[str, Any]) -> int:
         steps = die_at(step, note_beside(acks))
         for number in range(APPENDS):
             scribe.append(VALUE_BYTES, number % history.PARTITIONS)
-        disk.on_step = None
+        disk.on_fault_point = None
         return steps()
 
 

@@ -55,7 +55,7 @@ def pipeline(
                     for record in found:
                         tx.send("out", b"%d" % int(record.value) ** 2, partition=record.partition)
                 if not found and until_end:
-                    disk.on_step = None
+                    disk.on_fault_point = None
                     return
 
 

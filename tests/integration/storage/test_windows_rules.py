@@ -75,7 +75,7 @@ def test_a_repair_that_fails_removes_its_copy(path: Path, monkeypatch: pytest.Mo
             raise OSError(5, "the disk is broken")
 
     damaged_shop(path)
-    monkeypatch.setattr(disk, "on_step", fail)
+    monkeypatch.setattr(disk, "on_fault_point", fail)
     with windows_rules(), pytest.raises(StoreFailedError):
         kafkalite.repair(path)
     assert not resolve(path).replacement.exists()

@@ -61,7 +61,7 @@ def serve(path: str, advertised: str) -> None:
                 order.unlink()
 
     with kafkalite.serve(path, port=0, advertised_listeners=advertised) as server:
-        disk.on_step = stall
+        disk.on_fault_point = stall
         print(server.port, flush=True)
         threading.Event().wait()
 

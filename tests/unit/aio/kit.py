@@ -77,7 +77,7 @@ class Gate:
         self.reached = threading.Event()
         self._open = threading.Event()
 
-    def on_step(self, name: str) -> None:
+    def on_fault_point(self, name: str) -> None:
         if name == self.step:
             assert threading.current_thread() is not threading.main_thread(), f"the loop itself does {name!r}"
             self.reached.set()
@@ -91,9 +91,9 @@ class Gate:
 def held(step: str) -> Iterator[Gate]:
     """A disk whose step waits until the test lets it continue; from any thread but the loop's."""
     gate = Gate(step)
-    disk.on_step = gate.on_step
+    disk.on_fault_point = gate.on_fault_point
     try:
         yield gate
     finally:
         gate.open()
-        disk.on_step = None
+        disk.on_fault_point = None

@@ -245,12 +245,12 @@ async def test_invalid_record_raises_immediately(path: Path) -> None:
 @in_loop
 async def test_failed_commit_raises_in_every_sender(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer(delivery_timeout_ms=1) as producer:
-        disk.on_step = _raising("write", OSError(errno.ENOSPC, "full"))
+        disk.on_fault_point = _raising("write", OSError(errno.ENOSPC, "full"))
         try:
             sends = [producer.send(topic, b"1") for _ in range(3)]
             failed = await asyncio.gather(*sends, topic.append(b"2"), return_exceptions=True)
         finally:
-            disk.on_step = None
+            disk.on_fault_point = None
         assert [type(error) for error in failed] == [StoreFullError] * 4
         assert (await producer.send(topic, b"3")).offset == 0
         assert await values(topic) == [b"3"]
@@ -266,13 +266,13 @@ async def test_a_retriable_failure_is_tried_again(path: Path) -> None:
             raise OSError(errno.ENOSPC, "full")
 
     async with opened(path) as (store, topic), store.producer() as producer:
-        disk.on_step = fail
+        disk.on_fault_point = fail
         try:
             send = asyncio.create_task(producer.send(topic, b"1"))
             await soon(lambda: len(failures) >= 2)
             assert not send.done()
         finally:
-            disk.on_step = None
+            disk.on_fault_point = None
         assert (await send).offset == 0
 
 
@@ -292,11 +292,11 @@ async def test_unexpected_error_is_raised_and_leaves_the_producer_usable(
 
 
 def _raising(step: str, error: Exception) -> Any:
-    def on_step(name: str) -> None:
+    def on_fault_point(name: str) -> None:
         if name == step:
             raise error
 
-    return on_step
+    return on_fault_point
 
 
 def _failing(error: Exception) -> Any:

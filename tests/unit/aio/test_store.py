@@ -147,7 +147,7 @@ def _then_open(
     progress: kafkalite.storage.copy.backup.Progress,
 ) -> kafkalite.storage.copy.backup.Progress:
     def both(done: int, total: int) -> None:
-        gate = disk.on_step.__self__  # type: ignore[union-attr]
+        gate = disk.on_fault_point.__self__  # type: ignore[union-attr]
         asyncio.get_running_loop().call_soon(gate.open)  # once what `progress` raises is noted
         progress(done, total)
 

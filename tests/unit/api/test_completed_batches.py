@@ -86,12 +86,12 @@ def test_with_acks_0_a_done_delivery_is_still_pending(store: kafkalite.Store) ->
 def paused_before_writing(commit: Callable[[], None]) -> Iterator[None]:
     """Run `commit` in a thread that waits before it writes, until the block ends."""
     pause = Pause()
-    disk.on_step = lambda step: pause() if step == "write" else None
+    disk.on_fault_point = lambda step: pause() if step == "write" else None
     try:
         with pause.running(commit):
             yield
     finally:
-        disk.on_step = None
+        disk.on_fault_point = None
 
 
 def test_flush_does_not_return_before_the_callback_of_an_acknowledged_record(store: kafkalite.Store) -> None:
@@ -165,14 +165,14 @@ def test_a_task_gets_the_outcome_of_its_record_and_not_an_earlier_error(
 
     def fail_once(step: str) -> None:
         if step == "write":
-            disk.on_step = None
+            disk.on_fault_point = None
             pause()
             raise RuntimeError("unexpected")
 
     async def scenario() -> None:
         async with aio.connect(tmp_path / "store") as store, store.producer() as producer:
             topic = await store.topic("t")
-            disk.on_step = fail_once
+            disk.on_fault_point = fail_once
             sending = producer.send(topic, b"x") if method == "send" else producer.send_many(topic, [b"x"])
             task = asyncio.ensure_future(sending)
             for _ in range(10):  # Enough iterations for the task to start the commit and wait for it.

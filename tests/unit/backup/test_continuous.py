@@ -89,15 +89,15 @@ def now() -> datetime:
 def hooked(hook: Callable[[str], object]) -> Iterator[None]:
     """Call a function before each request to the bucket, and after its answer."""
 
-    def on_step(name: str) -> None:
+    def on_fault_point(name: str) -> None:
         if name.startswith("bucket "):
             hook(name.removeprefix("bucket "))
 
-    disk.on_step = on_step
+    disk.on_fault_point = on_fault_point
     try:
         yield
     finally:
-        disk.on_step = None
+        disk.on_fault_point = None
 
 
 def unreachable(_: str) -> None:
@@ -203,7 +203,7 @@ def test_a_full_disk_during_a_restore_leaves_nothing(site: Site) -> None:
 
     site.uploader().sync()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(disk, "on_step", fail)
+        patch.setattr(disk, "on_fault_point", fail)
         with pytest.raises(kafkalite.StoreFullError):
             restore(site.url, site.directory / "new" / "x.klite")
     assert not list((site.directory / "new").iterdir())

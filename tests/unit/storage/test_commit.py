@@ -415,7 +415,9 @@ def test_no_roll_into_a_segment_that_is_being_enlarged(engine: Engine, monkeypat
     sizes: list[int] = []
     noting = {"zeros", "preallocate"}
     monkeypatch.setattr(
-        disk, "on_step", lambda step: sizes.append(engine.index.positions().spare_size) if step in noting else None
+        disk,
+        "on_fault_point",
+        lambda step: sizes.append(engine.index.positions().spare_size) if step in noting else None,
     )
     engine.allocator.prepare(3 << 20, Deadline(FORTY))
     assert sizes

@@ -144,7 +144,7 @@ def test_commit_killed_at_every_step_is_atomic(engine: Engine, rolls: bool) -> N
             with Fault(at, Killed):
                 engine.commit(operation)
         finally:
-            disk.on_step = None
+            disk.on_fault_point = None
             engine.flush()
             if operation.is_done:
                 appended.append(name)

@@ -24,11 +24,11 @@ def full_disk() -> Iterator[None]:
         if step == "zeros":
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    disk.on_step = refuse
+    disk.on_fault_point = refuse
     try:
         yield
     finally:
-        disk.on_step = None
+        disk.on_fault_point = None
 
 
 def open_files(directory: Path) -> list[Path]:

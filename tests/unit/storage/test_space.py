@@ -41,7 +41,7 @@ def bounded(path: Path) -> Iterator[None]:
     """Check the bound before each flush, which follows all that takes space."""
     sizes = []
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(disk, "on_step", lambda step: step == "flush" and sizes.append(size_of(path)))
+        patch.setattr(disk, "on_fault_point", lambda step: step == "flush" and sizes.append(size_of(path)))
         yield
     assert max(*sizes, size_of(path), path.stat().st_size) <= BOUND
 

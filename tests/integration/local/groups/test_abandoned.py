@@ -45,7 +45,7 @@ def append_while_collecting(topic: Topic[Any, Any], monkeypatch: pytest.MonkeyPa
 
     start = clock.monotonic()
     with pytest.warns(ResourceWarning, match=warning), monkeypatch.context() as patched:  # noqa: PT031  (the hook must be gone before the child starts)
-        patched.setattr(disk, "on_step", collect)
+        patched.setattr(disk, "on_fault_point", collect)
         topic.append(b"while collecting")
     assert steps[steps.index("index commit") + 1] == "collected"
     with procs.python(APPEND, f"{topic._store.path}/") as child:

@@ -53,12 +53,12 @@ def back_up(path: str, target: str, at: int | str) -> None:
 
     def pause(name: str) -> None:
         if at in (name, next(numbers)):
-            disk.on_step = None
+            disk.on_fault_point = None
             print("paused", flush=True)
             input()
 
     with kafkalite.connect(path, create=False) as store:
-        disk.on_step = pause
+        disk.on_fault_point = pause
         assert store.backup(target).bytes > 0
 
 
@@ -129,17 +129,17 @@ def test_a_lock_that_could_not_be_removed_is_free_though_a_child_has_it_too(tmp_
 
         def refuse(step: str) -> None:
             if step == "unlink backup-lock":
-                disk.on_step = None
+                disk.on_fault_point = None
                 raise OSError(errno.EIO, "not now")
 
         try:
-            disk.on_step = refuse
+            disk.on_fault_point = refuse
             store.backup(tmp_path / "copy.klite", progress=fork)
             assert (tmp_path / "copy.klite-unfinished" / "backup-lock").exists()
             (tmp_path / "copy.klite").unlink()
             store.backup(tmp_path / "copy.klite")
         finally:
-            disk.on_step = None
+            disk.on_fault_point = None
             for child in children:
                 child.close()
         expected = kit.values(store)

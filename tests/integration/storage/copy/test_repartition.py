@@ -62,7 +62,7 @@ def kill(path: Path, step: int) -> bool:
     steps = itertools.count(1)
     if not (child := os.fork()):
         try:
-            disk.on_step = lambda _: os._exit(1) if next(steps) == step else None
+            disk.on_fault_point = lambda _: os._exit(1) if next(steps) == step else None
             kafkalite.repartition(path, "t", 3)
             os._exit(0)
         finally:

@@ -33,7 +33,7 @@ def record_names(root: Path, action: Callable[[], object]) -> list[tuple[Names, 
     pending: list[dict[str, str | None]] = []
     moments, last = [], ""
 
-    def on_step(step: str) -> None:
+    def on_fault_point(step: str) -> None:
         nonlocal flushed, now, pending, last
         before, now = now, {entry.name: origins.get(entry.stat().st_ino, "") for entry in root.iterdir()}
         if change := {name: now.get(name) for name in before | now if before.get(name) != now.get(name)}:
@@ -44,9 +44,9 @@ def record_names(root: Path, action: Callable[[], object]) -> list[tuple[Names, 
         last = step
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(disk, "on_step", on_step)
+        patch.setattr(disk, "on_fault_point", on_fault_point)
         action()
-    on_step("")
+    on_fault_point("")
     return moments
 
 

@@ -49,7 +49,7 @@ def install(prefix: str) -> None:
         assert values.keys() <= vars(module).keys()
         vars(module).update(values)
     vars(obstore)["put"] = stalling_put
-    disk.on_step = lambda step: None if step.startswith("bucket") else wait_while(disk_flag)
+    disk.on_fault_point = lambda step: None if step.startswith("bucket") else wait_while(disk_flag)
 
 
 if __name__ == "__main__":

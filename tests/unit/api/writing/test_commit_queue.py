@@ -25,7 +25,7 @@ def store(open_store: OpenStore, layout: Path | str) -> kafkalite.Store:
 @pytest.fixture(autouse=True)
 def _unhook() -> Iterator[None]:
     yield
-    disk.on_step = None
+    disk.on_fault_point = None
 
 
 def fail_flushes(times: int) -> list[str]:
@@ -40,7 +40,7 @@ def fail_flushes(times: int) -> list[str]:
             raise OSError(errno.EIO, "Input/output error")
         last[thread] = step
 
-    disk.on_step = hook
+    disk.on_fault_point = hook
     return failed
 
 
@@ -102,7 +102,7 @@ def test_a_lingering_batch_is_tried_again_when_no_segment_could_be_prepared(stor
             raise OSError(errno.EIO, "Input/output error")
 
     with store.producer(batch_size=1_000_000) as producer:
-        disk.on_step = fail
+        disk.on_fault_point = fail
         delivery = producer.send(topic, bytes(300_000))
         delivery.add_done_callback(lambda _: called.set())
         until(called.is_set)

@@ -91,7 +91,7 @@ def test_a_record_is_either_canceled_or_delivered(
 
     timer_of(engine)._has_changed = False  # or it would wait for WRITE before it looks for due records
     with ThreadPoolExecutor(1) as pool, monkeypatch.context() as patch:
-        patch.setattr(disk, "on_step", overlap)
+        patch.setattr(disk, "on_fault_point", overlap)
         outcomes = {first: operations[first](), second: started[0].result()}
     is_canceled = first == "cancellation"
     assert (outcomes["cancellation"], len(list(topic.read())), rows(store)) == (is_canceled, not is_canceled, 0)

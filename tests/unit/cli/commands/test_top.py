@@ -38,7 +38,7 @@ def test_rates_are_those_of_all_processes(
             store.topic("orders").append_many([b"x"] * 10, partition=0)
             store.topic("new").append(b"y")
 
-    monkeypatch.setattr(disk, "on_step", flush_slowly)
+    monkeypatch.setattr(disk, "on_fault_point", flush_slowly)
     monkeypatch.setattr(top, "sleep", append)
     monkeypatch.setattr(top, "monotonic", iter(range(100)).__next__)
     view = json.loads(run("top", orders, "--once", "--json").stdout)

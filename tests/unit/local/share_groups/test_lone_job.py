@@ -92,7 +92,7 @@ def test_state_of_an_aborted_commit_is_not_used(store: Store, monkeypatch: pytes
     with store.share_group("g", "jobs") as group:
         group.poll(max_records=1)
         with monkeypatch.context() as patch:
-            patch.setattr(disk, "on_step", fail)
+            patch.setattr(disk, "on_fault_point", fail)
             with pytest.raises(StoreFailedError):
                 group.poll(max_records=1)
         assert [(one.offset, one.delivery_count) for one in group.poll(max_records=1)] == [(1, 1)]

@@ -108,11 +108,11 @@ def scrub(work: Workload, _: Path, meanwhile: Action) -> None:
 @contextlib.contextmanager
 def at_step(step: str, action: Action) -> Iterator[None]:
     first = once(action)
-    disk.on_step = lambda name: first() if name == step else None
+    disk.on_fault_point = lambda name: first() if name == step else None
     try:
         yield
     finally:
-        disk.on_step = None
+        disk.on_fault_point = None
 
 
 @pytest.mark.parametrize("copy", [back_up, replicate])

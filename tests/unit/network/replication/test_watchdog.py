@@ -45,7 +45,7 @@ def until_idle(engine: Engine) -> list[str]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(engine, "check_disk", check)
         until(lambda: False in rounds)
-        patch.setattr(disk, "on_step", steps.append)
+        patch.setattr(disk, "on_fault_point", steps.append)
         rounds.clear()
         until(lambda: len(rounds) > 3)
     return steps
@@ -60,11 +60,11 @@ def test_an_idle_replica_writes_nothing_until_a_commit_fails(
 
     topic = store.topic("t")
     assert until_idle(engine_of(store)) == []
-    monkeypatch.setattr(disk, "on_step", fail)
+    monkeypatch.setattr(disk, "on_fault_point", fail)
     with pytest.raises(StoreFailedError):
         topic.append(b"x")
     until(lambda: not watchdog.could_lead)
-    monkeypatch.setattr(disk, "on_step", None)
+    monkeypatch.setattr(disk, "on_fault_point", None)
     until(lambda: watchdog.could_lead)
 
 
@@ -79,7 +79,7 @@ def test_a_flush_that_hangs(
             continues.wait(60)
 
     topic = store.topic("t")
-    monkeypatch.setattr(disk, "on_step", hang)
+    monkeypatch.setattr(disk, "on_fault_point", hang)
     topic.append(b"x")
     assert hangs.wait(60)
     manual_clock.jump(STALL_SECONDS * 0.6)
@@ -107,13 +107,13 @@ def test_a_write_that_fails(
     monkeypatch.setattr(watchdog_module, "CHECK_SECONDS", 0.001)
     if failing != "zeros":
         engine.check_disk(60)  # the next segment is prepared
-    monkeypatch.setattr(disk, "on_step", fail)
+    monkeypatch.setattr(disk, "on_fault_point", fail)
     with contextlib.closing(Watchdog(engine)) as watchdog:
         until(lambda: not watchdog.could_lead)
         manual_clock.jump(2 * STALL_SECONDS)
         watchdog.record_progress()  # the current segment still has room
         assert problem in watchdog.problem
-        monkeypatch.setattr(disk, "on_step", None)
+        monkeypatch.setattr(disk, "on_fault_point", None)
         until(lambda: watchdog.could_lead and not watchdog.problem)
 
 

@@ -85,7 +85,7 @@ def test_a_hole_that_a_map_prevents_is_punched_later(
     path = tmp_path / name
     store = filled(open_store, path)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(disk, "on_step", refuse)
+        patch.setattr(disk, "on_fault_point", refuse)
         store.delete_topic("gone")
         manual_clock.advance(cleaner.RETRY_SECONDS)
     assert used(path) > 6 * SEGMENT_BYTES

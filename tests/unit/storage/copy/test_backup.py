@@ -189,7 +189,7 @@ def test_backup_works_after_a_failed_flush(path: Path, tmp_path: Path) -> None:
             if name == "flush":
                 raise OSError(errno.EIO, "the disk is gone")
 
-        disk.on_step = fail
+        disk.on_fault_point = fail
         with pytest.raises(StoreFailedError):
             store.topic("t").append(b"not acknowledged", partition=1)
     assert fault.steps == []
@@ -244,10 +244,10 @@ def test_target_created_at_the_last_step_is_not_overwritten(tmp_path: Path, name
 
         def create(step: str) -> None:
             if step in ("rename store", "rename store.klite"):
-                disk.on_step = None
+                disk.on_fault_point = None
                 kafkalite.connect(target).close()
 
-        disk.on_step = create
+        disk.on_fault_point = create
         with pytest.raises(StoreExistsError, match="was created during"):
             store.backup(target)
         assert store.check().ok

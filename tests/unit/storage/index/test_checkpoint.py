@@ -288,10 +288,10 @@ def test_others_read_and_append_while_the_index_is_copied(path: Path) -> None:
 
         def use(name: str) -> None:
             if name == "copy index":
-                disk.on_step = None
+                disk.on_fault_point = None
                 seen.append(pool.submit(lambda: (topic.append(b"b").offset, values(store))).result(60))
 
-        disk.on_step = use
+        disk.on_fault_point = use
         take(store)
         assert seen == [(1, [b"a", b"b"])]
         assert store.check().ok

@@ -229,9 +229,9 @@ def test_a_file_that_another_thread_drops_stays_open_while_it_is_written(
             written.journal._release()
             others.extend(disk.open_file(tmp_path / f"other-{number}", write=True, create=True) for number in range(9))
 
-    monkeypatch.setattr(disk, "on_step", drop)
+    monkeypatch.setattr(disk, "on_fault_point", drop)
     position = written.put(b"value")
-    monkeypatch.setattr(disk, "on_step", None)
+    monkeypatch.setattr(disk, "on_fault_point", None)
     assert [disk.file_size(fd) for fd in others] == [0] * 9
     assert written.journal.frame(position, batch(b"value").size) is not None
     for fd in others:

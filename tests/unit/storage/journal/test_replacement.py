@@ -38,13 +38,13 @@ def place(path: Path) -> Place:
 def replace(place: Place, at: str = "", action: Callable[[], object] = do_nothing) -> None:
     """Replace a store, and call a function before one step."""
 
-    def on_step(name: str) -> None:
+    def on_fault_point(name: str) -> None:
         if name == at:
-            disk.on_step = None
+            disk.on_fault_point = None
             action()
 
     with pytest.MonkeyPatch.context() as patch, repair.exclusive_access(place) as release:
-        patch.setattr(disk, "on_step", on_step)
+        patch.setattr(disk, "on_fault_point", on_fault_point)
         replacement.replace(place, kept_place(place), release)
 
 
@@ -151,14 +151,14 @@ def test_finishing_without_permission_raises_permission_error(place: Place, monk
         raise PermissionError(13, "Permission denied")
 
     killed(place)
-    monkeypatch.setattr(disk, "on_step", refuse)
+    monkeypatch.setattr(disk, "on_fault_point", refuse)
     with pytest.raises(StorePermissionError, match=r"has not finished.*s\.db\.replacing-intent"):
         kafkalite.connect(place.path)
     assert not place.path.exists()
 
 
 def test_the_old_file_of_an_interrupted_vacuum_is_removed(tmp_path: Path) -> None:
-    def on_step(name: str) -> None:
+    def on_fault_point(name: str) -> None:
         if name == "rename s.db.replacing":
             kill()
 
@@ -167,7 +167,7 @@ def test_the_old_file_of_an_interrupted_vacuum_is_removed(tmp_path: Path) -> Non
         store.delete_topic("large")
         store.topic("t").append(b"kept")
     with pytest.MonkeyPatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
-        patch.setattr(disk, "on_step", on_step)
+        patch.setattr(disk, "on_fault_point", on_fault_point)
         kafkalite.vacuum(tmp_path / "s.db")
     assert read(tmp_path / "s.db") == [b"kept"]
     assert sorted(path.name for path in tmp_path.iterdir()) == ["s.db", "s.db-index"]

@@ -119,10 +119,10 @@ def test_prepared_segment_is_zeroed_and_has_no_header(segments: Segments) -> Non
 def test_unfinished_preparation_is_overwritten(segments: Segments, monkeypatch: pytest.MonkeyPatch) -> None:
     segments.prepare(1, FIRST_SIZE, zeros=True)
     begin(segments, 1)
-    monkeypatch.setattr(disk, "on_step", _raise_at_flush)
+    monkeypatch.setattr(disk, "on_fault_point", _raise_at_flush)
     with pytest.raises(KeyboardInterrupt):
         segments.prepare(2, FIRST_SIZE, zeros=True)
-    monkeypatch.setattr(disk, "on_step", None)
+    monkeypatch.setattr(disk, "on_fault_point", None)
     segments.prepare(2, 2 * FIRST_SIZE, zeros=True)
     begin(segments, 2, 2 * FIRST_SIZE)
     assert [extent.size for extent in segments.extents()] == [FIRST_SIZE, 2 * FIRST_SIZE]

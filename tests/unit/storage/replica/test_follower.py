@@ -207,10 +207,10 @@ def test_commit_that_other_hosts_have_is_not_repeated_when_the_index_fails(
         if steps.count("index commit") == 2:  # the follower's was the first
             raise lmdb.DiskError("full")
 
-    monkeypatch.setattr(disk, "on_step", fail)
+    monkeypatch.setattr(disk, "on_fault_point", fail)
     with pytest.raises(OutcomeUnknownError):
         topic.append(b"once", partition=1)
-    monkeypatch.setattr(disk, "on_step", None)
+    monkeypatch.setattr(disk, "on_fault_point", None)
     Leader(engine_of(first), 2, FollowerJournal(engine_of(second)))
     topic.append(b"after", partition=1)
     assert [one.value for one in second.topic("t").read(1)] == [b"once", b"after"]
@@ -238,7 +238,7 @@ def test_a_leader_whose_map_is_full_after_the_confirmation_stays_the_leader(
 
     state = engine_of(first).topic("keys")
     with monkeypatch.context() as patch:
-        patch.setattr(disk, "on_step", fail)
+        patch.setattr(disk, "on_fault_point", fail)
         engine_of(first).decide(decide)
         topic.append(b"once", key=b"b")
     assert engine_of(first).committer.leadership is leader
