@@ -1,5 +1,6 @@
 """Fixtures and options that all tiers share. CONTRIBUTING.md describes the tiers.
 
+    store        a new store in each layout; `pytest.mark.store("file", durability="none")` chooses layouts and settings
     layout       a location for a store, once each as a file, a directory and in memory
     open_store   opens stores, and checks and closes them at the end of the test
     path         a location for a store, once each as a file and a directory
@@ -63,6 +64,7 @@ MISSING_DATA_PACKAGE = re.compile(r"could not import '(numpy|pandas|polars|nbcli
 """The reason of a skip for lack of a package that only `.ci/full` installs."""
 FULL_TIMEOUT_S = 1200
 MEMORY = disk.memory_directory()
+LAYOUTS = ("file", "directory", "memory")
 LAYOUT_PARAMETERS = {"layout", "path", "place", "suffix"}
 """Names of fixtures and parameters that stand for the layout of a store."""
 
@@ -209,6 +211,8 @@ def pytest_collection() -> Generator[None, object, object]:
 @pytest.hookimpl(tryfirst=True)  # before `-m` is applied
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Reduce the run to the sample; with `--full`, allow each test more time instead."""
+    items[:] = filter(has_chosen_layout, items)
+
     if config.getoption("full"):
         for item in items:
             item.add_marker(pytest.mark.timeout(FULL_TIMEOUT_S))
@@ -216,6 +220,19 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     left_out = {*repetitions(items), *(item for item in items if item.get_closest_marker("full"))}
     config.hook.pytest_deselected(items=[item for item in items if item in left_out])
     items[:] = [item for item in items if item not in left_out]
+
+
+def has_chosen_layout(item: pytest.Item) -> bool:
+    """Return false for a case of the `store` fixture in a layout that the test's `store` marker leaves out."""
+    marker = item.get_closest_marker("store")
+    if marker is None or not marker.args:
+        return True
+
+    if not set(marker.args) <= set(LAYOUTS):
+        raise pytest.UsageError(f"{item.nodeid}: the layouts of a store are {LAYOUTS}, not {marker.args}")
+    if not isinstance(item, pytest.Function) or not {"store", "layout"} <= set(item.fixturenames):
+        return True
+    return item.callspec.params["layout"] in marker.args
 
 
 def repetitions(items: list[pytest.Item]) -> Iterator[pytest.Item]:
@@ -296,7 +313,7 @@ def seed(request: pytest.FixtureRequest) -> int:
     return base ^ zlib.crc32(id_of(request.node).encode())
 
 
-@pytest.fixture(params=["file", "directory", "memory"])
+@pytest.fixture(params=LAYOUTS)
 def layout(request: pytest.FixtureRequest, tmp_path: Path) -> Path | str:
     """A target for `kafkalite.connect` at which there is no store yet, in each layout."""
     targets: dict[str, Path | str] = {
@@ -392,6 +409,17 @@ def open_store(tmp_path: Path) -> Iterator[OpenStore]:
     yield connect
     reports = [check_and_close(target, store) for target, store in reversed(opened)]
     assert [str(report) for report in reports if report is not None and not report.ok] == []
+
+
+@pytest.fixture
+def store(request: pytest.FixtureRequest, open_store: OpenStore, layout: Path | str) -> kafkalite.Store:
+    """A new, empty store in each layout, which is checked and closed after the test.
+
+    The `store` marker of the test or its module may name the layouts, and settings for `kafkalite.connect`.
+    """
+    marker = request.node.get_closest_marker("store")
+    settings = marker.kwargs if marker else {}
+    return open_store(layout, **settings)
 
 
 def check_and_close(target: Path | str, store: kafkalite.Store) -> Report | None:

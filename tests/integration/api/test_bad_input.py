@@ -14,9 +14,6 @@ from kafkalite.errors import ForkedError, StoreLocationError
 from tests.kit import procs
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
 from tests.kit.procs import Child
-from tests.unit.api.test_bad_input import store
-
-__all__ = ["store"]  # fixtures
 
 OpenStore = Callable[..., Store]
 

@@ -12,10 +12,13 @@ from kafkalite import (
 from kafkalite.api.store import engine_of
 from kafkalite.storage import internal_logs
 from kafkalite.storage.index import index
-from tests.unit.api.test_consumer_group import store, topic
+from tests.unit.api.test_consumer_group import topic
 from tests.unit.local.groups.kit import Store, next_offset, offsets, when_it_waits
 
-__all__ = ["store", "topic"]  # fixtures
+pytestmark = pytest.mark.store(durability="none")
+
+
+__all__ = ["topic"]  # fixtures
 
 
 def test_stop_from_a_signal_handler(store: Store, topic: Topic[Any, Any]) -> None:

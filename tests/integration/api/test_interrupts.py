@@ -18,11 +18,6 @@ PROMPT = 20
 """Seconds in which something ends that would otherwise wait for minutes, or for ever."""
 
 
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout)
-
-
 def target(store: Store) -> str:
     """A path that names this store to another process."""
     return str(store.path) if store.path.suffix else f"{store.path}/"

@@ -8,9 +8,7 @@ from kafkalite import (
     Store,
 )
 from tests.kit import procs
-from tests.unit.api.test_producer import AN_HOUR, store, values
-
-__all__ = ["store"]  # fixtures
+from tests.unit.api.test_producer import AN_HOUR, values
 
 OpenStore = Callable[..., Store]
 

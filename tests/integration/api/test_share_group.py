@@ -6,10 +6,13 @@ import pytest
 
 from kafkalite import Store, Topic
 from kafkalite.errors import ForkedError
-from tests.unit.api.test_share_group import jobs, store
+from tests.unit.api.test_share_group import jobs
 from tests.unit.local.share_groups.kit import drained
 
-__all__ = ["jobs", "store"]  # fixtures
+pytestmark = pytest.mark.store("memory")
+
+
+__all__ = ["jobs"]  # fixtures
 
 
 def test_forked_child_is_refused_and_its_end_changes_nothing(store: Store, jobs: Topic[bytes, int]) -> None:

@@ -11,9 +11,6 @@ from kafkalite import (
     Store,
 )
 from tests.kit import procs
-from tests.unit.api.test_store import store
-
-__all__ = ["store"]  # fixtures
 
 OpenStore = Callable[..., Store]
 

@@ -9,9 +9,6 @@ import pytest
 from kafkalite import Store
 from kafkalite.errors import InvalidRecordError, RecordTooLargeError, UnknownTopicError
 from tests.kit import procs
-from tests.unit.api.test_topic import store
-
-__all__ = ["store"]  # fixtures
 
 OpenStore = Callable[..., Store]
 

@@ -4,7 +4,7 @@ import base64
 import json
 import random
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,9 @@ from kafkalite.registry.api_error import ApiError
 from tests.kit.protobuf import PROTO3, compiled, message_class
 from tests.unit.registry.test_protobuf import CITY, SHOP, VALUE, serialized
 from tests.unit.registry.test_server import call
+
+pytestmark = pytest.mark.store("memory")
+
 
 SCHEMAS = {
     "proto3": r"""
@@ -54,11 +57,6 @@ SCHEMAS = {
         message M { int32 a = 1 [features.field_presence = EXPLICIT]; repeated M b = 2; reserved old; }
     """,
 }
-
-
-@pytest.fixture
-def store(open_store: Callable[..., kafkalite.Store]) -> kafkalite.Store:
-    return open_store(":memory:")
 
 
 @pytest.fixture

@@ -5,9 +5,12 @@ from typing import Any
 import pytest
 
 import kafkalite
-from tests.unit.sql.test_changes import shop, store, take
+from tests.unit.sql.test_changes import shop, take
 
-__all__ = ["shop", "store"]  # fixtures
+pytestmark = pytest.mark.store("memory")
+
+
+__all__ = ["shop"]  # fixtures
 
 pytest.importorskip("duckdb")
 

@@ -14,9 +14,9 @@ import kafkalite
 
 pytest.importorskip("duckdb")
 
-from tests.unit.sql.test_insertion import LARGE, TOTALS, catch_up, latest, store
+from tests.unit.sql.test_insertion import LARGE, TOTALS, catch_up, latest
 
-__all__ = ["store"]  # fixtures
+pytestmark = pytest.mark.store("memory")
 
 
 def test_parameters_may_be_a_list_or_a_tuple(store: kafkalite.Store) -> None:

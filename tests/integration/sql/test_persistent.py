@@ -14,10 +14,10 @@ pytest.importorskip("duckdb")
 
 from kafkalite.errors import QueryError
 from kafkalite.formats.tables import chunk
-from tests.unit.sql.test_insertion import latest, store
+from tests.unit.sql.test_insertion import latest
 from tests.unit.sql.test_persistent import HOURLY, MINUTE_MS, TOTALS, add, click, counts, run, values
 
-__all__ = ["store"]  # fixtures
+pytestmark = pytest.mark.store("memory")
 
 
 def test_queries_read_each_other_s_results_with_their_types(store: kafkalite.Store) -> None:

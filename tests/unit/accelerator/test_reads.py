@@ -34,15 +34,11 @@ from tests.unit.storage.kit import LOG, frames_of, where
 pytestmark = [
     pytest.mark.slow(wine=True),
     pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator"),
+    pytest.mark.store("file", "directory"),
 ]
 needs_maps = pytest.mark.skipif(disk.MAPS_PIN_SPACE, reason="this platform reads without maps")
 
 Lookup = Callable[[], Any]
-
-
-@pytest.fixture
-def store(open_store: OpenStore, path: Path) -> Store:
-    return open_store(path)
 
 
 @pytest.fixture
@@ -206,8 +202,8 @@ def test_a_changed_catalog(store: Store, topic: Any, lookup: Lookup) -> None:
         lookup()
 
 
-def test_a_closed_handle(store: Store, lookup: Lookup, path: Path) -> None:
-    with kafkalite.connect(path):
+def test_a_closed_handle(store: Store, lookup: Lookup) -> None:
+    with kafkalite.connect(store.path):
         store.close()
         with pytest.raises(errors.ClosedError):
             lookup()
@@ -272,9 +268,9 @@ def test_the_budget_is_charged_alike(store: Store, topic: Any, is_strict: bool) 
 
 
 @pytest.mark.real_time
-def test_asyncio_needs_no_thread_and_lets_other_tasks_run(topic: Any, path: Path) -> None:
+def test_asyncio_needs_no_thread_and_lets_other_tasks_run(store: Store, topic: Any) -> None:
     async def poll() -> None:
-        async with aio.connect(path) as store:
+        async with aio.connect(store.path) as store:
             same = await store.topic("t")
             other = asyncio.create_task(asyncio.sleep(0))
             with (

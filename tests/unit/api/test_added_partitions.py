@@ -24,11 +24,6 @@ PATIENCE: Final = 60
 AN_HOUR: Final = 3_600_000
 
 
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout)
-
-
 def numbered(store: Store, partitions: int, count: int) -> Topic[bytes, bytes | None]:
     """A topic whose partitions hold "0", "1" …, each in a batch of its own."""
     topic = store.topic("t", partitions=partitions)

@@ -21,11 +21,6 @@ from kafkalite.system import disk
 OpenStore = Callable[..., Store]
 
 
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout)
-
-
 # Settings
 
 

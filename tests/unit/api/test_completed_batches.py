@@ -13,15 +13,12 @@ import kafkalite
 from kafkalite import Delivery, KafkaTimeoutError, aio
 from kafkalite.errors import DeliveryError, UnknownTopicError
 from kafkalite.system import disk
-from tests.conftest import OpenStore
 from tests.kit.races import PATIENCE_S, Pause, paused_after_outcome
 
+pytestmark = pytest.mark.store("memory")
+
+
 HOUR_MS = 3_600_000
-
-
-@pytest.fixture
-def store(open_store: OpenStore) -> kafkalite.Store:
-    return open_store(":memory:")
 
 
 def begin_transaction(producer: kafkalite.Producer) -> None:

@@ -1,6 +1,5 @@
 """`kafkalite.dead_letters` and `kafkalite.resend`. The tests of the command cover more of them."""
 
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -11,12 +10,10 @@ from kafkalite.api import dead_letters as module
 from kafkalite.api.dead_letters import ResendReport
 from kafkalite.errors import ConfigError, GroupNotEmptyError, UnknownTopicError
 
+pytestmark = pytest.mark.store("memory")
+
+
 SOURCE = [("_dlq.errors.topic", b"orders")]
-
-
-@pytest.fixture
-def store(open_store: Callable[..., kafkalite.Store]) -> kafkalite.Store:
-    return open_store(":memory:")
 
 
 def values(store: kafkalite.Store) -> list[bytes | None]:

@@ -3,7 +3,6 @@
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,13 +15,8 @@ from tests.kit.following import follow, sleepers, until_scanned
 from tests.kit.manual_clock import until
 from tests.unit.storage.kit import LOG, flip, frames_of
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.real_time]
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.real_time, pytest.mark.store("file", "directory")]
 with_and_without_index = pytest.mark.parametrize("key_index", [True, False])
-
-
-@pytest.fixture
-def store(open_store: Callable[..., Store], path: Path) -> Store:
-    return open_store(path)
 
 
 @pytest.fixture
@@ -47,13 +41,13 @@ def test_a_timeout_does_not_hide_an_earlier_append(store: Store, start_scans: An
 
 
 @with_and_without_index
-def test_followers_continue_after_damage(store: Store, path: Path, start_scans: Any, key_index: bool) -> None:
+def test_followers_continue_after_damage(store: Store, start_scans: Any, key_index: bool) -> None:
     topic = store.topic("t", key_index=key_index)
     followers = [follow(topic, b"a") for _ in range(3)]
     for _ in range(3):
         topic.append(b"value", key=b"a")
-    damaged = frames_of(path, LOG)[1].position + 103
-    flip(path, damaged)
+    damaged = frames_of(store.path, LOG)[1].position + 103
+    flip(store.path, damaged)
     start_scans()
     for one in followers:
         assert next(one).offset == 0
@@ -62,7 +56,7 @@ def test_followers_continue_after_damage(store: Store, path: Path, start_scans: 
         assert next(one).offset == 2
     topic.append(b"value", key=b"a")
     assert [next(one).offset for one in followers] == [3] * 3
-    flip(path, damaged)
+    flip(store.path, damaged)
 
 
 @with_and_without_index

@@ -5,7 +5,6 @@ import math
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -29,11 +28,6 @@ from tests.kit.manual_clock import ManualClock, until
 OpenStore = Callable[..., Store]
 PATIENCE = 60
 AN_HOUR = 3_600_000
-
-
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout)
 
 
 def values(topic: Topic[Any, Any], **how: Any) -> list[Any]:

@@ -29,10 +29,7 @@ from tests.kit.manual_clock import ManualClock
 from tests.unit.local.read.test_log_reader_isolation import Wire
 from tests.unit.local.share_groups.kit import drained, lag
 
-
-@pytest.fixture
-def store(open_store: OpenStore) -> Store:
-    return open_store(":memory:")
+pytestmark = pytest.mark.store("memory")
 
 
 @pytest.fixture

@@ -36,11 +36,6 @@ class Order:
     amount: float
 
 
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout)
-
-
 # Opening
 
 

@@ -5,7 +5,6 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -41,11 +40,6 @@ class Placed(msgspec.Struct, tag=True):
 
 class Paid(msgspec.Struct, tag=True):
     id: int
-
-
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout)
 
 
 # Getting or creating

@@ -33,13 +33,11 @@ from kafkalite.system import background
 from tests.kit.internals import membership
 from tests.unit.storage.kit import Fault, values
 
+pytestmark = pytest.mark.store("file")
+
+
 OpenStore = Callable[..., Store]
 MANUAL = {"enable_auto_commit": False}
-
-
-@pytest.fixture
-def store(open_store: OpenStore, tmp_path: Path) -> Store:
-    return open_store(tmp_path / "store.klite")
 
 
 def commits(store: Store) -> int:

@@ -4,7 +4,6 @@ import random
 from array import array
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
-from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
@@ -15,16 +14,11 @@ from kafkalite.common.encoder import RawColumns
 from kafkalite.errors import ConfigError, InvalidRecordError, RecordTooLargeError, SerializationError
 from kafkalite.system import clock
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.store(durability="none")]
 
 OpenStore = Callable[..., Store]
 Way = Callable[..., None]
 MIB = 1024 * 1024
-
-
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout, durability="none")  # nothing here is about when it is on the disk
 
 
 # One record, with what goes along with it, by each of the four ways in.

@@ -4,7 +4,6 @@ import itertools
 import json
 import random
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -13,12 +12,8 @@ import pytest
 import kafkalite
 from kafkalite.console import search as searching
 from kafkalite.console.search import Cursor, Raw, RawRecord, RecordFilter, search, start
-from tests.conftest import OpenStore
 
-
-@pytest.fixture
-def store(open_store: OpenStore, tmp_path: Path) -> kafkalite.Store:
-    return open_store(tmp_path / "shop.klite")
+pytestmark = pytest.mark.store("file")
 
 
 def pages(topic: Raw, cursor: Cursor, wanted: RecordFilter, limit: int, *, backward: bool) -> Iterator[list[RawRecord]]:

@@ -35,16 +35,11 @@ from kafkalite.contrib.django.backend import _uncommitted
 from kafkalite.tasks.state import MAX_VALUE_BYTES
 from kafkalite.tasks.task_store import LEVELS
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.store("file")]
 
 DoesNotExist = compat.tasks.exceptions.TaskResultDoesNotExist
 InvalidTask = getattr(compat.tasks.exceptions, "InvalidTask", None) or compat.tasks.exceptions.InvalidTaskError
 HOUR = timedelta(hours=1)
-
-
-@pytest.fixture
-def store(tmp_path: Path, open_store: Any) -> kafkalite.Store:
-    return open_store(tmp_path / "tasks.klite")
 
 
 @pytest.fixture

@@ -39,14 +39,9 @@ from tests.unit.network.server.kit import fetch
 from tests.unit.storage.cleaner.test_merging import fill, seen, stored
 from tests.unit.storage.kit import abandon, copied, flip, frames_of, reboot
 
-pytestmark = pytest.mark.slow(wine=True)
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("file", "directory", durability="interval")]
 
 KEYS = (b"a", b"gone", b"b")
-
-
-@pytest.fixture
-def store(open_store: OpenStore, path: Path) -> Store:
-    return open_store(path, durability="interval")
 
 
 @pytest.fixture
@@ -311,14 +306,14 @@ def test_backups_have_what_is_left(store: Store, open_store: OpenStore, tmp_path
         assert len(independent_reader.read(copy)["t", 0]) == sum(map(len, expected.values()))
 
 
-def test_repartition_moves_what_is_left(store: Store, open_store: OpenStore, path: Path) -> None:
+def test_repartition_moves_what_is_left(store: Store, open_store: OpenStore) -> None:
     expected = rewrite(store)
     store.close()
-    kafkalite.repartition(path, "t", 3)
-    assert histories(open_store(path)) == expected
+    kafkalite.repartition(store.path, "t", 3)
+    assert histories(open_store(store.path)) == expected
 
 
-def test_repair_keeps_what_is_left(store: Store, path: Path, tmp_path: Path) -> None:
+def test_repair_keeps_what_is_left(store: Store, tmp_path: Path) -> None:
     """Each of the topic's frames is damaged in turn. Whatever is missing afterward is reported as lost.
 
     A key is back only if the copy that deleted it is damaged, and the report says so.
@@ -326,10 +321,10 @@ def test_repair_keeps_what_is_left(store: Store, path: Path, tmp_path: Path) -> 
     rewrite(store)
     log_id, left = engine_of(store).topic("t").log_ids[0], list(store.topic("t").read())
     store.close()
-    frames = [one for one in frames_of(path, log_id) if one.kind == frame.BATCH]
+    frames = [one for one in frames_of(store.path, log_id) if one.kind == frame.BATCH]
     warned = 0
     for number, one in enumerate(frames):
-        damaged = copied(path, tmp_path, str(number))
+        damaged = copied(store.path, tmp_path, str(number))
         flip(damaged, one.position + frame.HEADER_SIZE + one.length - 1)
         report = kafkalite.repair(damaged)
         lost = {offset for some in report.lost for offset in range(some.first, some.last + 1)}

@@ -1,7 +1,6 @@
 """What is appended but not yet published: no reader depends on it, and it is published eventually."""
 
 import contextlib
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,16 +14,13 @@ from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.local.transactions.state_machine import Add, Claim, End, Event, Expire
 from kafkalite.local.transactions.transaction_log import step
 from kafkalite.system import clock
-from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
 from tests.kit.stalls import stalled_flushes
 
+pytestmark = pytest.mark.store("file")
+
+
 PRODUCER = 7
-
-
-@pytest.fixture
-def store(open_store: OpenStore, tmp_path: Path) -> kafkalite.Store:
-    return open_store(tmp_path / "shop.klite")
 
 
 def apply(store: kafkalite.Store, event: Event, name: str = "shop") -> None:

@@ -22,13 +22,11 @@ from kafkalite.model import GroupMetadata
 from kafkalite.registry.schema_log import SchemaLog
 from tests.conftest import OpenStore, require
 
+pytestmark = pytest.mark.store("file", "directory", durability="none")
+
+
 Raw = kafkalite.Topic[bytes, bytes | None]
 FIRST = TopicPartition("t", 0)
-
-
-@pytest.fixture
-def store(open_store: OpenStore, path: Path) -> Store:
-    return open_store(path, durability="none")
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ import contextlib
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,20 +17,14 @@ from kafkalite.system import wakeup
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.waiting import LogWatcher
 from kafkalite.system.wakeup import Interest, Wakeup
-from tests.conftest import OpenStore
 from tests.kit.cost import Cost, assert_flat, cost_of
 from tests.kit.internals import membership
 from tests.kit.manual_clock import ManualClock
 
-pytestmark = pytest.mark.slow(wine=True)
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("file", durability="none")]
 
 Follow = Callable[[Topic[Any, Any]], Callable[[], list[Any]]]
 KINDS = ["consumer group", "share group", "reader"]
-
-
-@pytest.fixture
-def store(open_store: OpenStore, tmp_path: Path) -> Store:
-    return open_store(tmp_path / "s.klite", durability="none")
 
 
 @pytest.fixture

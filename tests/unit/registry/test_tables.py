@@ -5,7 +5,7 @@ import io
 import json
 import math
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any
 
@@ -26,6 +26,9 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 from kafkalite.registry import Registry
 
+pytestmark = pytest.mark.store("memory")
+
+
 VALUE = SerializationContext("orders", MessageField.VALUE)
 CITY = {"type": "record", "name": "City", "fields": [{"name": "name", "type": "string"}]}
 
@@ -34,11 +37,6 @@ def order(*fields: tuple[str, Any]) -> str:
     return json.dumps(
         {"type": "record", "name": "Order", "fields": [{"name": name, "type": kind} for name, kind in fields]}
     )
-
-
-@pytest.fixture
-def store(open_store: Callable[..., kafkalite.Store]) -> kafkalite.Store:
-    return open_store(":memory:")
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """`Topic.append_table`. Expected values are the tables themselves."""
 
 import math
-from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -15,13 +14,10 @@ import kafkalite
 from kafkalite.api.writing import tables
 from kafkalite.errors import ConfigError, SerializationError
 
+pytestmark = pytest.mark.store("memory")
+
+
 NOON = datetime(2013, 1, 1, 12, tzinfo=UTC)
-
-
-@pytest.fixture
-def store() -> Iterator[kafkalite.Store]:
-    with kafkalite.connect(":memory:") as opened:
-        yield opened
 
 
 def values(store: kafkalite.Store) -> list[Any]:

@@ -11,16 +11,11 @@ import kafkalite
 from kafkalite.errors import QueryError, UnknownTopicError, UnsupportedError
 from tests.unit.local.read.waiting import on_wait
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
 
 pytest.importorskip("duckdb")
 
 Open = Callable[..., kafkalite.Store]
-
-
-@pytest.fixture
-def store(open_store: Open) -> kafkalite.Store:
-    return open_store(":memory:")
 
 
 def take(rows: Iterator[Any], count: int) -> list[Any]:

@@ -22,7 +22,7 @@ from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.system import clock
 from tests.kit.manual_clock import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
 
 Open = Callable[..., kafkalite.Store]
 TOTALS = """
@@ -30,11 +30,6 @@ TOTALS = """
     FROM orders GROUP BY item EMIT CHANGES
 """
 LARGE = "INSERT INTO large SELECT * FROM orders WHERE amount > 50 EMIT CHANGES"
-
-
-@pytest.fixture
-def store(open_store: Open) -> kafkalite.Store:
-    return open_store(":memory:")
 
 
 def catch_up(store: kafkalite.Store, text: str, *parameters: object, **options: Any) -> dict[str, Any]:

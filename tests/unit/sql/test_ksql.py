@@ -12,10 +12,9 @@ pytest.importorskip("duckdb")
 
 from kafkalite.sql.ksql import SPELLINGS
 from tests.kit.table import check_each
-from tests.unit.sql.test_insertion import catch_up, latest, store
+from tests.unit.sql.test_insertion import catch_up, latest
 
-__all__ = ["store"]  # fixtures
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
 
 CHANGE = {"ts_ms": 1500, "path": "ts_ms", "source": {"ts_ms": 1000, "db": {"name": "shop"}}, "tags": ["x"]}
 

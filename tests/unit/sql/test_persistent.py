@@ -20,11 +20,10 @@ from kafkalite.sql.runner import QueryRunner
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.window import EventTime, Window
 from tests.kit.stalls import stalled_flushes
-from tests.unit.sql.test_insertion import latest, store
+from tests.unit.sql.test_insertion import latest
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
 
-__all__ = ["store"]  # fixtures
 
 MINUTE_MS = 60_000
 TOTALS = "TABLE totals AS SELECT item, sum(amount) AS total FROM orders GROUP BY item"

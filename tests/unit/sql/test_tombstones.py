@@ -7,9 +7,9 @@ import pytest
 
 import kafkalite
 from tests.kit.table import check_each
-from tests.unit.sql.test_insertion import catch_up, latest, store
+from tests.unit.sql.test_insertion import catch_up, latest
 
-__all__ = ["store"]  # fixtures
+pytestmark = pytest.mark.store("memory")
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """`Engine.read` and `Engine.decide` pass a typed snapshot to a function."""
 
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -12,10 +11,7 @@ from kafkalite.errors import ClosedError, UnknownTopicError
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import lifecycle
 
-
-@pytest.fixture
-def store(open_store: Callable[..., kafkalite.Store]) -> kafkalite.Store:
-    return open_store(":memory:")
+pytestmark = pytest.mark.store("memory")
 
 
 def test_a_snapshot_shows_offsets_and_keys(store: kafkalite.Store) -> None:

@@ -15,9 +15,12 @@ from tests.conftest import OpenStore
 from tests.kit import procs
 from tests.kit.manual_clock import until
 from tests.unit.local.groups.kit import FIRST, PATIENCE_S
-from tests.unit.local.groups.test_abandoned import _no_chance_collection, store, topic
+from tests.unit.local.groups.test_abandoned import _no_chance_collection, topic
 
-__all__ = ["_no_chance_collection", "store", "topic"]  # fixtures
+pytestmark = pytest.mark.store("directory")
+
+
+__all__ = ["_no_chance_collection", "topic"]  # fixtures
 
 APPEND = """
 import kafkalite, sys

@@ -11,10 +11,10 @@ from kafkalite.system import wakeup
 from tests.kit import other_process
 from tests.kit.manual_clock import until
 from tests.unit.local.groups.kit import PATIENCE_S, Store, filled
-from tests.unit.local.groups.test_growth import following, store
+from tests.unit.local.groups.test_growth import following
 from tests.unit.local.share_groups.kit import drained
 
-__all__ = ["store"]  # fixtures
+pytestmark = pytest.mark.store(durability="none")
 
 
 def test_member_reads_partitions_added_by_another_process(store: Store) -> None:

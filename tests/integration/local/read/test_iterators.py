@@ -9,9 +9,6 @@ from kafkalite import (
     Store,
 )
 from tests.kit import procs
-from tests.unit.local.read.test_iterators import store
-
-__all__ = ["store"]  # fixtures
 
 OpenStore = Callable[..., Store]
 PATIENCE = 60

@@ -19,6 +19,9 @@ pytest.importorskip("pyarrow")
 from kafkalite.formats.tables.chunk import from_batches
 from kafkalite.formats.tables.layout import Layout, to_bytes, to_text
 
+pytestmark = pytest.mark.store("memory")
+
+
 Open = Callable[..., kafkalite.Store]
 
 OWN = ["_key", "_partition", "_offset", "_timestamp", "_headers", "_error"]
@@ -47,11 +50,6 @@ class Refused(msgspec.Struct, tag=True):
 
 def rows(topic: kafkalite.Topic[Any, Any], **position: Any) -> list[dict[str, Any]]:
     return [dict(row) for row in topic.to_arrow(**position).read_all().to_pylist()]
-
-
-@pytest.fixture
-def store(open_store: Open) -> kafkalite.Store:
-    return open_store(":memory:")
 
 
 def test_fields_of_json_become_columns(store: kafkalite.Store) -> None:

@@ -3,7 +3,6 @@
 import errno
 import threading
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 
@@ -15,11 +14,6 @@ from tests.kit.manual_clock import until
 OpenStore = Callable[..., kafkalite.Store]
 PATIENCE = 60
 COUNT = 20_000
-
-
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> kafkalite.Store:
-    return open_store(layout)
 
 
 @pytest.fixture(autouse=True)

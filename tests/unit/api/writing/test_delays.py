@@ -25,10 +25,7 @@ from tests.conftest import OpenStore
 from tests.kit.cost import assert_flat, cost_of
 from tests.kit.manual_clock import ManualClock, until
 
-
-@pytest.fixture
-def store(open_store: OpenStore, path: Path) -> Store:
-    return open_store(path)
+pytestmark = pytest.mark.store("file", "directory")
 
 
 def rows(store: Store) -> int:

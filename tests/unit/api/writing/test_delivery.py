@@ -3,7 +3,6 @@
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,11 +16,6 @@ from tests.kit.manual_clock import ManualClock, until
 OpenStore = Callable[..., Store]
 PATIENCE = 60
 AN_HOUR = 3_600_000
-
-
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout)
 
 
 def test_delivery_is_pending_then_has_record_metadata(store: Store) -> None:

@@ -9,14 +9,10 @@ import pytest
 
 import kafkalite
 from kafkalite import Topic
-from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until
 from tests.unit.local.groups.kit import filled
 
-
-@pytest.fixture
-def store(tmp_path: Path, open_store: OpenStore) -> kafkalite.Store:
-    return open_store(tmp_path / "open")
+pytestmark = pytest.mark.store("directory")
 
 
 @pytest.fixture

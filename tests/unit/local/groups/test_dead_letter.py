@@ -1,7 +1,6 @@
 """`on_error` of a consumer group: what happens to a record that cannot be decoded."""
 
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,13 +8,9 @@ import pytest
 import kafkalite
 from kafkalite import Topic
 from kafkalite.errors import ConfigError, DeserializationError, RecordTooLargeError, UnknownTopicError
-from tests.conftest import OpenStore
 from tests.unit.local.groups.kit import Store, next_offset
 
-
-@pytest.fixture
-def store(tmp_path: Path, open_store: OpenStore) -> Store:
-    return open_store(tmp_path / "shop.klite", durability="none")
+pytestmark = pytest.mark.store("file", durability="none")
 
 
 @pytest.fixture

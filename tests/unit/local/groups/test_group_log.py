@@ -1,6 +1,5 @@
 """A group in the index: its state round-trips, even if its topics change in between."""
 
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,19 +14,13 @@ from kafkalite.local.groups.state_machine import GroupStateMachine
 from kafkalite.storage import internal_logs
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
-from tests.conftest import OpenStore
 from tests.unit.local.groups.invariants import description, violations
 from tests.unit.local.groups.kit import filled
 
-pytestmark = pytest.mark.slow(wine=True)
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store(durability="none")]
 
 Store = kafkalite.Store
 NOW_MS = 1_000
-
-
-@pytest.fixture
-def store(layout: Path | str, open_store: OpenStore) -> Store:
-    return open_store(layout, durability="none")
 
 
 def loaded(store: Store, group_id: str = "g") -> LoadedGroup:

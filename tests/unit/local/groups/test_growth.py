@@ -5,7 +5,6 @@ import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from queue import Queue
 from typing import Any
 
@@ -18,19 +17,12 @@ from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.storage import internal_logs
 from kafkalite.storage.index import index
 from kafkalite.storage.internal_logs import OFFSETS_LOG
-from tests.conftest import OpenStore
 from tests.kit.manual_clock import until
 from tests.unit.local.groups.kit import FIRST, PATIENCE_S, SECOND, Calls, Group, Store, filled, next_offset
 
-pytestmark = pytest.mark.slow(wine=True)
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store(durability="none")]
 
 THIRD = TopicPartition("t", 2)
-
-
-@pytest.fixture
-def store(layout: Path | str, open_store: OpenStore) -> Store:
-    """In each layout, not flushed: nothing here is about the disk."""
-    return open_store(layout, durability="none")
 
 
 @contextmanager

@@ -39,13 +39,7 @@ from tests.unit.local.groups.kit import (
     when_it_waits,
 )
 
-pytestmark = pytest.mark.slow(wine=True)
-
-
-@pytest.fixture
-def store(layout: Path | str, open_store: OpenStore) -> Store:
-    """In each layout, not flushed: nothing here is about the disk."""
-    return open_store(layout, durability="none")
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store(durability="none")]
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Records that cannot be decoded, without `on_error`: each raises an error, and the group continues after it."""
 
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,14 +8,9 @@ import pytest
 import kafkalite
 from kafkalite import Topic
 from kafkalite.errors import DeserializationError
-from tests.conftest import OpenStore
 from tests.unit.local.groups.kit import FIRST, Store, next_offset, one
 
-
-@pytest.fixture
-def store(layout: Path | str, open_store: OpenStore) -> Store:
-    """In each layout, not flushed: nothing here is about the disk."""
-    return open_store(layout, durability="none")
+pytestmark = pytest.mark.store(durability="none")
 
 
 @pytest.fixture

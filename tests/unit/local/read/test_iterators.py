@@ -31,11 +31,6 @@ RECENT = 1_700_000_000_000
 PATIENCE = 60
 
 
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout)
-
-
 def at(timestamp_ms: float) -> datetime:
     return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=timestamp_ms)
 

@@ -2,8 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable
-from pathlib import Path
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
@@ -20,15 +19,13 @@ from tests.kit.cost import cost_of
 from tests.unit.local.read.test_log_reader_isolation import Wire, put
 from tests.unit.storage.kit import LOG, flip, frames_of
 
+pytestmark = pytest.mark.store("file", "directory", durability="none")
+
+
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
 
 Row = tuple[int, int, bytes | None, bytes | None, Any]
 """A record's offset, timestamp, key, value and headers."""
-
-
-@pytest.fixture
-def store(open_store: Callable[..., Store], path: Path) -> Store:
-    return open_store(path, durability="none")
 
 
 def singles(store: Store, count: int, name: str = "t", **settings: Any) -> kafkalite.Topic[Any, Any]:
@@ -120,15 +117,15 @@ def test_a_run_is_limited_in_records_and_in_uncompressed_bytes(store: Store) -> 
     assert list(map(len, topic.batches())) == [4, 4, 2]
 
 
-def test_damage_in_a_run_costs_only_its_batch(store: Store, path: Path) -> None:
+def test_damage_in_a_run_costs_only_its_batch(store: Store) -> None:
     records = singles(store, 9).read()
-    damaged = frames_of(path, LOG)[4].position + 105
-    flip(path, damaged)
+    damaged = frames_of(store.path, LOG)[4].position + 105
+    flip(store.path, damaged)
     assert [next(records).offset for _ in range(4)] == [0, 1, 2, 3]
     with pytest.raises(CorruptRecordError, match="offsets 4 to 4"):
         next(records)
     assert [record.offset for record in records] == [5, 6, 7, 8]
-    flip(path, damaged)
+    flip(store.path, damaged)
 
 
 def test_a_batch_that_has_moved_ends_a_run_and_is_looked_up_again(store: Store) -> None:
@@ -147,12 +144,12 @@ def test_a_run_of_a_group_stops_at_the_end_that_was_taken_at_the_call(store: Sto
 
 
 @pytest.mark.real_time
-def test_an_undecodable_record_in_a_run_costs_only_itself_with_asyncio(store: Store, path: Path) -> None:
+def test_an_undecodable_record_in_a_run_costs_only_itself_with_asyncio(store: Store) -> None:
     for value in (b"a", b"b", b"\xff", b"c"):
         store.topic("t").append(value)
 
     async def read() -> None:
-        async with aio.connect(path) as same:
+        async with aio.connect(store.path) as same:
             batches = (await same.topic("t", value=str)).batches()
             assert list((await anext(batches)).values) == ["a", "b"]
             with pytest.raises(DeserializationError, match="offset 2"):

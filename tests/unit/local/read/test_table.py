@@ -23,11 +23,6 @@ Histories = dict[bytes, list[tuple[int, bytes | None]]]
 """For each key the offsets and values of its records."""
 
 
-@pytest.fixture
-def store(open_store: OpenStore, layout: Path | str) -> Store:
-    return open_store(layout)
-
-
 def assert_same(topic: Topic[bytes, bytes | None], histories: Histories) -> None:
     """The topic's three ways of looking at its keys say what the dictionary does."""
     starts = topic.beginning_offsets()

@@ -15,15 +15,9 @@ from kafkalite.local.read.log_reader import LogReader
 from kafkalite.local.share_groups import member, state_machine
 from kafkalite.storage import catalog
 from kafkalite.system import clock
-from tests.conftest import OpenStore
 from tests.unit.local.share_groups.kit import drained, lag
 
-pytestmark = pytest.mark.slow(wine=True)
-
-
-@pytest.fixture
-def store(open_store: OpenStore) -> Store:
-    return open_store(":memory:")
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("memory")]
 
 
 @pytest.fixture

@@ -14,10 +14,7 @@ from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
 from tests.unit.local.share_groups.kit import drained, spans
 
-
-@pytest.fixture
-def store(open_store: OpenStore) -> Store:
-    return open_store(":memory:")
+pytestmark = pytest.mark.store("memory")
 
 
 @pytest.fixture

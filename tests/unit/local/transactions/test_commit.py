@@ -17,10 +17,7 @@ from kafkalite.formats.records import compression, native
 from tests.conftest import OpenStore
 from tests.kit.cost import cost_of
 
-
-@pytest.fixture
-def store(open_store: OpenStore, tmp_path: Path) -> Store:
-    return open_store(tmp_path / "store", durability="none")
+pytestmark = pytest.mark.store("directory", durability="none")
 
 
 def test_small_transaction_is_a_plain_commit_after_one_snapshot_for_each_topic(store: Store) -> None:

@@ -8,7 +8,6 @@ import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -50,18 +49,12 @@ from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.system import clock
-from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.store("directory")]
 
 NOTHING = VersionedValue(None, 0)
 HOUR = 3600.0
-
-
-@pytest.fixture
-def store(tmp_path: Path, open_store: OpenStore) -> Store:
-    return open_store(tmp_path / "store", create=True)
 
 
 @pytest.fixture

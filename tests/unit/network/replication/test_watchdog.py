@@ -19,10 +19,7 @@ from kafkalite.system import disk
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until
 
-
-@pytest.fixture
-def store(tmp_path: Path, open_store: OpenStore) -> kafkalite.Store:
-    return open_store(tmp_path / "store", durability="none")
+pytestmark = pytest.mark.store("directory", durability="none")
 
 
 @pytest.fixture

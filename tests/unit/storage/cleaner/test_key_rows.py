@@ -18,12 +18,10 @@ from kafkalite.storage.repair import check
 from kafkalite.storage.snapshot import Snapshot
 from tests.unit.storage.kit import Fault, Killed, abandon
 
+pytestmark = pytest.mark.store("file", "directory")
+
+
 OpenStore = Callable[..., Store]
-
-
-@pytest.fixture
-def store(open_store: OpenStore, path: Path) -> Store:
-    return open_store(path)
 
 
 def rows(store: Store) -> int:

@@ -19,19 +19,13 @@ from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import clock
-from tests.conftest import OpenStore
 from tests.kit import do_nothing, independent_reader
 from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.kit import abandon, reboot
 
-pytestmark = pytest.mark.slow(wine=True)
+pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("file", "directory", durability="interval")]
 
 INTERVAL = 301
-
-
-@pytest.fixture
-def store(open_store: OpenStore, path: Path) -> Store:
-    return open_store(path, durability="interval")
 
 
 def fill(topic: Topic[Any, Any], count: int, size: int = 100) -> None:
@@ -51,7 +45,7 @@ def seen(topic: Topic[Any, Any]) -> list[Any]:
     return [(record, some.leader_epoch, some.timestamp_type) for some in topic.batches() for record in some]
 
 
-def test_readers_get_the_same_records(store: Store, path: Path) -> None:
+def test_readers_get_the_same_records(store: Store) -> None:
     topic = store.topic("t", key_index=True)
     fill(topic, 400)
     times = [datetime.fromtimestamp((clock.now_ms() - age) / 1000, UTC) for age in range(-1, 52)]
@@ -61,7 +55,7 @@ def test_readers_get_the_same_records(store: Store, path: Path) -> None:
     assert (seen(topic), list(topic.read(key=b"2")), list(map(topic.offsets_for_time, times))) == before
     assert sum(one.batch_length for one in stored(store)) < size / 6
     store.flush()
-    assert len(independent_reader.read(path)["t", 0]) == 400
+    assert len(independent_reader.read(store.path)["t", 0]) == 400
     topic.delete_records({0: 17})
     assert seen(topic) == before[0][17:]
 
