@@ -52,6 +52,11 @@ from tests.kit.apache_kafka import apache_kafka
 from tests.kit.ledger import Reporter
 from tests.kit.moving_batches import MovingBatches
 
+# pytest explains a failed `assert` only in test modules, unless it is told about the kits beside them.
+TESTS = Path(__file__).parent
+for kit in TESTS.rglob("*kit.py"):
+    pytest.register_assert_rewrite(".".join(kit.relative_to(TESTS.parent).with_suffix("").parts))
+
 SEED_VARIABLE = "KAFKALITE_SEED"
 
 INHERITED = re.compile(
@@ -211,13 +216,17 @@ def pytest_collection() -> Generator[None, object, object]:
 @pytest.hookimpl(tryfirst=True)  # before `-m` is applied
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Reduce the run to the sample; with `--full`, allow each test more time instead."""
-    items[:] = filter(has_chosen_layout, items)
+    deselect(config, items, {item for item in items if not has_chosen_layout(item)})
 
     if config.getoption("full"):
         for item in items:
             item.add_marker(pytest.mark.timeout(FULL_TIMEOUT_S))
         return
     left_out = {*repetitions(items), *(item for item in items if item.get_closest_marker("full"))}
+    deselect(config, items, left_out)
+
+
+def deselect(config: pytest.Config, items: list[pytest.Item], left_out: set[pytest.Item]) -> None:
     config.hook.pytest_deselected(items=[item for item in items if item in left_out])
     items[:] = [item for item in items if item not in left_out]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.test_pytest_plugin import outcomes
+from tests.unit.pytest_plugin_kit import outcomes
 
 pytest_plugins = ["pytester"]
 

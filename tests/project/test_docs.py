@@ -25,7 +25,6 @@ import time
 import tomllib
 import types
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -35,44 +34,18 @@ from kafkalite import aio
 from tests.kit.golden import compare
 from tests.kit.table import for_each
 from tests.project import reference
+from tests.project.docs_kit import DOCS, FENCE, NO_RUN, OUTPUT, PAGES, ROOT, Block, blocks
 
-ROOT = Path(__file__).parents[2]
-DOCS = ROOT / "docs"
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
 SITE_PAGES = [page for page in PAGES if page.is_relative_to(DOCS)]
 USERS_PAGES = [page for page in SITE_PAGES if page.name != "format.md" and page.parent.name != "decisions"]
 """The others are for developers, and not in the navigation."""
-NO_RUN = "<!-- no-run -->"
-OUTPUT = "<!-- output -->"
 LEAVES_DAMAGE = "<!-- leaves damage -->"
-FENCE = re.compile(r"^( *)```(\w*)(?: +title=\"([^\"]+)\")?\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^]]*\]\(([^)#\s]+)[^)]*\)")
 ANCHORED = re.compile(r"\[[^]]*\]\(([^)#\s]*)#([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.*)$", re.MULTILINE)
 SHELL = {"sh", "bash", "shell", "console"}
 RUN_BY_THE_GATE = "python3 dev.py"
 PATIENCE_S = 120
-
-
-@dataclass(frozen=True)
-class Block:
-    """A fenced block: its language and file, its text, the line it begins in, what the page asks to do with it."""
-
-    language: str
-    title: str
-    text: str
-    line: int
-    is_left_out: bool
-    is_output: bool
-
-
-def blocks(page: str) -> Iterator[Block]:
-    for found in FENCE.finditer(page):
-        before = page[: found.start()].rstrip()
-        margin, language, title, text = found[1], found[2], found[3] or "", found[4]
-        text = "".join(line.removeprefix(margin) for line in text.splitlines(keepends=True))
-        line = page[: found.start()].count("\n") + 2
-        yield Block(language, title, text, line, before.endswith(NO_RUN), before.endswith(OUTPUT))
 
 
 def play(page: str, name: str, monkeypatch: pytest.MonkeyPatch) -> int:

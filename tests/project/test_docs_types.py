@@ -18,8 +18,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.project.docs_kit import PAGES, ROOT, Block, blocks
 from tests.project.reference import GENERATED
-from tests.project.test_docs import PAGES, ROOT, Block, blocks
 
 CONFIG = f"""
 [mypy]

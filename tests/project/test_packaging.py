@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.project.test_docs import blocks
+from tests.project.docs_kit import blocks
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "kafkalite"

@@ -9,6 +9,23 @@ from tests.kit.table import for_each
 TESTS = Path(__file__).parents[1]
 SHARED = [TESTS / "conftest.py", *(TESTS / "kit").rglob("*.py")]
 UNIT = sorted((TESTS / "unit").rglob("*.py"))
+PACKAGE = TESTS.parent / "kafkalite"
+SUBJECTS = {
+    "benchmarks",
+    "clients",
+    "contract",
+    "costs",
+    "deployment",
+    "django",
+    "examples",
+    "faults",
+    "interactions",
+    "platforms",
+    "processes",
+    "stress",
+    "wine",
+}
+"""The folders of tests that span several packages."""
 
 
 def real_waits(source: str) -> list[str]:
@@ -43,3 +60,35 @@ def test_every_test_is_in_a_tier() -> None:
 def test_every_test_file_has_a_test(path: Path) -> None:
     names = [getattr(node, "name", "") for node in ast.parse(path.read_bytes()).body]
     assert any(name.startswith(("test_", "Test")) for name in names), "remove the file, or rename it if it is a helper"
+
+
+def imported_test_modules(source: str) -> list[str]:
+    """The imports in `source` of a test module, or of a name in one."""
+    names = []
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            names += [alias.name for alias in node.names]
+        elif isinstance(node, ast.ImportFrom):
+            names += [f"{node.module}.{alias.name}" for alias in node.names]
+    return [name for name in names if name.startswith("tests.") and ".test_" in name]
+
+
+@for_each(sorted(TESTS.rglob("*.py")))
+def test_nothing_imports_a_test_module(path: Path) -> None:
+    assert imported_test_modules(path.read_text()) == [], "move what is shared to a kit or a conftest.py"
+
+
+def test_canary_an_import_of_a_test_module_is_seen() -> None:
+    source = "import tests.test_a; from tests import test_b, kit; from tests.test_c import fill"
+
+    assert imported_test_modules(source) == ["tests.test_a", "tests.test_b", "tests.test_c.fill"]
+
+
+@for_each(sorted(path for tier in ("unit", "integration", "soak") for path in (TESTS / tier).rglob("test_*.py")))
+def test_the_tiers_mirror_the_package(path: Path) -> None:
+    _tier, *folders, name = path.relative_to(TESTS).parts
+
+    if not folders:
+        assert (PACKAGE / name.removeprefix("test_")).is_file(), "move the test to the folder of its package"
+    elif folders[0] not in SUBJECTS:
+        assert PACKAGE.joinpath(*folders).is_dir()

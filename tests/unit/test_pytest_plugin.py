@@ -5,16 +5,9 @@ from importlib.metadata import entry_points
 import pytest
 
 import kafkalite
+from tests.unit.pytest_plugin_kit import outcomes
 
 pytest_plugins = ["pytester"]
-
-
-def outcomes(pytester: pytest.Pytester, code: str) -> tuple[dict[str, int], str]:
-    """What became of the tests in `code`, and what was printed."""
-    pytester.makepyfile(code)
-    # In a checkout, kafkalite.egg-info lists the package `tests`, which pytest would warn that it cannot rewrite.
-    done = pytester.runpytest_inprocess("-p", "no:cacheprovider", "-p", "no:xdist", "--assert=plain")
-    return done.parseoutcomes(), str(done.stdout)
 
 
 def test_pytest_finds_it_by_its_entry_point() -> None:

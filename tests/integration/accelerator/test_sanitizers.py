@@ -51,7 +51,7 @@ def test_commits_are_memory_safe(sanitized: Sanitized, tmp_path: Path, seed: int
 
 @pytest.mark.parametrize("cases", [3000, pytest.param(50_000, marks=pytest.mark.full)])
 def test_the_check_of_kafka_batches_is_memory_safe(sanitized: Sanitized, seed: int, cases: int) -> None:
-    valid = sanitized(f"from tests.unit.formats.records.test_v2_scan import *; print(compare({seed}, {cases}))")
+    valid = sanitized(f"from tests.unit.formats.records.v2_scan_kit import *; print(compare({seed}, {cases}))")
     assert cases / 10 < int(valid) < cases * 0.9
 
 

@@ -15,7 +15,7 @@ from kafkalite.errors import UnknownPartitionError
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.system import wakeup
 from tests.kit import other_process
-from tests.unit.api.test_added_partitions import AN_HOUR
+from tests.unit.api.kit import AN_HOUR
 
 PATIENCE: Final = 60
 

@@ -12,7 +12,7 @@ from kafkalite import (
 from kafkalite.api.store import engine_of
 from kafkalite.storage import internal_logs
 from kafkalite.storage.index import index
-from tests.unit.api.test_consumer_group import topic
+from tests.unit.api.kit import topic
 from tests.unit.local.groups.kit import Store, next_offset, offsets, when_it_waits
 
 pytestmark = pytest.mark.store(durability="none")

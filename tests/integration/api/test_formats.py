@@ -9,7 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import TopicSettingsError
-from tests.unit.contract.test_formats import WRITES, Write
+from tests.unit.contract.formats_kit import WRITES, Write
 
 ALTER = """
 import sys, kafkalite

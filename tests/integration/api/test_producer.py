@@ -8,7 +8,7 @@ from kafkalite import (
     Store,
 )
 from tests.kit import procs
-from tests.unit.api.test_producer import AN_HOUR, values
+from tests.unit.api.kit import AN_HOUR, values
 
 OpenStore = Callable[..., Store]
 

@@ -6,7 +6,7 @@ import pytest
 
 from kafkalite import Store, Topic
 from kafkalite.errors import ForkedError
-from tests.unit.api.test_share_group import jobs
+from tests.unit.api.kit import jobs
 from tests.unit.local.share_groups.kit import drained
 
 pytestmark = pytest.mark.store("memory")

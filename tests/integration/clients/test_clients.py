@@ -5,7 +5,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from functools import cache
 from itertools import pairwise
@@ -16,8 +15,8 @@ import pytest
 
 import kafkalite
 from kafkalite.network.server.server import Server
-from kafkalite.system.clock import Deadline
 from tests.conftest import has
+from tests.integration.clients.kit import PATIENCE_S, wait_until
 from tests.integration.clients.table import CLIENTS, CODECS, PROGRAMS
 from tests.kit import apache_kafka
 from tests.kit.lag import backlog
@@ -28,7 +27,6 @@ from tests.unit.network.server.kit import fetch
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
 pytestmark = pytest.mark.xdist_group("clients")  # each worker would build the programs again
 
-PATIENCE_S = 120
 PARTITIONS = 4
 CODEC_AT = 22
 """Where a record batch has the low byte of its attributes, whose last three bits say the codec."""
@@ -130,14 +128,6 @@ def cells(work: str) -> list[object]:
                 marks.append(pytest.mark.full)
             found.append(pytest.param(name, marks=marks, id=name))
     return found
-
-
-def wait_until(is_so: Callable[[], bool], *members: Child) -> None:
-    """Look again and again; what the members said is in the error."""
-    deadline = Deadline(PATIENCE_S)
-    while not is_so():
-        assert not deadline.passed(), [member.lines + member.complaints for member in members]
-        time.sleep(0.1)
 
 
 @pytest.mark.parametrize("client", cells("produce"))

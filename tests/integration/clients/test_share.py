@@ -13,8 +13,8 @@ import pytest
 
 import kafkalite
 from kafkalite.network.server.server import Server
+from tests.integration.clients.kit import wait_until
 from tests.integration.clients.table import PROGRAMS
-from tests.integration.clients.test_clients import wait_until
 from tests.kit import apache_kafka
 from tests.kit.procs import Child
 

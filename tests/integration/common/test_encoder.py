@@ -7,7 +7,7 @@ from kafkalite import (
     Store,
 )
 from tests.kit import procs
-from tests.unit.common.test_encoder import only
+from tests.unit.common.kit import only
 
 OpenStore = Callable[..., Store]
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from tests.integration.workers import worker_handlers as handlers
+from tests.unit.contract.commands_kit import rows, run
 from tests.unit.contract.kit import blocking_only, over
-from tests.unit.contract.test_commands import rows, run
 
 pytestmark = [
     over(memory="no command can name a store inside of another process"),

@@ -4,9 +4,8 @@ import os
 import random
 import threading
 import uuid
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -16,13 +15,14 @@ import pytest
 import kafkalite
 from kafkalite.workers import PoolStatus, pool
 from kafkalite.workers.messages import MAX_KILLS
+from tests.integration.contract.kit import running
 from tests.integration.workers import scripted_handlers as handlers
-from tests.integration.workers.test_async_and_lifespan import both_kinds, letters, run
+from tests.integration.workers.kit import both_kinds, letters, run
 from tests.integration.workers.worker_handlers import DIRECTORY, events, values
 from tests.kit.manual_clock import until
 from tests.kit.procs import KILL
 from tests.unit.contract.kit import blocking_only, over
-from tests.unit.workers.test_pool import fill
+from tests.unit.workers.kit import fill
 
 pytestmark = blocking_only("asyncio has no `run`")
 everywhere = over(memory="same as a directory")
@@ -33,17 +33,6 @@ both_handlers = pytest.mark.parametrize("handler", [handlers.blocking, handlers.
 @pytest.fixture(autouse=True)
 def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(DIRECTORY, str(tmp_path))
-
-
-@contextmanager
-def running(group: Any, handler: Any, **options: Any) -> Iterator[None]:
-    thread = threading.Thread(target=group.run, args=(handler,), kwargs=options)
-    thread.start()
-    try:
-        yield
-    finally:
-        group.stop()
-        thread.join()
 
 
 def committed(store: kafkalite.Store, name: str) -> list[int]:

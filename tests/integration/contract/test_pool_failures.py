@@ -20,19 +20,18 @@ from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.system import clock
 from kafkalite.workers import PoolStatus, groups, pool
 from kafkalite.workers.suspects import WINDOW
+from tests.integration.contract.kit import both_handlers, everywhere, numbers, pid_of
 from tests.integration.workers import fatal_handlers as handlers
-from tests.integration.workers.test_async_and_lifespan import _event_directory, both_kinds, letters, run
+from tests.integration.workers.kit import _event_directory, both_kinds, letters, run
 from tests.integration.workers.worker_handlers import events, values
 from tests.kit.manual_clock import until
 from tests.kit.procs import KILL, Child, is_running
 from tests.unit.contract.kit import blocking_only, only
-from tests.unit.workers.test_pool import fill
+from tests.unit.workers.kit import fill
 
 __all__ = ["_event_directory"]  # fixtures
 pytestmark = blocking_only("asyncio has no `run`")
 needs_signals = pytest.mark.needs("signals")
-everywhere = only("file", "served", "replicated")
-both_handlers = pytest.mark.parametrize("handler", ["blocking", "concurrent"])
 KILLED = -KILL
 Work = Callable[..., Child]
 
@@ -57,15 +56,6 @@ def restart(start: Callable[[], Child], limit: int) -> Child:
         if (child := start()).wait() != KILLED:
             return child
     pytest.fail(f"all {limit} pools were killed")
-
-
-def numbers(count: int) -> list[bytes]:
-    return [b"%d" % number for number in range(count)]
-
-
-def pid_of(value: str) -> int:
-    until(lambda: value in values("began"))
-    return next(int(pid) for _, began, pid in events() if began == value)
 
 
 # max_jobs

@@ -8,15 +8,14 @@ import pytest
 
 import kafkalite
 from kafkalite.formats.records.dead_letter import MAX_TRACEBACK_BYTES
-from tests.integration.contract.test_concurrent_workers import running
-from tests.integration.contract.test_pool_failures import both_handlers, everywhere, numbers, pid_of
+from tests.integration.contract.kit import both_handlers, everywhere, numbers, pid_of, running
 from tests.integration.workers import obstructing_handlers as handlers
-from tests.integration.workers.test_async_and_lifespan import _event_directory, both_kinds, letters, run
+from tests.integration.workers.kit import _event_directory, both_kinds, letters, run
 from tests.integration.workers.worker_handlers import values
 from tests.kit.manual_clock import until
 from tests.kit.procs import KILL, Child
 from tests.unit.contract.kit import blocking_only, only
-from tests.unit.workers.test_pool import fill
+from tests.unit.workers.kit import fill
 
 __all__ = ["_event_directory"]  # fixtures
 pytestmark = [blocking_only("asyncio has no `run`"), pytest.mark.needs("signals")]

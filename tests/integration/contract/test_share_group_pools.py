@@ -6,7 +6,7 @@ import pytest
 
 import kafkalite
 from tests.integration.workers import worker_handlers as handlers
-from tests.integration.workers.test_pool import headers
+from tests.integration.workers.kit import headers
 from tests.integration.workers.worker_handlers import values
 from tests.unit.contract.kit import blocking_only, over
 

@@ -14,8 +14,7 @@ from kafkalite.errors import FencedMemberError
 from tests.kit import procs
 from tests.kit.lag import backlog
 from tests.kit.manual_clock import until
-from tests.unit.contract.kit import blocking_only, over
-from tests.unit.contract.test_state import PAGES, as_dict, increment, table_of
+from tests.unit.contract.kit import PAGES, as_dict, blocking_only, increment, over, table_of
 
 pytestmark = blocking_only("the processes use the blocking API")
 WORKERS = 3

@@ -11,11 +11,11 @@ import kafkalite
 from kafkalite.errors import WorkerError
 from kafkalite.workers.pool import _Pool
 from tests.integration.workers import worker_handlers as handlers
-from tests.integration.workers.test_pool import headers
+from tests.integration.workers.kit import headers
 from tests.integration.workers.worker_handlers import events, values
 from tests.kit.manual_clock import until
 from tests.unit.contract.kit import blocking_only, only, over
-from tests.unit.workers.test_pool import fill
+from tests.unit.workers.kit import fill
 
 pytestmark = blocking_only("asyncio has no `run`")
 

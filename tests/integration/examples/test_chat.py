@@ -13,7 +13,7 @@ import kafkalite
 from kafkalite.tasks import Tasks
 from tests.kit import chat_site
 from tests.kit.forks import until
-from tests.project.test_docs import DOCS, blocks
+from tests.project.docs_kit import DOCS, blocks
 
 MODEL = """
 import os, signal

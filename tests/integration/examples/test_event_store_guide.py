@@ -13,8 +13,8 @@ from types import ModuleType
 import pytest
 
 import kafkalite
-from tests.integration.examples.test_recipes import RECIPE, sweep
-from tests.project.test_docs import DOCS, blocks
+from tests.integration.examples.recipes_kit import RECIPE, sweep
+from tests.project.docs_kit import DOCS, blocks
 
 DAY_S = 86_400
 DEMONSTRATION = ("print(", "with ", "gift, ", "snapshot = ")

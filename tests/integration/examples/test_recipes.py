@@ -4,13 +4,7 @@ A step is a line of the recipe or a change to the store's files. At each step in
 line in turn, a rival does the same work.
 """
 
-import itertools
-import multiprocessing
-import os
-import signal
 import sqlite3
-import sys
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,12 +12,10 @@ from types import SimpleNamespace
 import pytest
 
 import kafkalite
-from kafkalite.system import disk
-from tests.project.test_docs import DOCS, blocks
+from tests.integration.examples.recipes_kit import RECIPE, sweep
+from tests.project.docs_kit import DOCS, blocks
 
-RECIPE = "<recipe>"
 ROWS = [(str(number), f"event {number}") for number in range(5)]
-Work = Callable[[Path], None]
 
 
 def recipe(page: str, old: str = "", new: str = "") -> SimpleNamespace:
@@ -33,47 +25,6 @@ def recipe(page: str, old: str = "", new: str = "") -> SimpleNamespace:
     names = {"__name__": "recipe"}
     exec(compile(source.replace(old, new), RECIPE, "exec"), names)
     return SimpleNamespace(**names)
-
-
-def interrupted(work: Work, directory: Path, step: int, interruption: str) -> bool:
-    """Do the work in a child, and interrupt it at that step. Return whether it has that many steps."""
-    steps = itertools.count()
-
-    def on_fault_point(_: str) -> None:
-        if next(steps) == step:
-            (directory / "interrupted").touch()
-            if interruption == "kill":
-                os.kill(os.getpid(), signal.SIGKILL)
-            work(directory)  # Python does not trace calls made by a trace function
-
-    def trace(frame, event, _):
-        if event == "line":
-            on_fault_point(event)
-        return trace if frame.f_code.co_filename == RECIPE else None
-
-    def main() -> None:
-        if interruption == "kill":
-            disk.on_fault_point = on_fault_point
-        sys.settrace(trace)
-        work(directory)
-
-    child = multiprocessing.get_context("fork").Process(target=main, daemon=True)
-    child.start()
-    child.join()
-    was_interrupted = (directory / "interrupted").exists()
-    assert child.exitcode == (-signal.SIGKILL if was_interrupted and interruption == "kill" else 0)
-    return was_interrupted
-
-
-def sweep(root: Path, interruption: str, prepare: Work, work: Work, verify: Work) -> None:
-    for step in itertools.count():
-        (directory := root / str(step)).mkdir()
-        prepare(directory)
-        was_interrupted = interrupted(work, directory, step, interruption)
-        verify(directory)
-        if not was_interrupted:
-            assert step > 10
-            return
 
 
 def sweep_outbox(root: Path, interruption: str, outbox: SimpleNamespace) -> None:

@@ -24,9 +24,11 @@ from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
-from tests.integration.faults import test_errors, test_recovery_faults, test_steps
+from tests.integration.faults.errors_kit import sweep as sweep_errors
 from tests.integration.faults.operations import WORKS
-from tests.integration.faults.test_recovery_faults import DAMAGES
+from tests.integration.faults.recovery_faults_kit import DAMAGES
+from tests.integration.faults.recovery_faults_kit import sweep as sweep_recovery_faults
+from tests.integration.faults.steps_kit import sweep as sweep_steps
 from tests.integration.faults.world import Tasks, World
 from tests.kit.faults import crash, failing, failing_flush, short
 from tests.kit.ledger import LEDGER
@@ -202,7 +204,7 @@ def test_crash_tests_detect_the_injected_bug(
     (chosen,) = [one for one in WORKS if one.name == work]
     with monkeypatch.context() as broken:
         breakage(broken)
-        said = noticed(lambda: (world.open(), test_steps.sweep(world, chosen, kind, work)))
+        said = noticed(lambda: (world.open(), sweep_steps(world, chosen, kind, work)))
     assert "Injector" not in said
     world.crash()
 
@@ -216,7 +218,7 @@ def test_error_tests_detect_the_injected_bug(
     world.open()
     with monkeypatch.context() as broken:
         breakage(broken)
-        noticed(lambda: test_errors.sweep(world, chosen, kind, work))
+        noticed(lambda: sweep_errors(world, chosen, kind, work))
     world.crash()
 
 
@@ -228,5 +230,5 @@ def test_recovery_tests_detect_the_injected_bug(
     world.open()
     with monkeypatch.context() as broken:
         breakage(broken)
-        noticed(lambda: test_recovery_faults.sweep(world, DAMAGES[damage], (crash(), crash()), damage, broken))
+        noticed(lambda: sweep_recovery_faults(world, DAMAGES[damage], (crash(), crash()), damage, broken))
     world.crash()

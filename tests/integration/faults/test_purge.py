@@ -22,7 +22,7 @@ from tests.kit.faults import Crash, Injector, Kind
 from tests.kit.ledger import LEDGER
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
 from tests.kit.small_store import LAYOUTS
-from tests.unit.storage.cleaner.test_purge import GONE, expected_of, remove_in_every_way, verify_purged
+from tests.unit.storage.cleaner.purge_kit import GONE, expected_of, remove_in_every_way, verify_purged
 from tests.unit.storage.kit import abandon, copy
 
 FAULT_CLASS = "interrupted purges"

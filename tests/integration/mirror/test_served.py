@@ -19,8 +19,7 @@ from tests.conftest import OpenStore
 from tests.kit import do_nothing
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_port
-from tests.unit.mirror.test_mirror import rows
-from tests.unit.mirror.test_mirrored_topic import OpenTransaction, add, add_unusual_records
+from tests.unit.mirror.kit import OpenTransaction, add, add_unusual_records, rows
 
 
 class Served:

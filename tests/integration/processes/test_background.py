@@ -4,7 +4,7 @@ import signal
 import threading
 
 from kafkalite.system.background import BackgroundThread
-from tests.unit.system.test_background import PATIENCE
+from tests.unit.system.kit import PATIENCE
 
 
 def test_signal_handler_may_schedule_a_task_while_it_interrupts_scheduling() -> None:

@@ -5,7 +5,7 @@ import signal
 from pathlib import Path
 
 from kafkalite.system.member_file import new_name
-from tests.unit.system.test_member_file import Process
+from tests.unit.system.kit import Process
 
 
 def test_a_killed_process_is_seen_dead_and_a_stopped_one_alive(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ from kafkalite.local.share_groups.state_machine import SharePartition
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import clock, disk
 from tests.integration.processes.conftest import Fork
-from tests.integration.processes.test_steps import keep_at_once, last_step, note_beside, remove
+from tests.integration.processes.kit import keep_at_once, last_step, note_beside, remove
 from tests.kit.forks import Board, Forked, die_at, until
 from tests.kit.procs import AckFile
 

@@ -17,12 +17,12 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.storage.cleaner.scheduler import CleanerScheduler
 from kafkalite.storage.journal.place import resolve
-from kafkalite.system import background, disk
+from kafkalite.system import disk
 from tests.integration.processes import history
 from tests.integration.processes.conftest import Fork
-from tests.kit.forks import Forked, die_at
+from tests.integration.processes.kit import keep_at_once, last_step, note_beside, remove
+from tests.kit.forks import die_at
 from tests.kit.procs import AckFile
 
 SEGMENT_BYTES = 512 * 1024
@@ -33,12 +33,6 @@ AFTERWARDS = 9
 """Enough for a roll."""
 AT_ONCE = 2
 MAX_STEPS = 2000
-
-
-def keep_at_once() -> None:
-    """Let the background thread do what it is asked for in the thread that asks: the same steps in every run."""
-    background.after = lambda seconds, task: task()
-    CleanerScheduler._check_after = lambda *_: None  # type: ignore[method-assign]  # a timer would never end
 
 
 def appends(path: Path, acks: Path, step: int, settings: dict[str, Any]) -> int:
@@ -75,11 +69,6 @@ def recovery(path: Path, acks: Path, step: int, settings: dict[str, Any]) -> int
     with kafkalite.connect(path) as store:
         history.Scribe(store, os.getpid(), AckFile(acks)).append(100)
     return steps()
-
-
-def note_beside(acks: Path) -> Path:
-    """Where a victim writes the name of its last step."""
-    return acks.with_suffix(".step")
 
 
 def verify(path: Path, acks: Path, step: int) -> int:
@@ -121,22 +110,6 @@ def sweep(
             print(f"faults injected: {killed.total()} ({dict(killed)}), records acknowledged: {acknowledged}, lost: 0")
             return killed
     raise AssertionError(f"{work.__name__} did not run through in {MAX_STEPS} steps")
-
-
-def last_step(victim: Forked, acks: Path) -> str | None:
-    """The first word of the step that a victim died at; None if it ran through."""
-    if victim.wait() == -signal.SIGKILL:
-        return note_beside(acks).read_text().split()[0]
-    assert victim.result() >= 0
-    return None
-
-
-def remove(path: Path) -> None:
-    for file in path.parent.glob(f"{path.name}*"):
-        if file.is_dir():
-            shutil.rmtree(file)
-        else:
-            file.unlink()
 
 
 SUFFIXES = {"directory": "", "file": ".klite"}

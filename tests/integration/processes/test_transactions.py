@@ -24,7 +24,7 @@ from kafkalite.local.groups import heartbeat
 from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.system import disk
 from tests.integration.processes.conftest import Fork
-from tests.integration.processes.test_steps import keep_at_once, last_step, note_beside, remove
+from tests.integration.processes.kit import keep_at_once, last_step, note_beside, remove
 from tests.kit import do_nothing
 from tests.kit.forks import die_at, until
 from tests.unit.storage.kit import values

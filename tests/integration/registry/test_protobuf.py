@@ -17,8 +17,7 @@ import kafkalite
 from kafkalite.registry import Registry, schema
 from kafkalite.registry.api_error import ApiError
 from tests.kit.protobuf import PROTO3, compiled, message_class
-from tests.unit.registry.test_protobuf import CITY, SHOP, VALUE, serialized
-from tests.unit.registry.test_server import call
+from tests.unit.registry.kit import CITY, SHOP, VALUE, call, serialized
 
 pytestmark = pytest.mark.store("memory")
 

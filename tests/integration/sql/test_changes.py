@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from tests.unit.sql.test_changes import shop, take
+from tests.unit.sql.changes_kit import shop, take
 
 pytestmark = pytest.mark.store("memory")
 

@@ -14,7 +14,7 @@ import kafkalite
 
 pytest.importorskip("duckdb")
 
-from tests.unit.sql.test_insertion import LARGE, TOTALS, catch_up, latest
+from tests.unit.sql.kit import LARGE, TOTALS, catch_up, latest
 
 pytestmark = pytest.mark.store("memory")
 

@@ -11,7 +11,7 @@ import kafkalite
 pytest.importorskip("duckdb")
 pytest.importorskip("confluent_kafka")
 
-from tests.unit.sql.test_insertion import catch_up, latest
+from tests.unit.sql.kit import catch_up, latest
 
 Stores = tuple[kafkalite.Store, kafkalite.Store]
 

@@ -14,8 +14,8 @@ pytest.importorskip("duckdb")
 
 from kafkalite.errors import QueryError
 from kafkalite.formats.tables import chunk
-from tests.unit.sql.test_insertion import latest
-from tests.unit.sql.test_persistent import HOURLY, MINUTE_MS, TOTALS, add, click, counts, run, values
+from tests.unit.sql.kit import latest
+from tests.unit.sql.persistent_kit import HOURLY, MINUTE_MS, TOTALS, add, click, counts, run, values
 
 pytestmark = pytest.mark.store("memory")
 

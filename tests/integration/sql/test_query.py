@@ -11,7 +11,7 @@ import kafkalite
 
 pytest.importorskip("duckdb")
 
-from tests.unit.sql.test_query import store
+from tests.unit.sql.query_kit import store
 
 __all__ = ["store"]  # fixtures
 

@@ -4,14 +4,11 @@ import pytest
 
 pytest.importorskip("duckdb")
 
-from kafkalite.formats.tables import chunk
 from tests.conftest import OpenStore
 from tests.integration.sql.generated import check_persistent, check_transient
+from tests.integration.sql.kit import small_chunks
 
-
-@pytest.fixture(autouse=True)
-def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chunk, "CHUNK_RECORDS", 5)
+__all__ = ["small_chunks"]  # fixtures
 
 
 @pytest.mark.parametrize("number", [*range(5), 164])  # 164: no record matches an aggregate without GROUP BY

@@ -15,7 +15,7 @@ pytest.importorskip("duckdb")
 from kafkalite.sql import runner
 from kafkalite.sql.runner import QueryRunner
 from tests.kit.manual_clock import until
-from tests.unit.sql.test_persistent import add, values
+from tests.unit.sql.persistent_kit import add, values
 
 
 @pytest.fixture

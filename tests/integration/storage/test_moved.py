@@ -10,7 +10,7 @@ from kafkalite.errors import StoreGoneError
 from tests.conftest import OpenStore
 from tests.kit.forks import Forked
 from tests.unit.storage.kit import values
-from tests.unit.storage.test_moved import fill, move
+from tests.unit.storage.moved_kit import fill, move
 
 
 @pytest.mark.needs("fork", "movable")

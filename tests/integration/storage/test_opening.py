@@ -12,7 +12,7 @@ from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk
 from tests.kit.procs import python
 from tests.unit.storage.kit import abandon, state_of, values
-from tests.unit.storage.test_opening import NAMES, content, filled, holds, rebuilds
+from tests.unit.storage.opening_kit import NAMES, content, filled, holds, rebuilds
 
 __all__ = ["rebuilds"]  # fixtures
 

@@ -12,7 +12,7 @@ from kafkalite import vacuum
 from tests.integration.processes.conftest import fork
 from tests.kit.forks import Board, Forked
 from tests.kit.manual_clock import until
-from tests.unit.system.test_permissions import use_everything
+from tests.unit.system.kit import use_everything
 
 __all__ = ["fork"]  # fixtures
 pytestmark = pytest.mark.needs("root")

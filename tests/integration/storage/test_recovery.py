@@ -10,7 +10,7 @@ from tests.unit.storage.kit import (
     abandon_at,
     copied,
 )
-from tests.unit.storage.test_recovery import NAMES, _new_boot, crashed, recovered
+from tests.unit.storage.recovery_kit import NAMES, _new_boot, crashed, recovered
 
 __all__ = ["_new_boot"]  # fixtures
 

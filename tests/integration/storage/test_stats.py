@@ -4,7 +4,7 @@ from pathlib import Path
 
 import kafkalite
 from tests.kit.procs import function
-from tests.unit.storage.test_stats import path
+from tests.unit.storage.stats_kit import path
 
 __all__ = ["path"]  # fixtures
 

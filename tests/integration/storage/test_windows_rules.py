@@ -10,14 +10,14 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import DeserializationError, StoreFailedError
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
-from tests.integration.storage.repair.test_repair import damaged_shop
+from tests.integration.storage.repair.kit import damaged_shop
 from tests.kit.manual_clock import until
 from tests.kit.procs import python
 from tests.kit.windows_rules import windows_rules
-from tests.unit.storage.cleaner.test_cleaner import SEGMENT_BYTES, VALUE, fill, used
+from tests.unit.storage.cleaner.cleaner_kit import SEGMENT_BYTES, VALUE, fill, used
 from tests.unit.storage.kit import abandon, reboot, values
-from tests.unit.storage.repair import test_vacuum
-from tests.unit.storage.repair.test_repair import assert_sound, shop
+from tests.unit.storage.repair.repair_kit import assert_sound, shop
+from tests.unit.storage.repair.vacuum_kit import make, verify_store
 
 pytestmark = pytest.mark.needs("proc")
 
@@ -54,9 +54,9 @@ def test_a_closed_member_keeps_no_file(path: Path) -> None:
 
 def test_a_vacuum(tmp_path: Path) -> None:
     with windows_rules():
-        before = test_vacuum.make(tmp_path / "s.klite")
+        before = make(tmp_path / "s.klite")
         assert kafkalite.vacuum(tmp_path / "s.klite").bytes_after < before
-        test_vacuum.verify_store(tmp_path / "s.klite")
+        verify_store(tmp_path / "s.klite")
 
 
 @pytest.mark.parametrize("damaged", ["journal", "index"])

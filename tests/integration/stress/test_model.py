@@ -5,14 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite.formats.tables import chunk
+from tests.integration.stress.kit import small_chunks
 from tests.integration.stress.model import Round
 
-
-@pytest.fixture
-def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let a statement commit every few records, so that it can be stopped while it is behind."""
-    monkeypatch.setattr(chunk, "CHUNK_RECORDS", 5)
+__all__ = ["small_chunks"]  # fixtures
 
 
 @pytest.mark.usefixtures("small_chunks")

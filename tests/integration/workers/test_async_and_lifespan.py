@@ -8,32 +8,14 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import WorkerError
-from kafkalite.workers import PoolStatus, groups, pool, slot
+from kafkalite.workers import groups, slot
 from tests.integration.workers import scripted_handlers as handlers
-from tests.integration.workers.test_pool import headers
-from tests.integration.workers.worker_handlers import DIRECTORY, events, values
+from tests.integration.workers.kit import _event_directory, both_kinds, letters, run
+from tests.integration.workers.worker_handlers import events, values
 from tests.kit.manual_clock import until
-from tests.unit.workers.test_pool import fill, store
+from tests.unit.workers.kit import fill, store
 
-__all__ = ["store"]  # fixtures
-both_kinds = pytest.mark.parametrize("is_queue", [False, True], ids=["consumer", "share"])
-
-
-@pytest.fixture(autouse=True)
-def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv(DIRECTORY, str(tmp_path))
-
-
-def run(store: kafkalite.Store, handler: Any, *, is_queue: bool, attempts: int = 3, **options: Any) -> PoolStatus:
-    """Run the group "g" on the topic "jobs", by default to its end."""
-    options = {"until": "end", "retries": attempts - 1, "backoff": 0.01, "dead_letter": "dead"} | options
-    if is_queue:
-        return pool.run(store.share_group("g", "jobs"), handler, **options)
-    return pool.run(store.consumer_group("g", "jobs"), handler, **options)
-
-
-def letters(store: kafkalite.Store) -> dict[bytes | None, str]:
-    return {one.value: headers(one).get("message", "") for one in store.topic("dead").read()}
+__all__ = ["_event_directory", "store"]  # fixtures
 
 
 @both_kinds

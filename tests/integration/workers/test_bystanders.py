@@ -9,9 +9,9 @@ import kafkalite
 from kafkalite.system.clock import Deadline
 from kafkalite.workers import pool, slot
 from tests.integration.workers import scripted_handlers as handlers
-from tests.integration.workers.test_async_and_lifespan import _event_directory, run
+from tests.integration.workers.kit import _event_directory, run
 from tests.integration.workers.worker_handlers import PATIENCE_S, values
-from tests.unit.workers.test_pool import fill, store
+from tests.unit.workers.kit import fill, store
 
 __all__ = ["_event_directory", "store"]  # fixtures
 

@@ -10,9 +10,9 @@ import kafkalite
 from kafkalite.errors import WorkerError
 from kafkalite.workers import pool
 from tests.integration.workers import scripted_handlers as handlers
-from tests.integration.workers.test_async_and_lifespan import _event_directory, both_kinds, letters, run
+from tests.integration.workers.kit import _event_directory, both_kinds, letters, run
 from tests.integration.workers.worker_handlers import values
-from tests.unit.workers.test_pool import fill, store
+from tests.unit.workers.kit import fill, store
 
 __all__ = ["_event_directory", "store"]  # fixtures
 

@@ -10,9 +10,9 @@ import pytest
 import kafkalite
 from kafkalite.errors import WorkerError
 from kafkalite.workers import time_limit
-from tests.integration.workers.test_async_and_lifespan import both_kinds, run
+from tests.integration.workers.kit import both_kinds, run
 from tests.kit.procs import is_running
-from tests.unit.workers.test_pool import fill, store
+from tests.unit.workers.kit import fill, store
 
 __all__ = ["store"]
 

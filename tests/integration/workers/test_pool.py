@@ -22,11 +22,12 @@ from kafkalite.errors import ConfigError, StoreBusyError, WorkerError
 from kafkalite.local.groups.admin import describe_group
 from kafkalite.workers import PoolStatus, pool
 from tests.integration.workers import worker_handlers as handlers
+from tests.integration.workers.kit import headers
 from tests.integration.workers.worker_handlers import PATIENCE_S, events, values
 from tests.kit.lag import backlog
 from tests.kit.manual_clock import until
 from tests.kit.procs import KILL
-from tests.unit.workers.test_pool import fill, store
+from tests.unit.workers.kit import fill, store
 
 __all__ = ["store"]  # fixtures
 
@@ -38,13 +39,6 @@ def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def committed(store: kafkalite.Store, group_id: str = "g") -> list[int | None]:
     return [one.committed for one in describe_group(engine_of(store), group_id).partitions]
-
-
-def headers(letter: kafkalite.Record[Any, Any]) -> dict[str, str]:
-    prefix = "_dlq.errors."
-    return {
-        name.removeprefix(prefix): (text or b"").decode() for name, text in letter.headers if name.startswith(prefix)
-    }
 
 
 def test_several_processes_share_the_partitions_and_each_record_is_handled_once(store: kafkalite.Store) -> None:

@@ -10,9 +10,9 @@ import kafkalite
 from kafkalite.errors import ConfigError, WorkerError
 from kafkalite.workers import PoolStatus, pool
 from tests.integration.workers import worker_handlers as handlers
-from tests.integration.workers.test_pool import headers
+from tests.integration.workers.kit import headers
 from tests.integration.workers.worker_handlers import events, values
-from tests.unit.workers.test_pool import fill, store
+from tests.unit.workers.kit import fill, store
 
 __all__ = ["store"]  # fixtures
 

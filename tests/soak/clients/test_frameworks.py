@@ -11,8 +11,8 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
+from tests.integration.clients.kit import PATIENCE_S, wait_until
 from tests.integration.clients.table import FRAMEWORKS, PROGRAMS
-from tests.integration.clients.test_clients import PATIENCE_S, wait_until
 from tests.kit import apache_kafka
 from tests.kit.lag import backlog
 from tests.kit.ports import reserve_port

@@ -24,7 +24,7 @@ from confluent_kafka.admin import AdminClient
 import kafkalite
 from tests.kit.environments import python_with
 from tests.kit.forks import until
-from tests.project.test_docs import ROOT, blocks
+from tests.project.docs_kit import ROOT, blocks
 
 EXAMPLE = ROOT / "examples" / "stream_processing"
 GUIDE = ROOT / "docs" / "how-to" / "stream-processing.md"

@@ -3,7 +3,7 @@
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from tests.integration.faults.test_hostile_bytes import DECODERS, bounded, hostile
+from tests.integration.faults.hostile_bytes_kit import DECODERS, bounded, hostile
 from tests.kit import LONG_SECONDS
 
 FAULT_CLASS = "hostile input"

@@ -9,7 +9,7 @@ import pytest
 
 from kafkalite.storage.journal import segment
 from tests.integration.faults.outage import RecoveryChecker, ScenarioWriter, cuts, record
-from tests.integration.faults.test_power_cuts import (
+from tests.integration.faults.power_cuts_kit import (
     DURABILITIES,
     LAYOUTS,
     SMALL_SEGMENT,

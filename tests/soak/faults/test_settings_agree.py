@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from tests.integration.faults.test_settings_agree import LENGTH, WORLDS, World, first_difference, play, script
+from tests.integration.faults.settings_agree_kit import LENGTH, WORLDS, World, first_difference, play, script
 from tests.kit import LONG_SECONDS
 
 FAULT_CLASS: Final = "settings"

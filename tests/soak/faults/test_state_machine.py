@@ -8,7 +8,7 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from tests.integration.faults.test_state_machine import PLACES, QUIET, machine_of
+from tests.integration.faults.state_machine_kit import PLACES, QUIET, machine_of
 from tests.kit import LONG_SECONDS
 
 FAULT_CLASS: Final = "process crashes"

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from tests.integration.faults.test_ten_processes import create, hold
+from tests.integration.faults.ten_processes_kit import create, hold
 from tests.kit import LONG_SECONDS
 
 FAULT_CLASS: Final = "concurrency"

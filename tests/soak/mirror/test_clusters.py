@@ -12,10 +12,10 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 import kafkalite
 from kafkalite.mirror import Mirror, Status
-from tests.integration.mirror.test_kills import MIRROR, READ, WRITE
+from tests.integration.mirror.kit import MIRROR, READ, WRITE
 from tests.kit import procs
 from tests.kit.apache_kafka import apache_kafka
-from tests.unit.mirror.test_mirror import Rows, rows
+from tests.unit.mirror.kit import Rows, rows
 
 pytestmark = pytest.mark.xdist_group("mirror")
 

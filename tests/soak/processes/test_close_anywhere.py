@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.processes.test_close_anywhere import Program, close_at_each, copy, iterate, produce, share
+from tests.integration.processes.close_anywhere_kit import Program, close_at_each, copy, iterate, produce, share
 from tests.kit import LONG_SECONDS
 
 

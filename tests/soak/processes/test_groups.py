@@ -4,7 +4,7 @@ import random
 from pathlib import Path
 
 from tests.integration.processes.conftest import Fork
-from tests.integration.processes.test_groups import run_turmoil
+from tests.integration.processes.groups_kit import run_turmoil
 from tests.kit import LONG_SECONDS
 from tests.kit.forks import Board
 

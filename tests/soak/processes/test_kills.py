@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.processes.conftest import Fork
-from tests.integration.processes.test_kills import KILLS, hunt
+from tests.integration.processes.kills_kit import KILLS, hunt
 from tests.kit import LONG_SECONDS
 from tests.kit.forks import Board
 

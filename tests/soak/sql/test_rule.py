@@ -7,7 +7,7 @@ import kafkalite
 pytest.importorskip("duckdb")
 
 from tests.integration.sql.generated import check_persistent, check_transient
-from tests.integration.sql.test_rule import small_chunks
+from tests.integration.sql.kit import small_chunks
 
 __all__ = ["small_chunks"]  # fixtures
 

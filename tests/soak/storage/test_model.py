@@ -4,7 +4,7 @@ import pytest
 from hypothesis import settings
 
 from tests.kit import LONG_SECONDS
-from tests.unit.storage.test_model import StoreMachine, _run
+from tests.unit.storage.model_kit import StoreMachine, _run
 
 
 @pytest.mark.parametrize("durability", ["commit", "none"])

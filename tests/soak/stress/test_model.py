@@ -10,10 +10,10 @@ from typing import Final
 
 import pytest
 
+from tests.integration.stress.kit import small_chunks  # noqa: F401  (a fixture)
 from tests.integration.stress.model import Round
-from tests.integration.stress.test_model import small_chunks  # noqa: F401  (a fixture)
+from tests.soak.stress.kit import SECONDS
 
-SECONDS: Final = float(os.environ.get("KAFKALITE_STRESS_SECONDS", "30"))
 SPARE_DESCRIPTORS: Final = 8
 
 

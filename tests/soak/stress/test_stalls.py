@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.soak.stress.kit import SECONDS
 from tests.soak.stress.stalls import Stalls
-from tests.soak.stress.test_model import SECONDS
 
 
 @pytest.mark.needs("signals")

@@ -102,7 +102,7 @@ def test_hostile_batches(seed: int) -> None:
 
 
 def test_transactions_of_kafka_clients(open_store: OpenStore, path: Path, seed: int) -> None:
-    from tests.unit.local.read.test_runs import mixed_log, rows_of  # it needs the wire extra
+    from tests.unit.local.read.runs_kit import mixed_log, rows_of  # it needs the wire extra
 
     store = open_store(path, durability="none")
     model, _ = mixed_log(store, random.Random(seed))
@@ -210,8 +210,8 @@ def test_a_closed_handle(store: Store, lookup: Lookup) -> None:
 
 
 @needs_maps
-def test_a_truncated_file(lookup: Lookup, path: Path) -> None:
-    file, _ = where(path, frames_of(path, LOG)[0].position)
+def test_a_truncated_file(store: Store, lookup: Lookup) -> None:
+    file, _ = where(store.path, frames_of(store.path, LOG)[0].position)
     size = file.stat().st_size
     os.truncate(file, size - 4096)
     assert agreed(lookup)[0] is errors.CorruptRecordError
@@ -270,11 +270,11 @@ def test_the_budget_is_charged_alike(store: Store, topic: Any, is_strict: bool) 
 @pytest.mark.real_time
 def test_asyncio_needs_no_thread_and_lets_other_tasks_run(store: Store, topic: Any) -> None:
     async def poll() -> None:
-        async with aio.connect(store.path) as store:
-            same = await store.topic("t")
+        async with aio.connect(store.path) as async_store:
+            same = await async_store.topic("t")
             other = asyncio.create_task(asyncio.sleep(0))
             with (
-                mock.patch.object(type(store._context.threads), "call", side_effect=AssertionError),
+                mock.patch.object(type(async_store._context.threads), "call", side_effect=AssertionError),
                 engine_of(topic._store).index.reading,
             ):
                 assert [await same.get(b"k") for _ in range(50)] == [topic.get(b"k")] * 50

@@ -19,9 +19,9 @@ from kafkalite import Producer, Record, Store, Topic
 from kafkalite.errors import ConfigError, InvalidPartitionsError, TopicSettingsError
 from kafkalite.formats.records.partitioner import KeyPartitions
 from tests.conftest import OpenStore
+from tests.unit.api.kit import AN_HOUR
 
 PATIENCE: Final = 60
-AN_HOUR: Final = 3_600_000
 
 
 def numbered(store: Store, partitions: int, count: int) -> Topic[bytes, bytes | None]:

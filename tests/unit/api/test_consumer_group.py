@@ -23,6 +23,7 @@ from kafkalite.system.member_file import IN_FLIGHT
 from tests.conftest import OpenStore
 from tests.kit.internals import membership
 from tests.kit.manual_clock import ManualClock
+from tests.unit.api.kit import topic
 from tests.unit.local.groups.kit import (
     FIRST,
     PATIENCE_S,
@@ -36,12 +37,9 @@ from tests.unit.local.groups.kit import (
     when_it_waits,
 )
 
+__all__ = ["topic"]  # fixtures
+
 pytestmark = pytest.mark.store(durability="none")
-
-
-@pytest.fixture
-def topic(store: Store) -> Topic[Any, Any]:
-    return filled(store)
 
 
 # What is confirmed

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kafkalite import KafkaTimeoutError, OutcomeUnknownError, Store, StoreFullError, Topic, config
+from kafkalite import KafkaTimeoutError, OutcomeUnknownError, Store, StoreFullError, config
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Operation
 from kafkalite.errors import (
@@ -24,14 +24,10 @@ from kafkalite.errors import (
 )
 from kafkalite.system import clock
 from tests.kit.manual_clock import ManualClock, until
+from tests.unit.api.kit import AN_HOUR, values
 
 OpenStore = Callable[..., Store]
 PATIENCE = 60
-AN_HOUR = 3_600_000
-
-
-def values(topic: Topic[Any, Any], **how: Any) -> list[Any]:
-    return [record.value for record in topic.read(**how)]
 
 
 class Refusals:

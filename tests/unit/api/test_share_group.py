@@ -26,18 +26,13 @@ from kafkalite.model import ShareRecord
 from kafkalite.system import background
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
-from tests.unit.local.read.test_log_reader_isolation import Wire
+from tests.unit.api.kit import jobs
+from tests.unit.local.read.kit import Wire
 from tests.unit.local.share_groups.kit import drained, lag
 
+__all__ = ["jobs"]  # fixtures
+
 pytestmark = pytest.mark.store("memory")
-
-
-@pytest.fixture
-def jobs(store: Store) -> Topic[bytes, int]:
-    """A topic with the jobs 0 to 9."""
-    topic = store.topic("jobs", value=int)
-    topic.append_many(range(10))
-    return topic
 
 
 # Taking

@@ -30,7 +30,7 @@ from kafkalite.storage.journal import segment
 from kafkalite.system import clock, health
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock, until
-from tests.unit.backup.test_continuous import DAY, HOUR, SEGMENT, Site, contents, flip, hooked, now, rebuild
+from tests.unit.backup.continuous_kit import DAY, HOUR, SEGMENT, Site, contents, flip, hooked, now, rebuild
 
 
 @pytest.fixture

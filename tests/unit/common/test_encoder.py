@@ -2,17 +2,18 @@
 
 import random
 from array import array
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import Any
 
 import pytest
 
-from kafkalite import Record, Store, Topic, optional
+from kafkalite import Store, Topic, optional
 from kafkalite.common.encoder import RawColumns
 from kafkalite.errors import ConfigError, InvalidRecordError, RecordTooLargeError, SerializationError
 from kafkalite.system import clock
+from tests.unit.common.kit import only
 
 pytestmark = [pytest.mark.slow, pytest.mark.store(durability="none")]
 
@@ -48,11 +49,6 @@ def _columns(others: dict[str, Any]) -> dict[str, Any]:
 
 
 each_way = pytest.mark.parametrize("put", [_append, _append_many, _send, _send_many], ids=lambda put: put.__name__[1:])
-
-
-def only(records: Iterable[Record[Any, Any]]) -> Record[Any, Any]:
-    (record,) = records
-    return record
 
 
 # Sizes

@@ -1,8 +1,13 @@
 """The targets of the contract, and how a test excludes one."""
 
+from collections.abc import Iterator
+from typing import Any
+
 import pytest
 
 import kafkalite
+from kafkalite import Record
+from tests.kit.apache_kafka import SHARE_GROUPS_KAFKA, apache_kafka
 
 LOCAL = ("file", "directory", "memory")
 SERVERS = ("served", "replicated")
@@ -46,3 +51,30 @@ def contents(store: kafkalite.Store) -> dict[str, object]:
     found: dict[str, object] = {one.name: (one.beginning_offsets(), one.end_offsets(), one.settings) for one in topics}
     offsets = {group.group_id: [one.committed for one in group.partitions] for group in store.admin.groups()}
     return found | {"groups": {name: committed for name, committed in offsets.items() if any(committed)}}
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of an Apache Kafka that is recent enough."""
+    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1, version=SHARE_GROUPS_KAFKA) as found:
+        yield found.bootstrap
+
+
+Table = kafkalite.Topic[str, int | None]
+PAGES = [f"page-{number % 13}" for number in range(10_000)]
+
+
+def table_of(store: kafkalite.Store, name: str = "counts", **settings: Any) -> Table:
+    return store.topic(name, key=str, value=kafkalite.optional(int), key_index=True, **settings)
+
+
+def as_dict(table: Table) -> dict[str | None, int | None]:
+    return {record.key: record.value for record in table.items()}
+
+
+def value_of(record: Record[Any, Any] | None) -> Any:
+    return None if record is None else record.value
+
+
+def increment(transaction: kafkalite.Transaction, table: Table, key: str) -> None:
+    transaction.send(table, (value_of(transaction.get(table, key)) or 0) + 1, key=key)

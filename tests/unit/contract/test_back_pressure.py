@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, NotEnoughReplicasError, StoreFullError, TransactionStateError
 from tests.unit.contract.kit import only, over
-from tests.unit.storage.test_free_space import BOUND, HALF, SIZE, fill, offer
+from tests.unit.storage.free_space_kit import BOUND, HALF, SIZE, fill, offer
 
 pytestmark = pytest.mark.slow
 bounded = over(clusters="Apache Kafka has no max_store_bytes")

@@ -12,7 +12,7 @@ from kafkalite.errors import ClosedError
 from kafkalite.system import wakeup
 from tests.kit.manual_clock import until
 from tests.unit.aio.kit import PATIENCE
-from tests.unit.contract.test_share_groups import broker  # noqa: F401  (an Apache Kafka that has share groups)
+from tests.unit.contract.kit import broker  # noqa: F401  (an Apache Kafka that has share groups)
 
 pytestmark = pytest.mark.real_time
 

@@ -1,19 +1,16 @@
 """Commands for topics, records and groups do the same on a store and on a cluster."""
 
-import json
 import uuid
-from typing import Any
 
 import pytest
-from click.testing import CliRunner
 from confluent_kafka import Producer
 
 import kafkalite
-from kafkalite.cli import cli
 from kafkalite.errors import GroupNotFoundError, UnknownTopicError, UnsupportedError
 from kafkalite.metrics import StoreCollector
 from kafkalite.registry import Registry
 from tests.kit.manual_clock import until
+from tests.unit.contract.commands_kit import rows, run
 from tests.unit.contract.kit import blocking_only, over
 
 pytestmark = [
@@ -21,17 +18,6 @@ pytestmark = [
     blocking_only("the command line has one API"),
     pytest.mark.usefixtures("store"),
 ]
-
-
-def run(target: str, line: str, given: str = "", exit_code: int = 0) -> str:
-    """What a command prints; if it is to fail, its complaint."""
-    result = CliRunner().invoke(cli, line.split(), input=given, env={"KAFKALITE_STORE": target})
-    assert result.exit_code == exit_code, result.output
-    return " ".join(result.stderr.split()) if exit_code else result.stdout
-
-
-def rows(target: str, line: str) -> list[Any]:
-    return [json.loads(one) for one in run(target, f"{line} --json").splitlines()]
 
 
 def test_topics_are_created_altered_and_deleted(target: str) -> None:

@@ -1,7 +1,6 @@
 """A topic records the formats of its keys and values, and its classes can evolve."""
 
 import re
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -10,10 +9,11 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import TopicSettingsError, UnsupportedError
+from tests.unit.contract.formats_kit import (
+    WRITES,
+    Write,
+)
 from tests.unit.contract.kit import CLUSTERS, SERVERS, only, over
-
-AnyTopic = kafkalite.Topic[Any, Any]
-Write = Callable[[kafkalite.Store, AnyTopic, Any, Any], None]
 
 recording = over(clusters="Apache Kafka records no formats")
 
@@ -34,37 +34,6 @@ class Latin1:
 
     def deserialize(self, data: bytes | None) -> str:
         return (data or b"").decode("latin-1")
-
-
-def append(_: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
-    topic.append(value, key=key)
-
-
-def append_many(_: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
-    topic.append_many([value], keys=[key])
-
-
-def send(store: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
-    with store.producer() as producer:
-        producer.send(topic, value, key=key)
-
-
-def send_many(store: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
-    with store.producer() as producer:
-        producer.send_many(topic, [value], keys=[key])
-
-
-def send_in_transaction(store: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
-    with store.transaction() as transaction:
-        transaction.send(topic, value, key=key)
-
-
-def send_many_in_transaction(store: kafkalite.Store, topic: AnyTopic, key: Any, value: Any) -> None:
-    with store.transaction() as transaction:
-        transaction.send_many(topic, [value], keys=[key])
-
-
-WRITES: list[Write] = [append, append_many, send, send_many, send_in_transaction, send_many_in_transaction]
 
 
 @recording

@@ -19,19 +19,13 @@ from kafkalite.errors import (
 )
 from kafkalite.system import clock
 from tests.conftest import OpenStore
-from tests.kit.apache_kafka import SHARE_GROUPS_KAFKA, apache_kafka
 from tests.kit.awaiting import started
-from tests.unit.contract.kit import CLUSTERS, only, over
+from tests.unit.contract.kit import CLUSTERS, broker, only, over
+
+__all__ = ["broker"]  # fixtures
 
 PATIENCE = 60
 not_on_kafka = over(clusters="refused: see test_kafka_refuses_what_its_share_consumer_cannot_do")
-
-
-@pytest.fixture(scope="module")
-def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of an Apache Kafka that is recent enough."""
-    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1, version=SHARE_GROUPS_KAFKA) as found:
-        yield found.bootstrap
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import OffsetConflictError, Record, aio
+from kafkalite import OffsetConflictError, aio
 from kafkalite.errors import (
     ConfigError,
     DeserializationError,
@@ -22,28 +22,20 @@ from kafkalite.errors import (
 )
 from tests.kit.lag import backlog
 from tests.kit.manual_clock import ManualClock
-from tests.unit.contract.kit import CLUSTERS, blocking_only, only, over
-
-Table = kafkalite.Topic[str, int | None]
+from tests.unit.contract.kit import (
+    CLUSTERS,
+    PAGES,
+    Table,
+    as_dict,
+    blocking_only,
+    increment,
+    only,
+    over,
+    table_of,
+    value_of,
+)
 
 needs_kafkalite = over(clusters="Kafka has no key index, and cannot check a precondition")
-PAGES = [f"page-{number % 13}" for number in range(10_000)]
-
-
-def table_of(store: kafkalite.Store, name: str = "counts", **settings: Any) -> Table:
-    return store.topic(name, key=str, value=kafkalite.optional(int), key_index=True, **settings)
-
-
-def as_dict(table: Table) -> dict[str | None, int | None]:
-    return {record.key: record.value for record in table.items()}
-
-
-def value_of(record: Record[Any, Any] | None) -> Any:
-    return None if record is None else record.value
-
-
-def increment(transaction: kafkalite.Transaction, table: Table, key: str) -> None:
-    transaction.send(table, (value_of(transaction.get(table, key)) or 0) + 1, key=key)
 
 
 @pytest.mark.slow

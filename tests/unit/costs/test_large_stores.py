@@ -19,7 +19,7 @@ from tests.kit.cost import Cost, Measure, assert_flat, metered
 from tests.kit.large_store import FILLERS, OPERATIONS, Operation
 from tests.kit.table import check_each
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.security.test_permissions import request_of
+from tests.unit.network.server.security.permissions_kit import request_of
 
 MORE: Final = 160
 SLACK: Final = 250

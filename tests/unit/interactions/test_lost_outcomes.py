@@ -14,9 +14,9 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.repair.salvage import salvage_whole
 from tests.kit.manual_clock import ManualClock
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.logs.test_transactions import Producer
+from tests.unit.network.server.logs.transactions_kit import Producer
 from tests.unit.storage.kit import flip, frames_of, patch, values
-from tests.unit.storage.repair.test_repair import BODY, reported
+from tests.unit.storage.repair.repair_kit import BODY, reported
 
 pytestmark = pytest.mark.slow
 

@@ -33,10 +33,10 @@ from tests.conftest import OpenStore
 from tests.kit import independent_reader
 from tests.kit.cost import cost_of
 from tests.kit.wire_client import WireClient
-from tests.unit.mirror.test_mirror import following, offsets, rows
-from tests.unit.network.server.apis.test_share_groups import ACCEPT, RECORD_LIMIT, RELEASE, Worker
+from tests.unit.mirror.kit import following, offsets, rows
+from tests.unit.network.server.apis.share_groups_kit import ACCEPT, RECORD_LIMIT, RELEASE, Worker
 from tests.unit.network.server.kit import fetch
-from tests.unit.storage.cleaner.test_merging import fill, seen, stored
+from tests.unit.storage.cleaner.merging_kit import fill, seen, stored
 from tests.unit.storage.kit import abandon, copied, flip, frames_of, reboot
 
 pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("file", "directory", durability="interval")]

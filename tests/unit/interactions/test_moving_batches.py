@@ -21,7 +21,7 @@ from kafkalite.storage.stats import PartitionWatch
 from kafkalite.system import lifecycle
 from tests.conftest import OpenStore
 from tests.kit.moving_batches import MovingBatches
-from tests.unit.local.read.test_log_reader_isolation import Wire
+from tests.unit.local.read.kit import Wire
 from tests.unit.storage.kit import LOG, flip, frames_of
 
 COMMITTED = [b"first", b"between", b"committed"]

@@ -8,7 +8,7 @@ import kafkalite
 from kafkalite.errors import ConfigError
 from kafkalite.mirror import Mirror
 from tests.conftest import OpenStore
-from tests.unit.mirror.test_mirror import rows
+from tests.unit.mirror.kit import rows
 
 
 def test_a_served_store_is_a_source_and_a_target(open_store: OpenStore, tmp_path: Path) -> None:

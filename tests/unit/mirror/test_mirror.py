@@ -2,8 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 from threading import Thread
 from typing import Any
@@ -18,42 +17,8 @@ from kafkalite.formats.records import control, native
 from kafkalite.mirror import Mirror, Status, mirror
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import until
-from tests.unit.local.read.test_log_reader_isolation import Wire
-
-Rows = dict[tuple[str, int], list[tuple[Any, ...]]]
-
-
-def rows(store: kafkalite.Store) -> Rows:
-    """All records by partition, without their offsets."""
-    found: Rows = {}
-    for name in store.topics():
-        if name != "kafkalite-mirror":
-            topic = store.topic(name)
-            for number in range(topic.partition_count):
-                found[name, number] = [
-                    (one.timestamp_ms, one.key, one.value, one.headers) for one in topic.read(number)
-                ]
-    return found
-
-
-def offsets(store: kafkalite.Store, group_id: str) -> dict[int, int | None]:
-    """A group's committed offsets in its only topic."""
-    (group,) = [group for group in store.admin.groups() if group.group_id == group_id]
-    return {one.partition: one.committed for one in group.partitions}
-
-
-def follow(mirroring: Mirror) -> "Iterator[Thread]":
-    thread = Thread(target=mirroring.run)
-    thread.start()
-    try:
-        yield thread
-    finally:
-        mirroring.stop()
-        thread.join(60)
-        assert not thread.is_alive()
-
-
-following = contextmanager(follow)
+from tests.unit.local.read.kit import Wire
+from tests.unit.mirror.kit import following, offsets, rows
 
 
 @pytest.fixture

@@ -4,22 +4,15 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 from threading import Event
-from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite import OffsetConflictError, Store, TopicPartition, errors
-from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
 from kafkalite.errors import TopicSettingsError
 from kafkalite.mirror import Mirror, Status, mirror, progress
-from kafkalite.network.server.logs.partition_log import Appended, PartitionLogs, ProducedBatch
-from kafkalite.network.server.logs.transactions import TransactionalProducer
 from tests.conftest import OpenStore
-from tests.kit import v2_batches
-from tests.kit.wire_client import one_record_batch
-from tests.unit.mirror.test_mirror import offsets, rows
+from tests.unit.mirror.kit import OpenTransaction, add, add_unusual_records, offsets, rows
 
 
 @pytest.fixture
@@ -34,27 +27,8 @@ def copy(open_store: OpenStore, tmp_path: Path) -> Store:
     return open_store(tmp_path / "copy.klite", durability="none", max_commit_bytes=1 << 20)
 
 
-def add(store: Store, numbers: range) -> None:
-    store.topic("t").append_many([b"%d" % number for number in numbers], keys=[b"%d" % number for number in numbers])
-
-
 def run(shop: Store, copy: Store) -> Status:
     return Mirror(shop.path, copy.path).run(until="end")
-
-
-class OpenTransaction:
-    """A Kafka client's transaction with one record in partition 0."""
-
-    def __init__(self, store: Store, name: str, key: bytes = b"key") -> None:
-        self._logs = PartitionLogs(engine_of(store))
-        claimed = self._logs.transactions.claim(name, 900_000, None)
-        self._producer = TransactionalProducer(name, claimed.producer_id, claimed.epoch)
-        batch = one_record_batch(key, b"in a transaction", self._producer[1:], 0, is_transactional=True)
-        (outcome,) = self._logs.append([ProducedBatch(engine_of(store).topic(name), 0, batch, name, may_begin=True)])
-        assert isinstance(outcome, Appended)
-
-    def end(self, *, is_commit: bool) -> None:
-        self._logs.transactions.end(self._producer, is_commit=is_commit, gets_epoch=False)
 
 
 def create_again(shop: Store, _copy: Store, _backup: Path) -> None:
@@ -141,19 +115,6 @@ def test_a_copy_that_was_created_again_with_other_records_is_refused(shop: Store
     add(copy, range(5))
     with pytest.raises(TopicSettingsError, match="no mirror copied there"):
         run(shop, copy)
-
-
-def add_unusual_records(store: Store) -> None:
-    """Records that the settings of their topics would refuse now, or that only a Kafka client can send."""
-    headers: Any = [("a", None), ("a", b""), ("", b"\xff"), ("é", b"1")]
-    topic = store.topic("t")
-    topic.append_many([b"", None, b"x" * 900_000], keys=[None, b"", None], headers=[headers, (), headers])
-    topic.append_many([b"y" * 300] * 30)
-    for stamp in (-1, -(2**61), 2**61):
-        batch = v2_batches.encode([b"odd"], base_timestamp=stamp)
-        engine_of(store).append([Append(topic._state.log_ids[0], batch, topic._state)])
-    topic.alter(max_message_bytes=1000, cleanup_policy="compact")
-    store.topic("small", max_message_bytes=1000, key_index=True).append_many([b"z" * 1000, *[b"z" * 100] * 50])
 
 
 def test_every_record_that_the_source_has_is_copied(shop: Store, copy: Store) -> None:

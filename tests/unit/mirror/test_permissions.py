@@ -6,7 +6,7 @@ import pytest
 
 import kafkalite
 from kafkalite.mirror import Mirror
-from tests.unit.system.test_permissions import modes
+from tests.unit.system.kit import modes
 
 
 @pytest.mark.needs("modes")

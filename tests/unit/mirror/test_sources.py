@@ -13,8 +13,7 @@ from kafkalite import Acl, OffsetConflictError, Store, TopicPartition, serve
 from kafkalite.errors import ConfigError, TopicSettingsError
 from kafkalite.mirror import Mirror, Status, mirror, progress
 from tests.conftest import OpenStore
-from tests.unit.mirror.test_mirror import offsets
-from tests.unit.mirror.test_mirrored_topic import OpenTransaction
+from tests.unit.mirror.kit import OpenTransaction, offsets
 
 pytestmark = pytest.mark.slow(wine=True)
 

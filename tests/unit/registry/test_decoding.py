@@ -1,12 +1,10 @@
 """Avro and Protobuf data that is hostile, malformed, or beyond what Python and JSON can represent."""
 
-import io
 import json
 import math
 from collections.abc import Callable
 from typing import Any
 
-import fastavro
 import pytest
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroSerializer
@@ -17,23 +15,10 @@ import kafkalite
 from kafkalite.errors import DeserializationError
 from kafkalite.formats.tables.registered import Schemas
 from tests.kit.protobuf import PROTO3, compiled, message_class
+from tests.unit.registry.kit import array, encoded, record
 
 Append = Callable[[Any, bytes], bytes]
 VALUE = SerializationContext("t", MessageField.VALUE)
-
-
-def record(name: str = "R", /, **fields: Any) -> dict[str, Any]:
-    return {"type": "record", "name": name, "fields": [{"name": key, "type": kind} for key, kind in fields.items()]}
-
-
-def array(items: Any) -> dict[str, Any]:
-    return {"type": "array", "items": items}
-
-
-def encoded(schema: Any, value: Any) -> bytes:
-    data = io.BytesIO()
-    fastavro.schemaless_writer(data, schema, value)
-    return data.getvalue()
 
 
 def doubling(levels: int) -> dict[str, Any]:

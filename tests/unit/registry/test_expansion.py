@@ -10,8 +10,7 @@ from kafkalite.errors import DeserializationError
 from kafkalite.formats import avro
 from kafkalite.formats.protobuf import descriptors, values
 from kafkalite.registry import Registry
-from tests.unit.registry.test_decoding import array, encoded, record
-from tests.unit.registry.test_server import call
+from tests.unit.registry.kit import array, call, encoded, record
 
 LONG = "n" * 50_000
 

@@ -12,8 +12,7 @@ from click.testing import CliRunner
 from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient, SchemaRegistryError
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
-from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
-from confluent_kafka.serialization import MessageField, SerializationContext
+from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer
 
 import kafkalite
 from kafkalite.cli import cli
@@ -21,45 +20,12 @@ from kafkalite.formats.protobuf.descriptors import LoadedSchema
 from kafkalite.registry import Registry, protobuf
 from tests.kit.protobuf import PROTO3, compiled, message_class
 from tests.unit.console.kit import api_of
-
-KEY, VALUE = (SerializationContext("orders", part) for part in (MessageField.KEY, MessageField.VALUE))
-CITY = PROTO3 + "package geo; message City { string name = 1; }"
-SHOP = """
-syntax = "proto3";
-package shop;
-import "city.proto";
-import "confluent/type/decimal.proto";
-import "google/protobuf/timestamp.proto";
-import "google/protobuf/wrappers.proto";
-message Key { int32 id = 1; }
-message Order {
-  map<int32, string> notes = 1;
-  message Refund { string reason = 1; }
-  enum Size { SMALL = 0; LARGE = 1; }
-  string item = 2;
-  optional int32 discount = 3;
-  Size size = 4;
-  sint64 debt = 5;
-  uint64 serial = 6;
-  bytes data = 7;
-  google.protobuf.Timestamp time = 8;
-  oneof payment { string card = 9; bool cash = 10; }
-  geo.City city = 11;
-  repeated double weights = 12;
-  google.protobuf.Int32Value rating = 13;
-  confluent.type.Decimal price = 14;
-}
-"""
+from tests.unit.registry.kit import CITY, KEY, SHOP, VALUE, serialized
 
 
 @pytest.fixture(scope="module")
 def shop() -> Any:
     return compiled(SHOP, city=CITY)
-
-
-def serialized(client: SchemaRegistryClient, file: Any, name: str, context: Any = VALUE, /, **fields: Any) -> Any:
-    kind = message_class(file, name)
-    return ProtobufSerializer(kind, client)(kind(**fields), context)
 
 
 @pytest.mark.slow

@@ -2,7 +2,6 @@
 
 import base64
 import contextlib
-import http.client
 import itertools
 import json
 import socket
@@ -30,22 +29,10 @@ from kafkalite.network.server.http import http_server
 from kafkalite.registry import Registry
 from tests.kit.manual_clock import until
 from tests.kit.races import holding_write
+from tests.unit.registry.kit import call, connect
 
 USER = '{"type": "record", "name": "User", "fields": [{"name": "name", "type": "string"}]}'
 VALUE = SerializationContext("orders", MessageField.VALUE)
-
-
-def call(registry: Registry, method: str, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:
-    """One request, with a body of any kind; its status and answer."""
-    raw = body if isinstance(body, bytes | None) else json.dumps(body).encode()
-    with contextlib.closing(connect(registry)) as connection:
-        connection.request(method, path, raw, {name.replace("_", "-"): value for name, value in headers.items()})
-        response = connection.getresponse()
-        return response.status, json.loads(response.read())
-
-
-def connect(registry: Registry) -> http.client.HTTPConnection:
-    return http.client.HTTPConnection(registry.host, registry.port, timeout=60)
 
 
 def avro(*fields: str, **more: Any) -> Schema:

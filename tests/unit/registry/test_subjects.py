@@ -9,7 +9,7 @@ import kafkalite
 from kafkalite.log import end_repeated
 from kafkalite.registry import Registry
 from kafkalite.registry.subjects import RegistryState
-from tests.unit.registry.test_server import call
+from tests.unit.registry.kit import call
 
 CONFLUENTS = [
     (b'{"keytype":"CONFIG","subject":null,"magic":0}', b'{"compatibilityLevel":"FULL"}'),

@@ -2,7 +2,7 @@
 
 import datetime as dt
 import pickle
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,16 +10,15 @@ import pytest
 import kafkalite
 from kafkalite.errors import QueryError, UnknownTopicError, UnsupportedError
 from tests.unit.local.read.waiting import on_wait
+from tests.unit.sql.changes_kit import shop, take
+
+__all__ = ["shop"]  # fixtures
 
 pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
 
 pytest.importorskip("duckdb")
 
 Open = Callable[..., kafkalite.Store]
-
-
-def take(rows: Iterator[Any], count: int) -> list[Any]:
-    return [next(rows) for _ in range(count)]
 
 
 def test_each_match_comes_as_it_arrives(store: kafkalite.Store) -> None:
@@ -80,17 +79,6 @@ def test_names_may_have_the_topic_in_front(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"n": 3})
     assert next(store.sql("SELECT n, sum(orders.n) FROM orders GROUP BY orders.n EMIT CHANGES")) == (3, 3)
     assert next(store.sql("SELECT o.n, sum(n) FROM orders o WHERE o.n > 1 GROUP BY n EMIT CHANGES")) == (3, 3)
-
-
-@pytest.fixture
-def shop(store: kafkalite.Store) -> tuple[kafkalite.Topic[bytes, Any], kafkalite.Topic[bytes, Any]]:
-    """Orders, and the customers who send them."""
-    value = kafkalite.optional(kafkalite.JSON)
-    customers = store.topic("customers", partitions=2, value=value, cleanup_policy="compact")
-    customers.append_many([{"city": "Oslo"}, {"city": "Rome"}], keys=[b"alice", b"bob"])
-    orders = store.topic("orders", value=value)
-    orders.append_many([{"n": 1}, {"n": 2}, {"n": 3}], keys=[b"alice", b"bob", b"carol"])
-    return orders, customers
 
 
 def test_records_are_joined_with_the_state_of_now(store: kafkalite.Store, shop: Any) -> None:

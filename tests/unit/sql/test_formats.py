@@ -11,7 +11,7 @@ pytest.importorskip("duckdb")
 
 import pyarrow as pa
 
-from tests.unit.sql.test_insertion import catch_up
+from tests.unit.sql.kit import catch_up
 
 pytestmark = pytest.mark.slow
 

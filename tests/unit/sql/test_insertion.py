@@ -2,7 +2,6 @@
 
 import datetime as dt
 import gc
-import json
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -21,29 +20,11 @@ from kafkalite.formats.records import control, native
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.system import clock
 from tests.kit.manual_clock import until
+from tests.unit.sql.kit import LARGE, TOTALS, catch_up, latest
 
 pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
 
 Open = Callable[..., kafkalite.Store]
-TOTALS = """
-    INSERT INTO totals SELECT item, count(*) AS n, sum(amount) AS total, max(_offset) AS last
-    FROM orders GROUP BY item EMIT CHANGES
-"""
-LARGE = "INSERT INTO large SELECT * FROM orders WHERE amount > 50 EMIT CHANGES"
-
-
-def catch_up(store: kafkalite.Store, text: str, *parameters: object, **options: Any) -> dict[str, Any]:
-    """Run a statement until it has read everything. Return its progress, without the problems that are 0."""
-    for progress in store.sql(text, parameters, **options):
-        if progress["lag"] == 0:
-            return {
-                name: count for name, count in dict(progress).items() if count or name in ("read", "written", "lag")
-            }
-    raise AssertionError
-
-
-def latest(store: kafkalite.Store, name: str) -> dict[Any, Any]:
-    return {record.key: json.loads(record.value or b"null") for record in store.topic(name).read()}
 
 
 def test_all_columns_copy_records_as_they_are(store: kafkalite.Store) -> None:

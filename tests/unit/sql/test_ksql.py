@@ -12,7 +12,7 @@ pytest.importorskip("duckdb")
 
 from kafkalite.sql.ksql import SPELLINGS
 from tests.kit.table import check_each
-from tests.unit.sql.test_insertion import catch_up, latest
+from tests.unit.sql.kit import catch_up, latest
 
 pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
 

@@ -1,7 +1,6 @@
 """CREATE, DROP, SHOW QUERIES, `on_error`, and windows of persistent queries."""
 
 import contextlib
-import json
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -16,31 +15,13 @@ pytest.importorskip("duckdb")
 from kafkalite.errors import ConfigError, QueryError, UnsupportedError
 from kafkalite.sql.catalog import Catalog, last_checkpoint, read_latest
 from kafkalite.sql.persistent import Run
-from kafkalite.sql.runner import QueryRunner
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.window import EventTime, Window
 from tests.kit.stalls import stalled_flushes
-from tests.unit.sql.test_insertion import latest
+from tests.unit.sql.kit import latest
+from tests.unit.sql.persistent_kit import HOURLY, MINUTE_MS, TOTALS, add, click, counts, run, values
 
 pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
-
-
-MINUTE_MS = 60_000
-TOTALS = "TABLE totals AS SELECT item, sum(amount) AS total FROM orders GROUP BY item"
-
-
-def add(store: kafkalite.Store, *amounts: Any, item: str = "tea") -> None:
-    store.topic("orders", value=kafkalite.JSON).append_many([{"item": item, "amount": amount} for amount in amounts])
-
-
-def run(store: kafkalite.Store, **options: Any) -> dict[str, dict[str, Any]]:
-    """Run all queries until they have caught up, and return their rows of SHOW QUERIES."""
-    QueryRunner(store, **options).run(until="end")
-    return {row["name"]: dict(row) for row in store.sql("SHOW QUERIES")}
-
-
-def values(store: kafkalite.Store, name: str) -> list[Any]:
-    return [json.loads(record.value or b"null") for record in store.topic(name).read()]
 
 
 def test_replace_continues_at_the_same_offsets(store: kafkalite.Store) -> None:
@@ -263,20 +244,6 @@ def test_a_skipped_record_does_not_decide_the_type_of_a_column(store: kafkalite.
 
 
 # Windows
-
-HOURLY = """
-    CREATE TABLE hourly AS SELECT count(*) AS n
-    FROM clicks WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 10 MINUTES) EMIT FINAL
-"""
-
-
-def click(store: kafkalite.Store, *minutes: int, partition: int = 0) -> None:
-    timestamps_ms = [minute * MINUTE_MS for minute in minutes]
-    store.topic("clicks").append_many([b"{}"] * len(minutes), timestamps_ms=timestamps_ms, partition=partition)
-
-
-def counts(store: kafkalite.Store) -> list[tuple[int, int]]:
-    return sorted((int(row["window_start"][11:13]), row["n"]) for row in values(store, "hourly"))
 
 
 def test_a_window_closes_after_its_grace_period_and_frees_its_state(store: kafkalite.Store) -> None:

@@ -3,10 +3,9 @@
 import pytest
 
 from kafkalite import errors
-from tests.unit.storage.copy import test_repartition
-from tests.unit.storage.copy.test_repartition import Site
+from tests.unit.storage.copy.repartition_kit import Site, site
 
-site = test_repartition.site
+__all__ = ["site"]  # fixtures
 
 
 def test_queries_are_refused_and_column_types_are_kept(site: Site) -> None:

@@ -17,7 +17,7 @@ from kafkalite.local.groups.admin import read_offsets
 from kafkalite.sql.persistent import Run
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
-from tests.unit.sql.test_insertion import catch_up
+from tests.unit.sql.kit import catch_up
 
 COPY = "INSERT INTO out SELECT * FROM t EMIT CHANGES"
 

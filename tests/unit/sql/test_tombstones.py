@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from tests.kit.table import check_each
-from tests.unit.sql.test_insertion import catch_up, latest
+from tests.unit.sql.kit import catch_up, latest
 
 pytestmark = pytest.mark.store("memory")
 

@@ -10,6 +10,7 @@ busy         another process is writing
 """
 
 import contextlib
+import errno
 import os
 import shutil
 import threading
@@ -267,3 +268,22 @@ def hexdump(data: bytes) -> str:
         elif not lines or lines[-1] != "*":
             lines.append("*")
     return "\n".join(lines) + "\n"
+
+
+class BadDisk:
+    """Flushes that fail with EIO while `broken`; counts them. `file` limits it to one file's flushes."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.broken = False
+        self.times = -1
+        self.good = self.bad = 0
+        self._flush: Callable[[int], None] = disk.flush
+        monkeypatch.setattr(disk, "flush", self)
+
+    def __call__(self, fd: int) -> None:
+        if self.broken and self.times:
+            self.times -= 1
+            self.bad += 1
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        self._flush(fd)
+        self.good += 1

@@ -19,7 +19,6 @@ from kafkalite.errors import (
     StoreFullError,
     UnknownTopicError,
 )
-from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import catalog_changes
 from kafkalite.storage.commit import NeedsSpace
 from kafkalite.storage.engine import Engine
@@ -31,17 +30,8 @@ from kafkalite.storage.journal.frame import HEADER_SIZE
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk, locks
 from kafkalite.system.clock import Deadline
+from tests.unit.storage.commit_kit import FORTY, read, room
 from tests.unit.storage.kit import LOG, Fault, append, batch, frames_of, held_by_thread, sized
-
-FORTY = 40.0
-
-
-def read(engine: Engine, name: str, partition: int = 0) -> list[bytes | None]:
-    reader = LogReader(engine, engine.topic(name), partition, 0)
-    found: list[bytes | None] = []
-    while (fetched := reader.next_batch()) is not None:
-        found += fetched.columns.values
-    return found
 
 
 def ends(engine: Engine, *log_ids: int) -> list[int]:
@@ -319,20 +309,6 @@ def test_the_state_of_a_producer_step_by_step() -> None:
 
 
 # Rolls
-
-
-def room(engine: Engine) -> int:
-    """Bytes of the segment behind the tail, its END frame set aside."""
-    positions = engine.index.positions()
-    return positions.segment_size - segment.byte_of(positions.tail) - HEADER_SIZE
-
-
-def fill(engine: Engine, left: int) -> None:
-    """Leave about `left` bytes of the segment, another log's records before them, and the next one prepared."""
-    if room(engine) < 200_000:
-        engine.commit(Operation([Append(9, sized(300_000))]))
-    engine.commit(Operation([Append(9, sized(room(engine) - left))]))
-    engine.allocator.prepare_ahead()
 
 
 @pytest.mark.parametrize("more", [-64, -16, -9, -8, -7, -1, 0, 1, 7, 8, 9, 64])

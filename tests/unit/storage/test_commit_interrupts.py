@@ -15,8 +15,8 @@ from kafkalite.storage import catalog_changes, commit
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk
 from tests.kit.growth import repeat_every_write
+from tests.unit.storage.commit_kit import FORTY, fill, read
 from tests.unit.storage.kit import LOG, Fault, Killed, append, batch
-from tests.unit.storage.test_commit import FORTY, fill, read
 
 
 def settled(engine: Engine, operations: Sequence[Operation], names: Sequence[bytes]) -> None:

@@ -1,11 +1,9 @@
 """Flushing: when commits become visible, and recovery from a failed flush."""
 
 import contextlib
-import errno
 import os
 import shutil
 import threading
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -26,6 +24,7 @@ from kafkalite.system import clock, disk, locks
 from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.kit import (
     LOG,
+    BadDisk,
     Fault,
     Killed,
     abandon,
@@ -38,25 +37,6 @@ from tests.unit.storage.kit import (
     state_of,
     values,
 )
-
-
-class BadDisk:
-    """Flushes that fail with EIO while `broken`; counts them. `file` limits it to one file's flushes."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.broken = False
-        self.times = -1
-        self.good = self.bad = 0
-        self._flush: Callable[[int], None] = disk.flush
-        monkeypatch.setattr(disk, "flush", self)
-
-    def __call__(self, fd: int) -> None:
-        if self.broken and self.times:
-            self.times -= 1
-            self.bad += 1
-            raise OSError(errno.EIO, os.strerror(errno.EIO))
-        self._flush(fd)
-        self.good += 1
 
 
 @pytest.fixture

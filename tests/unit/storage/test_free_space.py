@@ -1,9 +1,7 @@
 """What counts as free space, and how often a refusal cleans."""
 
-import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -14,26 +12,9 @@ from kafkalite.storage.cleaner import cleaner
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
+from tests.unit.storage.free_space_kit import BOUND, HALF, fill, offer
 
 pytestmark = pytest.mark.slow
-BOUND, SIZE = 8 << 20, 50_000
-HALF = (4 << 20) // 2 // SIZE
-"""The records that fill half of what the smallest store has beside its reserve."""
-
-
-def offer(store: kafkalite.Store, size: int = SIZE, fraction: float = 0.5, **options: Any) -> bool:
-    """Return whether a record is accepted."""
-    try:
-        with store.transaction() as transaction:
-            transaction.require_free_space(fraction)
-            transaction.send("t", os.urandom(size), **options)
-    except kafkalite.StoreFullError:
-        return False
-    return True
-
-
-def fill(store: kafkalite.Store, **options: Any) -> int:
-    return next(count for count in range(1000) if not offer(store, key=b"%d" % count, **options))
 
 
 @pytest.fixture

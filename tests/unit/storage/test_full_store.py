@@ -19,7 +19,7 @@ from kafkalite.system import clock
 from kafkalite.system.locks import SegmentLocks
 from tests.conftest import OpenStore
 from tests.kit.small_store import journal_files
-from tests.unit.storage.test_space import BOUND, VALUE, bounded, fill, size_of
+from tests.unit.storage.space_kit import BOUND, VALUE, bounded, fill, size_of
 
 pytestmark = pytest.mark.slow
 

@@ -5,39 +5,15 @@ from pathlib import Path
 
 import pytest
 
-import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreGoneError
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import background
 from tests.conftest import OpenStore
 from tests.unit.storage.kit import values
+from tests.unit.storage.moved_kit import files_of, fill, move
 
 pytestmark = pytest.mark.needs("movable")
-
-VALUE = bytes(20_000)
-"""Large enough for a hundred of them to need several segments."""
-
-
-def fill(store: kafkalite.Store, mark: bytes, count: int = 100) -> list[bytes]:
-    """Append so many records to topic `t`; returns their values."""
-    topic = store.topic("t")
-    added = [mark + b"%d" % number + VALUE for number in range(count)]
-    for value in added:
-        topic.append(value)
-    return added
-
-
-def files_of(path: Path) -> list[Path]:
-    """What a user sees of a store."""
-    return [one for one in path.parent.iterdir() if one.name.startswith(path.name)]
-
-
-def move(path: Path, name: str) -> Path:
-    """Rename a store with all that belongs to it."""
-    for one in files_of(path):
-        one.rename(one.with_name(one.name.replace(path.name, name)))
-    return path.with_name(name)
 
 
 def remove(path: Path) -> None:

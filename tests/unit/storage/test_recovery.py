@@ -3,7 +3,6 @@
 import os
 import random
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -36,30 +35,9 @@ from tests.unit.storage.kit import (
     values,
     where,
 )
+from tests.unit.storage.recovery_kit import NAMES, _new_boot, crashed, recovered
 
-NAMES = [b"%d" % number for number in range(8)]
-
-
-def crashed(path: Path, durability: str = "commit", names: list[bytes] = NAMES) -> Path:
-    """A store whose machine went down after these appends; it is opened as by the next boot."""
-    store = kafkalite.connect(path, durability=durability, flush_interval_ms=3_600_000)  # type: ignore[arg-type]
-    for name in names:
-        store.topic("t").append(name)
-    abandon(store)
-    return path
-
-
-def recovered(path: Path) -> list[bytes | None]:
-    """What a store holds when it is opened; that it is sound, and goes on."""
-    with kafkalite.connect(path, create=False) as store:
-        found = values(store)
-        assert store.check().ok
-        assert store.topic("t").append(b"after").offset == len(found)
-        assert values(store) == [*found, b"after"]
-    with kafkalite.connect(path, create=False) as store:
-        assert values(store) == [*found, b"after"]
-        assert store.check().ok
-    return found
+__all__ = ["_new_boot"]  # fixtures
 
 
 def user_frames(path: Path) -> list[Frame]:
@@ -68,13 +46,6 @@ def user_frames(path: Path) -> list[Frame]:
 
 def size_of(path: Path) -> int:
     return sum(file.stat().st_size for file in ([path] if path.is_file() else path.iterdir()) if file.is_file())
-
-
-@pytest.fixture(autouse=True)
-def _new_boot(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """A copy is never of this boot's inodes; the path itself is told apart by `reboot`."""
-    yield
-    monkeypatch.undo()
 
 
 # Eras

@@ -1,8 +1,7 @@
 """`max_store_bytes`: a hard bound on all files, which refuses appends and never removes a record."""
 
-import contextlib
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
 
@@ -24,37 +23,9 @@ from kafkalite.system.platform import native
 from tests.conftest import has
 from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.kit import abandon, batch, reboot
+from tests.unit.storage.space_kit import BOUND, VALUE, bounded, fill, size_of
 
 Open = Callable[..., kafkalite.Store]
-BOUND = 8 * MIB
-VALUE = b"x" * 50_000
-
-
-def size_of(path: Path) -> int:
-    """The disk space of all files of a store."""
-    files = path.rglob("*") if path.is_dir() else path.parent.glob(f"{path.name}*")
-    return sum(disk.used_bytes(file) for file in files if file.is_file())
-
-
-@contextlib.contextmanager
-def bounded(path: Path) -> Iterator[None]:
-    """Check the bound before each flush, which follows all that takes space."""
-    sizes = []
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(disk, "on_fault_point", lambda step: step == "flush" and sizes.append(size_of(path)))
-        yield
-    assert max(*sizes, size_of(path), path.stat().st_size) <= BOUND
-
-
-def fill(append: Callable[[int], object]) -> int:
-    """Append until that is refused; return how often it was not."""
-    for count in range(100_000):
-        try:
-            append(count)
-        except StoreFullError as error:
-            assert f"max_store_bytes={BOUND}" in str(error)  # noqa: PT017  (the loop's end)
-            return count
-    raise AssertionError("the store never became full")
 
 
 @pytest.fixture

@@ -12,11 +12,9 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.stats import PartitionWatch
 from kafkalite.system.locks import CLEANER, TaskLock
 from tests.unit.storage import kit
+from tests.unit.storage.stats_kit import path
 
-
-@pytest.fixture(params=["s.klite", "s"])
-def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    return tmp_path / str(request.param)
+__all__ = ["path"]  # fixtures
 
 
 def test_counters_of_a_new_store_are_zero(path: Path) -> None:

@@ -10,10 +10,9 @@ import pytest
 
 from kafkalite.system import background, clock
 from kafkalite.system.background import BackgroundThread
+from tests.unit.system.kit import PATIENCE
 
 pytestmark = pytest.mark.real_time  # the manual clock replaces the scheduler that these tests are about
-
-PATIENCE = 60
 
 
 def test_tasks_run_in_the_order_in_which_they_are_due(monkeypatch: pytest.MonkeyPatch) -> None:

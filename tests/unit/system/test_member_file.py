@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kafkalite.errors import StoreFullError, StorePermissionError
-from kafkalite.system import clock, disk
+from kafkalite.system import clock
 from kafkalite.system.member_file import (
     DEADLINE,
     HEARTBEAT,
@@ -19,19 +19,7 @@ from kafkalite.system.member_file import (
     new_name,
 )
 from tests.kit.faults import Injector, failing
-
-
-class Process:
-    """A process's view of one store's members: a descriptor of its own."""
-
-    def __init__(self, directory: Path) -> None:
-        self.fd = disk.open_file(directory / "superblock", write=True, create=True)
-        disk.make_directory(directory / "members")
-        self.files = MemberFiles(self.fd, directory)
-
-    def die(self) -> None:
-        """As SIGKILL does: locks are gone, the files are as they were."""
-        disk.close(self.fd)
+from tests.unit.system.kit import Process
 
 
 @pytest.fixture

@@ -10,12 +10,12 @@ import pytest
 import kafkalite
 from kafkalite import vacuum
 from kafkalite.api.store import engine_of
-from kafkalite.storage.index import checkpoint
 from kafkalite.storage.repair.repair import repair
 from kafkalite.system.access import FileAccess
 from kafkalite.system.permissions import of_directory_store
 from tests.kit.table import for_each
 from tests.unit.storage.kit import flip, frames_of
+from tests.unit.system.kit import modes, use_everything
 
 pytestmark = pytest.mark.needs("modes")
 
@@ -25,25 +25,6 @@ def _usual_umask() -> Iterator[None]:
     before = os.umask(0o022)
     yield
     os.umask(before)
-
-
-def modes(directory: Path) -> set[tuple[str, int]]:
-    found = [path.lstat().st_mode for path in directory.rglob("*")]
-    return {("directory" if stat.S_ISDIR(mode) else "file", stat.S_IMODE(mode)) for mode in found}
-
-
-def use_everything(path: Path) -> Iterator[None]:
-    """Make a store create each kind of file, and yield while they exist."""
-    with kafkalite.connect(path) as store:
-        topic, engine = store.topic("t"), engine_of(store)
-        checkpoint.take(engine.index, engine.current_location(), lambda _: None)
-        topic.append_many([bytes(400_000)] * 3)
-        for name in ("backup.klite", "backup"):
-            store.backup(path.with_name(name), progress=lambda *_: None)
-        with store.consumer_group("g", topic):
-            sleeper = engine.wakeup.sleeper()
-            yield
-            sleeper.close()
 
 
 @pytest.mark.slow

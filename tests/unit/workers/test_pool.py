@@ -5,7 +5,6 @@ import multiprocessing
 import sys
 import types
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,14 +13,9 @@ import kafkalite
 from kafkalite.errors import ConcurrentUseError, ConfigError, UnknownTopicError
 from kafkalite.workers import groups, run
 from kafkalite.workers.arguments import checked_handling
+from tests.unit.workers.kit import fill, store
 
-
-@pytest.fixture
-def store(tmp_path: Path) -> Iterator[kafkalite.Store]:
-    with kafkalite.connect(tmp_path / "shop.klite") as store:
-        store.topic("dead")
-        yield store
-        assert store.check().ok
+__all__ = ["store"]  # fixtures
 
 
 def handle(record: object) -> None: ...
@@ -32,13 +26,6 @@ async def asynchronous(record: object) -> None: ...
 
 def generator(record: object) -> Iterator[None]:
     yield
-
-
-def fill(store: kafkalite.Store, *partitions: list[bytes]) -> kafkalite.Topic[bytes, Any]:
-    topic = store.topic("jobs", partitions=len(partitions))
-    for number, given in enumerate(partitions):
-        topic.append_many(given, partition=number)
-    return topic
 
 
 def test_share_group_that_is_entered_is_refused(store: kafkalite.Store) -> None:

@@ -12,7 +12,7 @@ from kafkalite.workers.messages import Turn, TurnRequest
 from kafkalite.workers.slot import Slot
 from kafkalite.workers.suspects import ALONE_SECONDS, IDLE_SECONDS, REBALANCE_SECONDS, Suspects
 from tests.kit.manual_clock import ManualClock
-from tests.unit.workers.test_pool import fill, store
+from tests.unit.workers.kit import fill, store
 
 __all__ = ["store"]
 pytestmark = pytest.mark.slow

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import kafkalite
 from tests.kit.procs import Child
-from tests.unit.cli.commands.test_backup import shop
+from tests.unit.cli.commands.kit import shop
 
 __all__ = ["shop"]  # fixtures
 

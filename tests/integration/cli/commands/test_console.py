@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cli.test_terminal import PROGRAM, environment
+from tests.integration.cli.kit import PROGRAM, environment
 from tests.unit.cli.conftest import Run
 
 pytest.importorskip("starlette", reason="the console needs its extra")

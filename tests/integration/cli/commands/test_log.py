@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from kafkalite.storage.journal import segment
-from tests.unit.cli.commands.test_log import flip, journal_file, positions
+from tests.unit.cli.commands.kit import flip, journal_file, positions
 from tests.unit.cli.conftest import Run
 
 

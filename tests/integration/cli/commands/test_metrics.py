@@ -5,7 +5,7 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
-from tests.integration.cli.test_terminal import PROGRAM, environment
+from tests.integration.cli.kit import PROGRAM, environment
 
 
 def test_it_serves_until_ctrl_c(orders: Path) -> None:

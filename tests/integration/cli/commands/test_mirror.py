@@ -5,7 +5,7 @@ from pathlib import Path
 
 import kafkalite
 from tests.kit import procs
-from tests.unit.cli.commands.test_mirror import shop
+from tests.unit.cli.commands.mirror_kit import shop
 
 __all__ = ["shop"]  # fixtures
 

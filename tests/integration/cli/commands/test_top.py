@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.integration.cli.test_terminal import in_terminal
+from tests.integration.cli.kit import in_terminal
 
 
 def test_a_terminal_is_redrawn_until_ctrl_c(orders: Path) -> None:

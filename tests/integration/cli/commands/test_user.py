@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import kafkalite
-from tests.unit.cli.commands.test_user import password_is
+from tests.unit.cli.commands.kit import password_is
 
 
 def test_the_password_prompt_is_hidden_and_confirmed(orders: Path) -> None:

@@ -16,7 +16,7 @@ import pytest
 
 import kafkalite
 from tests.kit.procs import Child, is_running
-from tests.unit.cli.commands.test_work import directory
+from tests.unit.cli.commands.kit import directory
 from tests.unit.cli.conftest import Run
 
 __all__ = ["directory"]  # fixtures

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.integration.cli.test_terminal import PROGRAM, environment, in_terminal, read_terminal
+from tests.integration.cli.kit import PROGRAM, environment, in_terminal, read_terminal
 from tests.kit.manual_clock import until
 
 pytest.importorskip("duckdb")

@@ -4,7 +4,7 @@ import pytest
 import zstandard
 
 from kafkalite.formats.records.compression import ZSTD, decompress
-from tests.unit.formats.records.test_compression import MIB
+from tests.unit.formats.records.kit import MIB
 
 
 @pytest.mark.parametrize("level", [1, 19, 22])

@@ -14,10 +14,7 @@ from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
 from tests.kit import procs
 from tests.kit.manual_clock import until
-from tests.unit.local.groups.kit import FIRST, PATIENCE_S
-from tests.unit.local.groups.test_abandoned import _no_chance_collection, topic
-
-pytestmark = pytest.mark.store("directory")
+from tests.unit.local.groups.kit import FIRST, PATIENCE_S, _no_chance_collection, topic
 
 
 __all__ = ["_no_chance_collection", "topic"]  # fixtures
@@ -27,6 +24,12 @@ import kafkalite, sys
 with kafkalite.connect(sys.argv[1]) as store:
     store.topic("t").append(b"from elsewhere")
 """
+
+
+@pytest.fixture
+def store(open_store: OpenStore, tmp_path: Path) -> kafkalite.Store:
+    """The store that commits. It is not at `layout`, where a test abandons another one."""
+    return open_store(tmp_path / "open")
 
 
 def abandon(things: list[Any]) -> None:

@@ -10,8 +10,8 @@ from kafkalite.api.store import engine_of
 from kafkalite.system import wakeup
 from tests.kit import other_process
 from tests.kit.manual_clock import until
+from tests.unit.local.groups.growth_kit import following
 from tests.unit.local.groups.kit import PATIENCE_S, Store, filled
-from tests.unit.local.groups.test_growth import following
 from tests.unit.local.share_groups.kit import drained
 
 pytestmark = pytest.mark.store(durability="none")

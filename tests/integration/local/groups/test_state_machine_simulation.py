@@ -4,7 +4,7 @@ import pytest
 
 from kafkalite.local.groups.state_machine import GroupStateMachine
 from tests.unit.local.groups.simulation import ViolationError
-from tests.unit.local.groups.test_state_machine_simulation import CANARIES, run_all
+from tests.unit.local.groups.state_machine_simulation_kit import CANARIES, run_all
 
 
 @pytest.mark.parametrize("name", CANARIES)

@@ -13,7 +13,7 @@ from kafkalite.errors import FencedMemberError
 from kafkalite.network.client.native import extensions
 from tests.conftest import OpenStore
 from tests.kit.forks import Forked
-from tests.unit.network.client.test_extensions import TIMEOUT, append, conditional, connected, values, writer_of
+from tests.unit.network.client.kit import TIMEOUT, append, conditional, connected, values, writer_of
 
 WRITERS, EVENTS = 4, 20
 

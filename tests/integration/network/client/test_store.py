@@ -10,7 +10,7 @@ import kafkalite
 from kafkalite import (
     KafkaTimeoutError,
 )
-from tests.unit.network.client.test_store import QUICK
+from tests.unit.network.client.kit import QUICK
 
 
 def test_an_unreachable_host_is_named() -> None:

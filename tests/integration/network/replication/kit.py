@@ -18,6 +18,7 @@ from kafkalite.network.replication.status import request_cluster_status, request
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_host_ports
 from tests.kit.wire_client import WireClient
+from tests.unit.network.server.kit import produce, sent
 
 NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS, NOT_CONTROLLER = 6, 19, 41
 
@@ -105,3 +106,8 @@ class Hosts:
 
         until(leads)
         return self.client(name)
+
+
+def append(client: WireClient, value: bytes) -> None:
+    """Append to the topic `t`, once enough copies are in sync."""
+    until(lambda: is_done(produce(client, "t", sent(value)).error_code))

@@ -12,7 +12,7 @@ from kafkalite.network.protocol.api import Api
 from kafkalite.network.protocol.apis.commit import COMMIT
 from tests.integration.network.replication.kit import Hosts, needs_etcd
 from tests.kit.manual_clock import until
-from tests.unit.network.client.test_extensions import TIMEOUT, append, conditional, connected, writer_of
+from tests.unit.network.client.kit import TIMEOUT, append, conditional, connected, writer_of
 
 pytestmark = needs_etcd
 

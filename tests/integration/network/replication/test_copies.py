@@ -27,10 +27,9 @@ from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal import segment
 from kafkalite.system import disk
 from kafkalite.system.locks import SegmentLocks
-from tests.integration.network.replication.kit import Hosts, needs_etcd
-from tests.integration.network.replication.test_host import append
+from tests.integration.network.replication.kit import Hosts, append, needs_etcd
 from tests.kit.manual_clock import until
-from tests.unit.network.replication.test_scrubber import MARKS, file_with, filled, flip
+from tests.unit.network.replication.scrubber_kit import MARKS, file_with, filled, flip
 from tests.unit.network.server.kit import produce, sent
 
 pytestmark = needs_etcd

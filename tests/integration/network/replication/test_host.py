@@ -64,8 +64,8 @@ from tests.integration.network.replication.kit import (
     NOT_ENOUGH_REPLICAS,
     NOT_LEADER_OR_FOLLOWER,
     Hosts,
+    append,
     create_topic,
-    is_done,
     needs_etcd,
 )
 from tests.kit.lag import backlog
@@ -74,11 +74,6 @@ from tests.kit.ports import reserve_host_ports
 from tests.kit.settings_script import GROUP, SET, TOPIC, Script
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import fetch, produce, sent
-
-
-def append(client: WireClient, value: bytes) -> None:
-    """Append to the topic `t`, once enough copies are in sync."""
-    until(lambda: is_done(produce(client, "t", sent(value)).error_code))
 
 
 def claim(client: WireClient, transactional_id: str) -> int:

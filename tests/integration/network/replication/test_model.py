@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.network.replication.test_model import harm, stalls
+from tests.unit.network.replication.model_kit import harm, stalls
 
 
 @pytest.mark.parametrize(

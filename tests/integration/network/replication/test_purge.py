@@ -6,7 +6,7 @@ import kafkalite
 from tests.integration.network.replication.kit import Hosts, needs_etcd
 from tests.kit.disk_search import search_store
 from tests.kit.manual_clock import until
-from tests.unit.storage.cleaner.test_purge import GONE, WAYS, contents, expected_of, remove_in_every_way
+from tests.unit.storage.cleaner.purge_kit import GONE, WAYS, contents, expected_of, remove_in_every_way
 
 pytestmark = needs_etcd
 

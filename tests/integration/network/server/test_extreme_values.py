@@ -27,7 +27,7 @@ from kafkalite.network.server.apis import ENDPOINTS
 from kafkalite.network.server.server import Server, serve
 from kafkalite.system import clock
 from tests.kit.wire_client import WireClient
-from tests.unit.formats.records.test_batch import whole
+from tests.unit.formats.records.kit import whole
 
 REQUESTS: Final = 2500
 AUDIT_EVERY: Final = 250

@@ -29,11 +29,9 @@ from kafkalite.network.server.apis import ENDPOINTS
 from kafkalite.network.server.logs.topics import MAX_PARTITIONS_PER_REQUEST
 from tests.kit import procs
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.kit import fetch, produce, sent
-from tests.unit.network.server.security.test_authentication import log_in
-from tests.unit.network.server.security.test_permissions import request_of
-from tests.unit.network.server.test_connection import is_closed
-from tests.unit.network.server.test_limits import compressed, with_headers
+from tests.unit.network.server.kit import compressed, fetch, is_closed, produce, sent, with_headers
+from tests.unit.network.server.security.kit import log_in
+from tests.unit.network.server.security.permissions_kit import request_of
 
 MAX_STALL_SECONDS: Final = 5.0
 """CPU time that the server may spend between two rounds of the second client."""

@@ -11,7 +11,7 @@ from kafkalite.errors import StoreBusyError
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
 from tests.kit import procs
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.test_server import is_open
+from tests.unit.network.server.kit import is_open
 
 
 def test_one_server_at_a_time_serves_a_store(tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.storage.cleaner.test_cleaner import cleaned_until, cleans_when_told, killed_at
+from tests.unit.storage.cleaner.cleaner_kit import cleaned_until, cleans_when_told, killed_at
 
 __all__ = ["cleans_when_told"]  # fixtures
 

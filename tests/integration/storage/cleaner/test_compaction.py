@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kafkalite.storage.cleaner import compaction
-from tests.unit.storage.cleaner.test_compaction import compacted_until, killed_at
+from tests.unit.storage.cleaner.compaction_kit import compacted_until, killed_at
 
 
 @pytest.mark.full

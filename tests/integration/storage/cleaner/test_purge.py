@@ -6,7 +6,7 @@ import kafkalite
 from tests.conftest import OpenStore
 from tests.kit.disk_search import search_store
 from tests.kit.procs import python
-from tests.unit.storage.cleaner.test_purge import GONE
+from tests.unit.storage.cleaner.purge_kit import GONE
 
 WORKER = """
 import sys, threading

@@ -13,7 +13,7 @@ from kafkalite.system import disk
 from tests.kit.forks import Forked
 from tests.kit.procs import function
 from tests.unit.storage import kit
-from tests.unit.storage.copy.test_backup import entries, filled, remove, target, target_layout, verify_store
+from tests.unit.storage.copy.backup_kit import entries, filled, remove, target, target_layout, verify_store
 
 __all__ = ["target"]  # fixtures
 

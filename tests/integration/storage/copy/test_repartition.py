@@ -13,10 +13,10 @@ import kafkalite
 from kafkalite.storage.copy import repartition as repartitioning
 from kafkalite.storage.journal import segment
 from kafkalite.system import background, disk
-from tests.integration.storage.repair.test_repair import broken
+from tests.integration.storage.repair.kit import broken
 from tests.kit.lag import backlog
 from tests.kit.power import KEPT, LOST, Disk, Machine, torn
-from tests.unit.storage.copy.test_repartition import by_key, expected, fill, log_count, numbers
+from tests.unit.storage.copy.repartition_kit import by_key, expected, fill, log_count, numbers
 from tests.unit.storage.kit import Fault
 
 RECORDS = 200

@@ -17,7 +17,7 @@ from kafkalite.storage.repair.salvage import Salvage
 from kafkalite.system import disk
 from tests.kit.ledger import LEDGER
 from tests.kit.procs import python
-from tests.unit.storage.journal.test_replacement import kept_place, killed, make, read
+from tests.unit.storage.journal.replacement_kit import kept_place, killed, make, read
 from tests.unit.storage.kit import Fault, Killed
 
 Names = dict[str, str]

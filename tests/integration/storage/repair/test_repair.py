@@ -11,24 +11,15 @@ import kafkalite
 from kafkalite.errors import StoreBusyError
 from kafkalite.storage.journal import replacement
 from kafkalite.system import disk
+from tests.integration.storage.repair.kit import broken, damaged_shop
 from tests.kit import small_store
 from tests.kit.ledger import LEDGER
 from tests.kit.procs import python
 from tests.unit.storage.kit import (
-    LOG,
     Fault,
     Killed,
-    flip,
 )
-from tests.unit.storage.repair.test_repair import BODY, assert_sound, batch_at, read, shop
-
-
-def broken() -> OSError:
-    return OSError(5, "the disk is broken")
-
-
-def damaged_shop(path: Path) -> None:
-    flip(path, batch_at(shop(path), LOG, 1) + BODY)
+from tests.unit.storage.repair.repair_kit import assert_sound, read, shop
 
 
 @pytest.mark.full

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.integration.storage.repair.test_repair import broken
+from tests.integration.storage.repair.kit import broken
 from tests.unit.storage.kit import Fault, Killed
-from tests.unit.storage.repair.test_vacuum import make, verify_store
+from tests.unit.storage.repair.vacuum_kit import make, verify_store
 
 
 @pytest.mark.full

@@ -4,7 +4,7 @@ import time
 
 from tests.kit import LONG_SECONDS
 from tests.unit.local.groups.simulation import EVERY_ENTRY, World
-from tests.unit.local.groups.test_state_machine_simulation import EVENTS, SEEDS
+from tests.unit.local.groups.state_machine_simulation_kit import EVENTS, SEEDS
 
 
 def test_random_events_reach_every_transition() -> None:

@@ -1,7 +1,7 @@
 """The rules of the replication model hold in many more simulated clusters."""
 
 from tests.kit import LONG_SECONDS
-from tests.unit.network.replication.test_model import harm, stalls
+from tests.unit.network.replication.model_kit import harm, stalls
 
 
 def test_rules_hold() -> None:

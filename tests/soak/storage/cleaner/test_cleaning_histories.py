@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.kit import LONG_SECONDS
-from tests.unit.storage.cleaner.test_cleaning_histories import small_segments, tell
+from tests.unit.storage.cleaner.cleaning_histories_kit import small_segments, tell
 
 __all__ = ["small_segments"]  # fixtures
 

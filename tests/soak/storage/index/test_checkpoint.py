@@ -12,7 +12,7 @@ from kafkalite.local.groups import admin
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import index
 from tests.kit import LONG_SECONDS
-from tests.unit.storage.index.test_checkpoint import Recoveries, cut, recoveries, rows, take
+from tests.unit.storage.index.checkpoint_kit import Recoveries, cut, recoveries, rows, take
 
 __all__ = ["recoveries"]  # fixtures
 

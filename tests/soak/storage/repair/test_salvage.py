@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tests.kit import LONG_SECONDS
-from tests.unit.storage.repair.test_salvage import Twin, go_through, twin
+from tests.unit.storage.repair.salvage_kit import Twin, go_through, twin
 
 __all__ = ["twin"]  # fixtures
 

@@ -8,19 +8,14 @@ from click.testing import CliRunner, Result
 
 import kafkalite
 from kafkalite.cli import cli
+from tests.unit.cli.commands.kit import shop
 from tests.unit.storage import kit
+
+__all__ = ["shop"]  # fixtures
 
 
 def run(*arguments: object) -> Result:
     return CliRunner().invoke(cli, ["backup", *map(str, arguments)])
-
-
-@pytest.fixture
-def shop(tmp_path: Path) -> Path:
-    with kafkalite.connect(tmp_path / "shop.klite") as store:
-        store.topic("orders", partitions=2).append_many([b"1", b"2", b"3"])
-        assert store.check().ok
-    return tmp_path / "shop.klite"
 
 
 @pytest.mark.parametrize("name", ["copy.klite", "copy", "copy.d/"])

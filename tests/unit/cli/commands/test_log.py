@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.cli.journal_walk import JournalDamage, open_journal
 from kafkalite.storage.journal import frame, segment
+from tests.unit.cli.commands.kit import flip, journal_file, positions
 from tests.unit.cli.conftest import Run
 
 
@@ -107,30 +107,12 @@ def test_verify_of_a_store_that_was_recovered_ends_segments_where_recovery_did(r
     assert found["segments"] == 4
 
 
-def journal_file(path: Path, number: int) -> tuple[Path, int]:
-    """The file that a segment lies in, and where it begins."""
-    with open_journal(str(path)) as opened:
-        (start,) = [each.start for each in opened.journal.segments.extents() if each.number == number]
-    return (path, start) if path.is_file() else (path / f"{number:020d}.segment", start)
-
-
-def flip(path: Path, at: int) -> None:
-    data = bytearray(path.read_bytes())
-    data[at] ^= 1
-    path.write_bytes(data)
-
-
 @pytest.fixture(params=["file", "directory"])
 def damaged(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A store of three segments, still sound, that is not proved so at the end."""
     path = tmp_path / ("damaged.klite" if request.param == "file" else "damaged")
     with_segments(path)
     return path
-
-
-def positions(path: Path) -> list[int]:
-    with open_journal(str(path)) as opened:
-        return [found.position for found in opened.walk() if not isinstance(found, JournalDamage)]
 
 
 @pytest.mark.parametrize("which", ["first", "middle", "last of a segment", "last"])

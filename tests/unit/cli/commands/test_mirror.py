@@ -7,15 +7,9 @@ from click.testing import CliRunner
 
 import kafkalite
 from kafkalite.cli import cli
+from tests.unit.cli.commands.mirror_kit import shop
 
-
-@pytest.fixture
-def shop(tmp_path: Path) -> Path:
-    with kafkalite.connect(tmp_path / "shop.klite") as store:
-        store.topic("orders").append_many([b"1", b"2", b"3"])
-        store.topic("users").append(b"alice")
-        assert store.check().ok
-    return tmp_path / "shop.klite"
+__all__ = ["shop"]  # fixtures
 
 
 def values(path: Path, topic: str) -> list[bytes | None]:

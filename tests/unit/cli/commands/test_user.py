@@ -5,16 +5,8 @@ from pathlib import Path
 
 import pytest
 
-import kafkalite
-from kafkalite.api.store import engine_of
-from kafkalite.storage.access import users
+from tests.unit.cli.commands.kit import password_is
 from tests.unit.cli.conftest import Run
-
-
-def password_is(path: Path, name: str, password: str) -> bool:
-    with kafkalite.connect(path) as store:
-        found = users.credentials(engine_of(store), name)
-    return found["SCRAM-SHA-256"].matches(password.encode(), "SCRAM-SHA-256")
 
 
 def test_a_password_comes_from_standard_input_or_the_environment(

@@ -5,44 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.unit.cli.commands.kit import directory
 from tests.unit.cli.conftest import Run
 
-HANDLERS = """
-import dataclasses, logging, os, pathlib, time
-
-@dataclasses.dataclass
-class Order:
-    item: str
-
-def bill(record):
-    logging.info("bill %s for %s", record.key, record.value.item)
-
-def handle(record):
-    logging.info("handling %s", record.value)
-
-def wait(record):
-    logging.info("began %s", record.value)
-    while not pathlib.Path("release").exists():
-        time.sleep(0.01)
-
-async def opened():
-    yield "the client"
-    logging.info("closed")
-
-async def post(record, client):
-    logging.info("posting with %s", client)
-
-class Desk:
-    @staticmethod
-    def fail(record):
-        raise ValueError("no")
-"""
-
-
-@pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    (tmp_path / "handlers.py").write_text(HANDLERS)
-    return tmp_path
+__all__ = ["directory"]  # fixtures
 
 
 def test_unknown_share_group_setting_is_reported(run: Run, directory: Path, orders: Path) -> None:

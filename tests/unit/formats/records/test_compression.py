@@ -12,8 +12,8 @@ import zstandard
 from kafkalite.errors import CorruptRecordError, RecordTooLargeError, UnsupportedError
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD, compress, decompress
+from tests.unit.formats.records.kit import MIB
 
-MIB = 1024 * 1024
 MAGIC = bytes.fromhex("28b52ffd")
 RUN_OF_ONE = b"\x0b\x00\x00a"  # the last block: one byte, once
 

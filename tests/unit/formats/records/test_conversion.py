@@ -7,7 +7,7 @@ from kafkalite.formats.records import batch, control, native
 from kafkalite.formats.records.conversion import ConvertedBatches, to_v2
 from kafkalite.formats.records.envelope import MAGIC_V2, verify
 from tests.kit import v2_batches
-from tests.unit.formats.records.test_batch import columns, lists, whole
+from tests.unit.formats.records.kit import columns, lists, whole
 
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
 

@@ -1,9 +1,12 @@
 """What the tests of consumer groups share: filled topics, what is committed and taken, and every call of a group."""
 
+import gc
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
+
+import pytest
 
 import kafkalite
 from kafkalite import Topic, TopicPartition
@@ -85,3 +88,17 @@ def outside(group: Group) -> list[Callable[[], object]]:
         lambda: group.seek(FIRST, 0), lambda: group.pause([FIRST]), lambda: group.resume([FIRST]), group.poll,
         lambda: next(iter(group)), lambda: list(group.batches()),
     ]  # fmt: skip
+
+
+@pytest.fixture
+def topic(store: kafkalite.Store) -> Topic[Any, Any]:
+    return filled(store)
+
+
+@pytest.fixture(autouse=True)
+def _no_chance_collection() -> Iterator[None]:
+    """Let the garbage collector run only where a test calls it."""
+    gc.collect()
+    gc.disable()
+    yield
+    gc.enable()

@@ -1,7 +1,5 @@
 """Groups and stores that nobody closed: the garbage collector may find them inside a commit, which holds WRITE."""
 
-import gc
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -10,23 +8,11 @@ import pytest
 import kafkalite
 from kafkalite import Topic
 from tests.kit.manual_clock import ManualClock, until
-from tests.unit.local.groups.kit import filled
+from tests.unit.local.groups.kit import _no_chance_collection, filled, topic
+
+__all__ = ["topic", "_no_chance_collection"]  # fixtures
 
 pytestmark = pytest.mark.store("directory")
-
-
-@pytest.fixture
-def topic(store: kafkalite.Store) -> Topic[Any, Any]:
-    return filled(store)
-
-
-@pytest.fixture(autouse=True)
-def _no_chance_collection() -> Iterator[None]:
-    """Let the garbage collector run only where a test calls it."""
-    gc.collect()
-    gc.disable()
-    yield
-    gc.enable()
 
 
 def test_callbacks_of_an_abandoned_group_are_not_called(

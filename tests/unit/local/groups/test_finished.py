@@ -9,7 +9,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
-from tests.unit.storage.cleaner.test_cleaner import used
+from tests.unit.storage.cleaner.cleaner_kit import used
 
 
 def test_the_regular_cleaning_frees_a_drained_queue_and_writes_nothing_for_a_waiting_one(

@@ -1,16 +1,12 @@
 """Partitions that are added to a group's topics: their assignment and their starting offsets."""
 
 import re
-import threading
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
-from queue import Queue
 from typing import Any
 
 import pytest
 
-from kafkalite import Record, TopicPartition
+from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.formats.codec.group_records import ConsumerGroupPartitionMetadata
 from kafkalite.formats.records.partitioner import KeyPartitions
@@ -18,31 +14,12 @@ from kafkalite.storage import internal_logs
 from kafkalite.storage.index import index
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from tests.kit.manual_clock import until
-from tests.unit.local.groups.kit import FIRST, PATIENCE_S, SECOND, Calls, Group, Store, filled, next_offset
+from tests.unit.local.groups.growth_kit import following
+from tests.unit.local.groups.kit import FIRST, PATIENCE_S, SECOND, Calls, Store, filled, next_offset
 
 pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store(durability="none")]
 
 THIRD = TopicPartition("t", 2)
-
-
-@contextmanager
-def following(group: Group) -> Iterator[Queue[Record[Any, Any]]]:
-    """The records of a group that a thread of its own reads for ever, as they come."""
-    found: Queue[Record[Any, Any]] = Queue()
-
-    def read() -> None:
-        with group:
-            for record in group:
-                found.put(record)
-
-    thread = threading.Thread(target=read)
-    thread.start()
-    try:
-        yield found
-    finally:
-        group.stop()
-        thread.join(PATIENCE_S)
-        assert not thread.is_alive()
 
 
 @pytest.mark.parametrize("topics", [["t"], [re.compile("t")]])

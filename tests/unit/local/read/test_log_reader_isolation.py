@@ -1,7 +1,6 @@
 """Isolation: what readers see of transactions over the wire, by hand-built batches and their control batches."""
 
 import itertools
-from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -11,10 +10,8 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
 from kafkalite.common.topic_state import TopicState
 from kafkalite.formats.records import control, native
-from kafkalite.formats.records.envelope import TRANSACTIONAL, SealedBatch
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import batch_reads, catalog_changes
@@ -22,11 +19,11 @@ from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 from tests.kit import v2_batches
+from tests.unit.local.read.kit import Encode, Wire, put
 from tests.unit.storage.kit import LOG, append
 
 pytestmark = pytest.mark.slow(wine=True)
 
-Encode = Callable[..., SealedBatch]
 HANGS = 60.0
 
 
@@ -41,36 +38,6 @@ def encode(request: pytest.FixtureRequest) -> Encode:
 @pytest.fixture
 def topic(engine: Engine) -> TopicState:
     return catalog_changes.create_topic(engine, "t", 1, {})
-
-
-def put(engine: Engine, batch: SealedBatch) -> None:
-    engine.commit(Operation([Append(LOG, batch)]))
-
-
-class Wire:
-    """A producer over the wire, as far as its batches go."""
-
-    def __init__(self, engine: Engine, encode: Encode, producer: int) -> None:
-        self._engine = engine
-        self._encode = encode
-        self._producer = producer
-        self._sequence = 0
-
-    def send(self, *data: bytes) -> None:
-        sealed = self._encode(
-            list(data), base_timestamp=1_000, attributes=TRANSACTIONAL, producer_id=self._producer, producer_epoch=0,
-            base_sequence=self._sequence,
-        )  # fmt: skip
-        self._sequence += len(data)
-        put(self._engine, sealed)
-
-    def end(self, kind: int) -> None:
-        mark(self._engine, self._producer, kind)
-
-
-def mark(engine: Engine, producer: int, kind: int) -> None:
-    """A marker, as the coordinator appends it."""
-    put(engine, control.encode(kind, producer_id=producer, producer_epoch=0, coordinator_epoch=0, timestamp_ms=1_000))
 
 
 def read(found: LogReader) -> list[bytes | None]:

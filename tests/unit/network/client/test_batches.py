@@ -8,7 +8,7 @@ import kafkalite
 from kafkalite.backend import Commit, Topics
 from kafkalite.errors import RecordTooLargeError
 from kafkalite.network.client.native import extensions
-from tests.unit.network.client.test_extensions import TIMEOUT, append, connected, writer_of
+from tests.unit.network.client.kit import TIMEOUT, append, connected, writer_of
 
 pytestmark = pytest.mark.real_time
 

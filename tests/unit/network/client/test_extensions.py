@@ -1,6 +1,5 @@
 """The extension APIs, from the client to a served store. Expected values come from the same store's local API."""
 
-import contextlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,10 +11,10 @@ import pytest
 import trustme
 
 import kafkalite
-from kafkalite import Acl, GroupMetadata, TopicPartition, config
+from kafkalite import Acl, GroupMetadata, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Admin, Commit, GroupOffsets, KeyRange, MemberOffsets, RemoteAccess, Source, Topics
-from kafkalite.common.operation import Append, Cancellation, Expectation
+from kafkalite.common.operation import Append, Cancellation
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     AuthenticationError,
@@ -51,20 +50,24 @@ from kafkalite.storage import catalog_changes
 from kafkalite.storage.journal import upload_state
 from tests.conftest import OpenStore
 from tests.kit.proxy import Cut, Proxy
+from tests.unit.network.client.kit import (
+    TIMEOUT,
+    append,
+    conditional,
+    connected,
+    connection,
+    topic,
+    values,
+    writer,
+    writer_of,
+)
+
+__all__ = ["connection", "writer", "topic"]  # fixtures
 
 pytest.importorskip("crc32c", reason="the server needs the wire extra")
 
-TIMEOUT = 60.0
 CUTS = [Cut("request"), Cut("request", 0.5), Cut("request", 1.0), Cut("response"), Cut("response", 0.5)]
 T0 = TopicPartition("t", 0)
-
-
-def connected(bootstrap: str, **settings: Any) -> "contextlib.closing[ClusterConnection]":
-    return contextlib.closing(ClusterConnection(bootstrap, config.resolved("cluster", settings)))
-
-
-def writer_of(connection: ClusterConnection, **settings: Any) -> CommitWriter:
-    return CommitWriter(connection, config.resolved("producer", settings))
 
 
 @pytest.fixture
@@ -79,37 +82,6 @@ def proxy(store: kafkalite.Store) -> Iterator[Proxy]:
     with Proxy() as proxy, kafkalite.serve(store, port=0, advertised_listeners=proxy.bootstrap) as server:
         proxy.target = (server.host, server.port)
         yield proxy
-
-
-@pytest.fixture
-def connection(proxy: Proxy) -> Iterator[ClusterConnection]:
-    with connected(proxy.bootstrap) as connection:
-        yield connection
-
-
-@pytest.fixture
-def writer(connection: ClusterConnection) -> CommitWriter:
-    return writer_of(connection)
-
-
-@pytest.fixture
-def topic(connection: ClusterConnection) -> TopicState:
-    return extensions.call(connection, Topics.get, "t")
-
-
-def append(topic: TopicState, *values: bytes | None, key: bytes = b"k", end: int | None = None) -> Append:
-    batch = native.encode(values, keys=[key] * len(values), base_timestamp=1000)
-    return Append(topic.log_id(KeyPartitions(topic.partition_count)[key]), batch, topic, end)
-
-
-def conditional(topic: TopicState, value: bytes, offset: int) -> Commit:
-    commit = Commit([append(topic, value)])
-    commit.expectations = [Expectation(topic, commit.appends[0].log_id, b"k", offset)]
-    return commit
-
-
-def values(store: kafkalite.Store) -> list[bytes | None]:
-    return [record.value for record in store.topic("t").read()]
 
 
 @pytest.mark.slow

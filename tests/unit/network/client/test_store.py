@@ -27,8 +27,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.network.client.kafka.cluster import KafkaCluster
-
-QUICK = {"socket.connection.setup.timeout.ms": 1000}
+from tests.unit.network.client.kit import QUICK
 
 
 @pytest.mark.parametrize("target", ["kafka://", "kafka://me:secret@host:9092", "kafka://host/topic", "kafka://a,,b"])

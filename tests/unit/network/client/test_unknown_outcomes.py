@@ -22,7 +22,7 @@ from tests.conftest import OpenStore
 from tests.kit import do_nothing
 from tests.kit.proxy import Cut, Proxy
 from tests.kit.stalls import no_retries, stalled_flushes
-from tests.unit.network.client.test_extensions import TIMEOUT, append, connection, topic, values, writer
+from tests.unit.network.client.kit import TIMEOUT, append, connection, topic, values, writer
 
 __all__ = ["connection", "topic", "writer"]  # fixtures
 

@@ -1,12 +1,8 @@
 """A copy of a whole store, on its way to another host."""
 
 import contextlib
-import io
 import random
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
@@ -14,51 +10,12 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, StoreFullError, StoreNotFoundError
 from kafkalite.network.replication import copying
-from kafkalite.network.replication.connection import Message
 from kafkalite.storage.journal import segment
-from kafkalite.storage.journal.place import place_at
 from kafkalite.system import disk
 from tests.conftest import OpenStore
+from tests.unit.network.replication.kit import Wire, transfer
 
 SEGMENT_BYTES = segment.FIRST_SIZE
-
-
-class Wire:
-    """Both ends of a connection. It calls a function before each write, and breaks after `limit` bytes are read."""
-
-    def __init__(self, meanwhile: Callable[[], object] = lambda: None, limit: int | None = None) -> None:
-        self.socket, self.receive, self.disconnect = Mock(), Mock(), Mock()
-        self.sent = io.BytesIO()
-        self._meanwhile, self._limit = meanwhile, limit
-
-    def send(self, message: Message) -> None:
-        self._message = message
-
-    def write(self, data: bytes) -> None:
-        self._meanwhile()
-        self.sent.write(data)
-
-    def read(self, size: int) -> bytes:
-        if not (data := self.sent.read(size)):
-            raise ConnectionError("the peer closed the connection")
-        return data
-
-    def deliver(self: Any, target: Path, **options: bool) -> None:
-        self.sent.truncate(self._limit)
-        self.sent.seek(0)
-        copying.receive(self, place_at(target, is_directory=True), self._message, **options)
-
-
-def transfer(
-    store: kafkalite.Store, target: Path, wire: Any = None, *, leader_allows: bool = False, **options: bool
-) -> int:
-    """Copy a store as a leader and a host do; return the bytes sent."""
-    wire = wire or Wire()
-    copying.send(
-        engine_of(store), wire, 1, copying.offer(place_at(target, is_directory=True)), may_discard=leader_allows
-    )
-    wire.deliver(target, **options)
-    return len(wire.sent.getvalue())
 
 
 def assert_is_copy(path: Path, store: kafkalite.Store) -> None:

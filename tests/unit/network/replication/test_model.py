@@ -1,47 +1,13 @@
 """The rules of `model` hold. The integration tier shows that each of them is needed."""
 
-import random
-from collections.abc import Sequence
-
 import pytest
 
-from tests.unit.network.replication.model import SCENARIOS, TimedWorld, World
-
-STEPS = 400
-
-
-def harm(broken: str, worlds: int, scenarios: Sequence[str] = SCENARIOS) -> str:
-    """Simulate worlds until one comes to harm; return how."""
-    for seed in range(worlds):
-        world = World(random.Random(seed), broken, scenarios[seed % len(scenarios)])
-        try:
-            for _ in range(STEPS):
-                world.step()
-        except AssertionError as error:
-            return str(error)
-    return ""
+from tests.unit.network.replication.model_kit import harm, stalls
 
 
 @pytest.mark.slow
 def test_rules_hold() -> None:
     assert harm("", 200) == ""
-
-
-def stalls(broken: str, worlds: int) -> tuple[int, int]:
-    """Return in how many worlds appends had to resume, and in how many of those they did not."""
-    required = stalled = 0
-    for seed in range(worlds):
-        world = TimedWorld(random.Random(seed), broken)
-        world.etcd_losses = 0
-        for _ in range(STEPS // 2):
-            world.step()
-        try:
-            required += world.settle()
-        except AssertionError as error:
-            if "accepts no appends" not in str(error):
-                raise
-            required, stalled = required + 1, stalled + 1
-    return required, stalled
 
 
 @pytest.mark.slow

@@ -21,7 +21,7 @@ from kafkalite.storage.repair import check
 from kafkalite.system import disk
 from kafkalite.system.locks import SegmentLocks
 from tests.conftest import OpenStore
-from tests.unit.network.replication.test_copying import Wire, transfer
+from tests.unit.network.replication.kit import Wire, transfer
 
 pytestmark = pytest.mark.slow
 

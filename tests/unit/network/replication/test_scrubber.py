@@ -2,15 +2,13 @@
 
 import errno
 import os
-import random
 from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-import kafkalite
-from kafkalite.api.store import Store, engine_of
+from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.network.replication import scrubber
 from kafkalite.network.replication.scrubber import Scrubber, verify
@@ -19,33 +17,8 @@ from kafkalite.storage.journal import segment
 from kafkalite.system import disk
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.kit import fetch
-from tests.unit.network.server.test_follower import BROKERS, served
-
-MARKS = b"oldest record", b"middle record", b"newest record"
-
-
-def filled(path: Path) -> Store:
-    """A store with a record in each of three segments."""
-    store = kafkalite.connect(f"{path}/")
-    topic = store.topic("t", max_message_bytes=1 << 24)
-    for number, mark in enumerate(MARKS):
-        topic.append(random.randbytes(number * segment.FIRST_SIZE) + mark)
-    return store
-
-
-def file_with(path: Path, mark: bytes) -> Path:
-    return next(one for one in path.glob("*.segment") if mark in one.read_bytes())
-
-
-def flip(path: Path, mark: bytes, at: int | None = None) -> None:
-    """Flip a bit of a record, or of the byte `at` in its segment."""
-    found = file_with(path, mark)
-    data = found.read_bytes()
-    at = data.index(mark) if at is None else at
-    with found.open("r+b") as file:
-        os.pwrite(file.fileno(), bytes([data[at] ^ 1]), at)
-
+from tests.unit.network.replication.scrubber_kit import MARKS, file_with, filled, flip
+from tests.unit.network.server.kit import BROKERS, fetch, served
 
 DAMAGES: dict[str, Callable[[Path], object]] = {
     "old record": lambda path: flip(path, MARKS[0]),

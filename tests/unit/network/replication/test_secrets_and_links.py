@@ -13,7 +13,7 @@ from kafkalite.network.replication.secret import BEGIN, Secret
 from tests.conftest import OpenStore
 from tests.kit.ports import reserve_host_ports
 from tests.kit.table import for_each
-from tests.unit.network.replication.test_copying import transfer
+from tests.unit.network.replication.kit import transfer
 
 KEY = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n"
 

@@ -7,12 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from kafkalite.cli.commands import cluster
-from kafkalite.network.replication.versions import own_versions
-
-
-def host(name: str, role: str = "follower", **changes: Any) -> dict[str, Any]:
-    healthy = {"epoch": 2, "copies_in_sync": ["a:1", "b:1", "c:1"], "is_damaged": False, "problem": ""}
-    return {"copy": f"{name}:1", "role": role, "versions": own_versions(), **healthy, **changes}
+from tests.unit.network.replication.kit import host
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from kafkalite.network.replication.record import LeadershipRecord
 from kafkalite.network.replication.status import summarize
 from kafkalite.network.replication.versions import PROTOCOL, own_versions, refusal
 from kafkalite.version import __version__
-from tests.unit.network.replication.test_status import host
+from tests.unit.network.replication.kit import host
 
 OLD_ADDRESSES = {name: [name, 9092] for name in "abc"}
 NEW_PEERS = "a=a,b=new,c=c"

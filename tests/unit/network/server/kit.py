@@ -1,7 +1,14 @@
 """Requests that many tests send."""
 
+import socket
 from typing import Any
 
+import zstandard
+
+import kafkalite
+from kafkalite import config
+from kafkalite.formats.records import compression, envelope, kafka_v2
+from kafkalite.network.protocol.apis.api_versions import ApiVersionsRequest
 from kafkalite.network.protocol.apis.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic, PartitionData
 from kafkalite.network.protocol.apis.produce import (
     PRODUCE,
@@ -10,9 +17,11 @@ from kafkalite.network.protocol.apis.produce import (
     ProduceRequest,
     TopicProduceData,
 )
+from kafkalite.network.server.cluster_metadata import Brokers, Replication
+from kafkalite.network.server.server import Server
 from tests.kit import v2_batches
 from tests.kit.wire_client import WireClient
-from tests.unit.formats.records.test_batch import whole
+from tests.unit.formats.records.kit import whole
 
 BY_NAME = 12
 """The last version of Produce and Fetch that names topics by their names."""
@@ -50,3 +59,40 @@ def fetch(client: WireClient, topic: str, offset: int, **fields: Any) -> Partiti
     found = client.call(FETCH, fetch_request(topic, offset, **fields), BY_NAME)
     outcome: PartitionData = found.responses[0].partitions[0]
     return outcome
+
+
+ASK = ApiVersionsRequest(client_software_name="test", client_software_version="1")
+
+
+def is_closed(client: WireClient) -> bool:
+    try:
+        return client.socket.recv(1) == b""
+    except ConnectionResetError:
+        return True
+
+
+BROKERS = Brokers({1: ("a", 1), 2: ("b", 1)}, 1, (1, 2), 1)
+
+
+def served(store: kafkalite.Store, cluster: Replication) -> Server:
+    return Server(store, "127.0.0.1", 0, config.resolved("server", {}, None), None, insecure=False, cluster=cluster)
+
+
+def compressed(payload: bytes, count: int = 1, codec: int = compression.ZSTD) -> bytes:
+    """A batch around packed records."""
+    packed = zstandard.compress(payload) if codec == compression.ZSTD else payload
+    return whole(envelope.seal(packed, count, 1000, 1000, codec, magic=envelope.MAGIC_V2), 0, -1)
+
+
+def with_headers(count: int) -> bytes:
+    """One packed record with this many empty headers."""
+    record = b"\0\0\0\1\1" + kafka_v2._varints[count] + b"\0\1" * count
+    return kafka_v2._varints[len(record)] + record
+
+
+def is_open(server: kafkalite.Server) -> bool:
+    try:
+        socket.create_connection((server.host, server.port), 60).close()
+    except ConnectionRefusedError:
+        return False
+    return True

@@ -4,7 +4,7 @@ import pytest
 
 import kafkalite
 from kafkalite.network.protocol.apis import APIS
-from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS
 from kafkalite.network.protocol.apis.fetch import FETCH
 from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
 from kafkalite.network.protocol.apis.produce import PRODUCE
@@ -12,18 +12,9 @@ from kafkalite.network.server import request_stream
 from kafkalite.network.server.apis import ENDPOINTS
 from kafkalite.network.server.server import Server, serve
 from tests.kit.wire_client import SIZE, WireClient
-from tests.unit.network.server.kit import BY_NAME, fetch_request, produce, produce_request, sent
+from tests.unit.network.server.kit import ASK, BY_NAME, fetch_request, is_closed, produce, produce_request, sent
 
 pytestmark = pytest.mark.slow(wine=True)
-
-ASK = ApiVersionsRequest(client_software_name="test", client_software_version="1")
-
-
-def is_closed(client: WireClient) -> bool:
-    try:
-        return client.socket.recv(1) == b""
-    except ConnectionResetError:
-        return True
 
 
 def test_a_client_learns_what_is_served(client: WireClient) -> None:

@@ -20,7 +20,7 @@ from kafkalite.system import clock
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import BY_NAME, fetch, produce, produce_request, sent
-from tests.unit.network.server.security.test_permissions import codes, request_of
+from tests.unit.network.server.security.permissions_kit import codes, request_of
 
 INJECTED = ErrorCode.KAFKA_STORAGE_ERROR
 

@@ -6,7 +6,6 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
-from kafkalite import config
 from kafkalite.api.store import engine_of
 from kafkalite.errors import KafkaliteError, NotEnoughReplicasError, NotLeaderError, OutcomeUnknownError
 from kafkalite.formats.codec.fields import NO_UUID
@@ -25,21 +24,15 @@ from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, I
 from kafkalite.network.protocol.apis.lookup import LOOKUP
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.network.protocol.apis.produce import PRODUCE
-from kafkalite.network.server.cluster_metadata import Brokers, ForwardedRequest, Replication
-from kafkalite.network.server.server import Server
+from kafkalite.network.server.cluster_metadata import ForwardedRequest, Replication
 from kafkalite.storage.index import index
 from tests.conftest import OpenStore
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.kit import BY_NAME, produce_request, sent
-from tests.unit.network.server.security.test_permissions import request_of
+from tests.unit.network.server.kit import BROKERS, BY_NAME, produce_request, sent, served
+from tests.unit.network.server.security.permissions_kit import request_of
 
 LEADER_NOT_AVAILABLE, COORDINATOR_NOT_AVAILABLE, TOPIC_AUTHORIZATION_FAILED = 5, 15, 29
-BROKERS = Brokers({1: ("a", 1), 2: ("b", 1)}, 1, (1, 2), 1)
 NEW_TOPIC = MetadataRequest(topics=[MetadataRequestTopic(name="new")], allow_auto_topic_creation=True)
-
-
-def served(store: kafkalite.Store, cluster: Replication) -> Server:
-    return Server(store, "127.0.0.1", 0, config.resolved("server", {}, None), None, insecure=False, cluster=cluster)
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from kafkalite.network.server.logs.partition_log import FetchedPartition, FetchR
 from kafkalite.system import clock, wakeup
 from tests.kit.cost import cost_of
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.apis.test_fetch import until_a_fetch_waits
+from tests.unit.network.server.apis.kit import until_a_fetch_waits
 from tests.unit.network.server.kit import BY_NAME, fetch_request
 
 

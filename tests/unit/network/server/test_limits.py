@@ -10,7 +10,6 @@ import uuid
 from typing import Any
 
 import pytest
-import zstandard
 
 import kafkalite
 from kafkalite.api.store import engine_of
@@ -46,11 +45,20 @@ from kafkalite.system.loop.threads import READS, SCANS
 from tests.kit.manual_clock import until
 from tests.kit.races import holding_write
 from tests.kit.wire_client import SIZE, WireClient
-from tests.unit.formats.records.test_batch import whole
-from tests.unit.network.server.kit import BY_NAME, fetch, fetch_request, produce, produce_request, sent
-from tests.unit.network.server.security.test_authentication import log_in
-from tests.unit.network.server.security.test_permissions import codes, request_of
-from tests.unit.network.server.test_connection import ASK, is_closed
+from tests.unit.network.server.kit import (
+    ASK,
+    BY_NAME,
+    compressed,
+    fetch,
+    fetch_request,
+    is_closed,
+    produce,
+    produce_request,
+    sent,
+    with_headers,
+)
+from tests.unit.network.server.security.kit import log_in
+from tests.unit.network.server.security.permissions_kit import codes, request_of
 
 pytestmark = pytest.mark.slow(wine=True)
 
@@ -70,18 +78,6 @@ def tripled(message: Struct) -> Struct:
         if isinstance(field.type, Array) and items:
             setattr(message, field.name, [tripled(one) if isinstance(one, Struct) else one for one in items] * 3)
     return message
-
-
-def compressed(payload: bytes, count: int = 1, codec: int = compression.ZSTD) -> bytes:
-    """A batch around packed records."""
-    packed = zstandard.compress(payload) if codec == compression.ZSTD else payload
-    return whole(envelope.seal(packed, count, 1000, 1000, codec, magic=envelope.MAGIC_V2), 0, -1)
-
-
-def with_headers(count: int) -> bytes:
-    """One packed record with this many empty headers."""
-    record = b"\0\0\0\1\1" + kafka_v2._varints[count] + b"\0\1" * count
-    return kafka_v2._varints[len(record)] + record
 
 
 def test_every_table_has_an_endpoint() -> None:

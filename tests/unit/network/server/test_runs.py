@@ -17,8 +17,8 @@ from kafkalite.network.server.server import Server
 from tests.kit.accelerated_reads import accepted, agreed
 from tests.kit.cost import cost_of
 from tests.kit.wire_client import WireClient
-from tests.unit.local.read.test_log_reader_isolation import put
-from tests.unit.local.read.test_runs import mixed_log, singles
+from tests.unit.local.read.kit import put
+from tests.unit.local.read.runs_kit import mixed_log, singles
 from tests.unit.network.server import kit
 from tests.unit.storage.kit import LOG, flip, frames_of
 

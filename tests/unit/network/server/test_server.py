@@ -19,15 +19,7 @@ from kafkalite.network.server.groups.classic_events import ClassicResponse
 from kafkalite.network.server.groups.classic_groups import ClassicGroups
 from tests.conftest import OpenStore
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.kit import BY_NAME, fetch_request, produce_request, sent
-
-
-def is_open(server: kafkalite.Server) -> bool:
-    try:
-        socket.create_connection((server.host, server.port), 60).close()
-    except ConnectionRefusedError:
-        return False
-    return True
+from tests.unit.network.server.kit import BY_NAME, fetch_request, is_open, produce_request, sent
 
 
 def test_a_path_is_opened_and_closed_again(tmp_path: Path) -> None:

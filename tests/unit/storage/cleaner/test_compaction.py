@@ -27,10 +27,10 @@ from kafkalite.storage.journal import frame
 from kafkalite.system import clock
 from tests.kit import v2_batches
 from tests.kit.manual_clock import ManualClock
-from tests.unit.storage.kit import LOG, Fault, Killed, abandon, append, copied, flip, frames_of, reboot
+from tests.unit.storage.cleaner.compaction_kit import clean, compacted_until, kept, killed_at, write
+from tests.unit.storage.kit import LOG, append, copied, flip, frames_of
 
 Open = Callable[..., kafkalite.Store]
-Kept = dict[bytes | None, bytes | None]
 NOW = 1_000_000
 
 
@@ -204,31 +204,6 @@ def test_readers_find_the_same_value_of_each_key_after_any_compactions(seed: int
 # In a store
 
 
-def clean(store: kafkalite.Store) -> None:
-    cleaner_of(engine_of(store)).clean()
-
-
-def kept(store: kafkalite.Store, name: str = "t") -> Kept:
-    """The last value of each key, deleted ones left out, for a reader from the beginning."""
-    found = {record.key: record.value for record in store.topic(name, create=False).read()}
-    return {key: value for key, value in found.items() if value is not None}
-
-
-def write(store: kafkalite.Store, seed: int, count: int = 300) -> None:
-    """Records of twenty keys, singly and many at once, deletions among them; a producer on the wire as well."""
-    draw, topic = random.Random(seed), store.topic("t", create=False)
-    for number in range(count):
-        values = [draw.choice((None, b"%d " % number * draw.randrange(50))) for _ in range(draw.choice((1, 1, 9)))]
-        topic.append_many(values, keys=[b"%d" % draw.randrange(20) for _ in values])
-    state = engine_of(store).topic("t")
-    for number in range(7):
-        engine_of(store).commit(
-            append(
-                b"w", log_id=state.log_ids[0], keys=[b"wire"], producer_id=seed, producer_epoch=0, base_sequence=number
-            )
-        )
-
-
 @pytest.mark.slow
 def test_a_store_is_compacted_and_the_rebuilt_index_is_the_same(
     path: Path, open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -248,39 +223,6 @@ def test_a_store_is_compacted_and_the_rebuilt_index_is_the_same(
         assert again.check().ok
         clean(again)
         assert again.check().ok
-
-
-def compacted_until(path: Path, step: int) -> tuple[list[str], Kept]:
-    """A store whose cleaner is killed at a step while it compacts; returns its steps, and what is to be found."""
-    store = kafkalite.connect(path)
-    store.topic("t", cleanup_policy="compact", delete_retention_ms=0)
-    write(store, 1, 40)
-    clean(store)
-    write(store, 2, 40)
-    expected, fault = kept(store), Fault(step)
-    try:
-        with fault:
-            clean(store)
-    except Killed:
-        abandon(store)
-    else:
-        store.close()
-    return fault.steps, expected
-
-
-def killed_at(path: Path, tmp_path: Path, step: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    place = path.with_stem(f"killed-{step}")
-    _, expected = compacted_until(place, step)
-    copy = copied(place, tmp_path, f"copy-{step}")
-    with monkeypatch.context() as patch:
-        for found in (place, copy, place):
-            with kafkalite.connect(found) as store:
-                assert kept(store) == expected
-                assert store.check().ok
-                clean(store)
-                assert kept(store) == expected
-                assert store.check().ok
-            reboot(patch)
 
 
 def test_a_compaction_that_is_killed_changes_no_value(

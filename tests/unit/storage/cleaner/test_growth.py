@@ -15,7 +15,7 @@ from kafkalite.storage.index import index, ledger
 from kafkalite.system import clock
 from tests.kit.cost import cost_of
 from tests.kit.manual_clock import ManualClock
-from tests.unit.storage.cleaner.test_cleaner import SEGMENT_BYTES, clean, fill
+from tests.unit.storage.cleaner.cleaner_kit import SEGMENT_BYTES, clean, fill
 from tests.unit.storage.kit import LOG, Fault, append
 
 pytestmark = pytest.mark.slow(wine=True)

@@ -13,7 +13,7 @@ from kafkalite.storage.journal import segment
 from kafkalite.system import disk
 from tests.kit import independent_reader
 from tests.kit.manual_clock import ManualClock
-from tests.unit.storage.cleaner.test_cleaner import SEGMENT_BYTES, VALUE, fill, used
+from tests.unit.storage.cleaner.cleaner_kit import SEGMENT_BYTES, VALUE, fill, used
 from tests.unit.storage.kit import abandon, copied, flip, frames_of, journal_of, reboot, values
 
 pytestmark = pytest.mark.slow

@@ -2,18 +2,16 @@
 
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import kafkalite
-from kafkalite import Store, Topic
+from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, compression, envelope, kafka_v2, native
 from kafkalite.formats.records.conversion import to_v2
-from kafkalite.formats.records.envelope import Envelope
 from kafkalite.storage.cleaner import cleaner, merging, published
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint
@@ -21,28 +19,12 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.system import clock
 from tests.kit import do_nothing, independent_reader
 from tests.kit.manual_clock import ManualClock
+from tests.unit.storage.cleaner.merging_kit import fill, seen, stored
 from tests.unit.storage.kit import abandon, reboot
 
 pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("file", "directory", durability="interval")]
 
 INTERVAL = 301
-
-
-def fill(topic: Topic[Any, Any], count: int, size: int = 100) -> None:
-    for number in range(count):
-        value = None if number % 11 == 3 else b"%*d" % (size, number)
-        key, headers = None if number % 13 == 4 else b"%d" % (number % 5), {"n": b"v"} if number % 3 else {}
-        topic.append(value, key=key, headers=headers, timestamp_ms=clock.now_ms() - number * 7 % 50)
-
-
-def stored(store: Store, name: str = "t") -> list[Envelope]:
-    engine = engine_of(store)
-    log_id = engine.topic(name).log_ids[0]
-    return [envelope.parse(published.read(engine, log_id, row)) for row in published.forward(engine, log_id)]
-
-
-def seen(topic: Topic[Any, Any]) -> list[Any]:
-    return [(record, some.leader_epoch, some.timestamp_type) for some in topic.batches() for record in some]
 
 
 def test_readers_get_the_same_records(store: Store) -> None:

@@ -19,7 +19,7 @@ from kafkalite.system import clock
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.kit import LOG
-from tests.unit.storage.replica.test_follower import Leader, copies
+from tests.unit.storage.replica.follower_kit import Leader, copies
 
 __all__ = ["copies"]  # fixtures
 

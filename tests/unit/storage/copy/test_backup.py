@@ -3,66 +3,34 @@
 import errno
 import itertools
 import os
-import shutil
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, StoreExistsError, StoreFailedError
-from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal import segment
 from kafkalite.system import disk
 from kafkalite.system.locks import is_free_within
 from tests.kit.faults import Crash, Injector, Kind, crash, failing, no_descriptor, short_then
 from tests.kit.ledger import LEDGER
 from tests.unit.storage import kit
+from tests.unit.storage.copy.backup_kit import (
+    entries,
+    era_of,
+    filled,
+    remove,
+    target,
+    target_layout,
+    verify_store,
+)
+
+__all__ = ["target"]  # fixtures
 
 pytestmark = pytest.mark.slow(wine=True)
 
 FAULT_CLASS = "process crashes"
-TARGETS = {"file": "copy.klite", "directory": "copy"}
-
-target_layout = pytest.mark.parametrize("target_layout", TARGETS)
-
-
-@pytest.fixture
-def target(target_layout: str, tmp_path: Path) -> Path:
-    """Where a backup may go, in each layout."""
-    return tmp_path / TARGETS[target_layout]
-
-
-def filled(path: Path, *, rolls: int = 2, **settings: Any) -> kafkalite.Store:
-    """An open store with some segments."""
-    store = kafkalite.connect(path, **settings)
-    topic = store.topic("t", partitions=2, max_message_bytes=2_000_000)
-    for number in range(rolls):
-        topic.append(b"%d" % number + bytes(500_000), partition=number % 2)
-        topic.append(b"small %d" % number, partition=0)
-    return store
-
-
-def era_of(store: kafkalite.Store) -> int:
-    return engine_of(store).index.positions().era
-
-
-def entries(path: Path) -> set[str]:
-    return {entry.name for entry in path.iterdir()}
-
-
-def verify_store(target: Path, expected: list[bytes | None], era: int = 0) -> None:
-    """The backup opens without being rebuilt, and is sound; then it can be written, and is sound still."""
-    assert kit.state_of(target).state is superblock.SuperblockState.SEALED
-    with kafkalite.connect(target, create=False, read_only=True) as made:
-        assert era_of(made) == era
-        assert made.check().ok
-        assert kit.values(made) == expected
-    with kafkalite.connect(target, create=False) as made:
-        assert era_of(made) == era
-        made.topic("t").append_many([bytes(100_000)] * 12, partition=1)  # a roll
-        assert made.check().ok
-        assert kit.values(made) == [*expected, *[bytes(100_000)] * 12]
 
 
 # What it is
@@ -360,15 +328,6 @@ def test_killed_backup_is_atomic_and_the_next_one_succeeds(tmp_path: Path, sourc
             remove(target)
         assert at > 20
         assert store.check().ok
-
-
-def remove(target: Path) -> None:
-    if target.is_dir():
-        shutil.rmtree(target)
-    else:
-        target.unlink()
-        Path(f"{target}-index").unlink(missing_ok=True)
-    shutil.rmtree(f"{target}-unfinished", ignore_errors=True)
 
 
 @pytest.mark.matrix

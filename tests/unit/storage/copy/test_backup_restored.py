@@ -14,7 +14,7 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.kit.forks import until
 from tests.unit.storage import kit
-from tests.unit.storage.copy.test_backup import era_of, filled, verify_store
+from tests.unit.storage.copy.backup_kit import era_of, filled, verify_store
 
 FAULT_CLASS = "process crashes"
 TARGETS = {"file": "copy.klite", "directory": "copy"}

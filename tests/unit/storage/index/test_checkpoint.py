@@ -12,66 +12,18 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, StoreBusyError
 from kafkalite.log import log
-from kafkalite.storage import opening, recovery
-from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.storage.cleaner.scheduler import cleaner_of
-from kafkalite.storage.index import checkpoint, index
+from kafkalite.storage.index import checkpoint
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.journal.superblock import Superblock
-from kafkalite.storage.repair.check import TABLE_NAMES
 from kafkalite.system import background, disk
-from tests.kit.manual_clock import ManualClock, until
-from tests.unit.storage.kit import Fault, Killed, abandon, flip, reboot, values
+from tests.kit.manual_clock import ManualClock
+from tests.unit.storage.index.checkpoint_kit import Recoveries, cut, recoveries, rows, take
+from tests.unit.storage.kit import Fault, Killed, flip, values
+
+__all__ = ["recoveries"]  # fixtures
 
 pytestmark = pytest.mark.slow(wine=True)
-
-Recoveries = list[bool]
-TABLES = TABLE_NAMES.keys() - {index.SEGMENTS}
-
-
-@pytest.fixture
-def recoveries(monkeypatch: pytest.MonkeyPatch) -> Recoveries:
-    """For each recovery that came to its end whether it went on from a checkpoint. The machine is started anew."""
-    found: Recoveries = []
-    go_on = opening._resume_from_checkpoint
-
-    def watch(*given: object) -> Superblock | None:
-        recovered = go_on(*given)  # type: ignore[arg-type]
-        found.append(recovered is not None)
-        return recovered
-
-    monkeypatch.setattr(opening, "_resume_from_checkpoint", watch)
-    monkeypatch.setattr(segment, "FIRST_SIZE", 8192)
-    monkeypatch.setattr(Cleaner, "_run_once", lambda _: False)  # nothing is cleaned in the background, unseen
-    return found
-
-
-def take(store: kafkalite.Store) -> None:
-    engine = engine_of(store)
-
-    def is_taken() -> bool:
-        try:
-            checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
-        except StoreBusyError:  # the background thread is taking one
-            return False
-        return True
-
-    until(is_taken, "the checkpoint is taken")
-
-
-def cut(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The power is cut, and comes back."""
-    abandon(store)
-    reboot(monkeypatch)
-
-
-def rows(store: kafkalite.Store) -> dict[bytes, bytes]:
-    """The rows of the index that are derived and have an effect, but for the segments: a recovery begins one."""
-    with engine_of(store).reading, engine_of(store).snapshot() as transaction:
-        removed = recovery.StaleRows(transaction)
-        found = {key: removed.effect(key, value) for key, value in transaction.cursor() if key[:1] in TABLES}
-    return {key: value for key, value in found.items() if value is not None}
 
 
 def life(store: kafkalite.Store, name: str) -> None:

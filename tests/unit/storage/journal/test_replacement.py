@@ -11,20 +11,13 @@ import kafkalite
 from kafkalite.errors import StoreBusyError, StoreExistsError, StorePermissionError
 from kafkalite.storage import opening
 from kafkalite.storage.journal import replacement
-from kafkalite.storage.journal.place import Place, place_at, resolve
-from kafkalite.storage.repair import repair
+from kafkalite.storage.journal.place import Place
 from kafkalite.system import disk
 from kafkalite.system.locks import ProcessLock
-from tests.kit import do_nothing
-from tests.unit.storage.kit import Killed, values
+from tests.unit.storage.journal.replacement_kit import kill, killed, make, read, replace
+from tests.unit.storage.kit import Killed
 
 pytestmark = pytest.mark.slow
-
-
-def make(path: Path, value: bytes, *, is_directory: bool) -> Place:
-    with kafkalite.connect(f"{path}{os.sep if is_directory else ''}", durability="none") as store:
-        store.topic("t").append(value)
-    return resolve(path)
 
 
 @pytest.fixture
@@ -33,38 +26,6 @@ def place(path: Path) -> Place:
     old = make(path.with_name("s.db"), b"old", is_directory=not path.suffix)
     make(old.replacement, b"new", is_directory=old.is_directory)
     return old
-
-
-def replace(place: Place, at: str = "", action: Callable[[], object] = do_nothing) -> None:
-    """Replace a store, and call a function before one step."""
-
-    def on_fault_point(name: str) -> None:
-        if name == at:
-            disk.on_fault_point = None
-            action()
-
-    with pytest.MonkeyPatch.context() as patch, repair.exclusive_access(place) as release:
-        patch.setattr(disk, "on_fault_point", on_fault_point)
-        replacement.replace(place, kept_place(place), release)
-
-
-def kill() -> None:
-    raise Killed
-
-
-def kept_place(place: Place) -> Place:
-    return place_at(Path(f"{place.path}.kept"), is_directory=place.is_directory)
-
-
-def killed(place: Place, at: str = "rename s.db.replacing") -> None:
-    with pytest.raises(Killed):
-        replace(place, at, kill)
-    assert place.intent.exists()
-
-
-def read(path: Path) -> list[bytes | None]:
-    with kafkalite.connect(path) as store:
-        return values(store)
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,6 @@
 """Copies of a store that follow a leader. The connection between them is a plain call."""
 
-import contextlib
 import itertools
-from collections.abc import Iterator, Sequence
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -18,10 +16,8 @@ from kafkalite.storage import catalog_changes
 from kafkalite.storage.cleaner import changed_logs
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.cleaner.segment_space import _copy_live_batches
-from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.journal import segment
-from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.opening import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
@@ -29,67 +25,9 @@ from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import disk
 from tests.kit.cost import cost_of
 from tests.unit.storage.kit import abandon
+from tests.unit.storage.replica.follower_kit import Leader, copies
 
-PIECE = 10_000
-
-
-class Leader:
-    """The least leadership: every follower must have a commit, or none is confirmed."""
-
-    def __init__(self, engine: Engine, epoch: int, *followers: FollowerJournal) -> None:
-        own = FollowerJournal(engine)
-        own.begin(epoch)
-        own.publish(own.end.position)
-        self.engine, self.followers, self.end, self.loses_answers = engine, followers, own.end, False
-        self.ship()
-        engine.committer.leadership = self
-
-    def check(self) -> None:
-        pass
-
-    def request_segment(self, sizes: Sequence[int]) -> int:
-        return sizes[0]
-
-    def confirm(self, end: int, chain: int) -> None:
-        self.engine.journal.flush(self.end.position, end)
-        self.end = JournalEnd(end, chain)
-        self.ship()
-        if self.loses_answers:
-            raise OutcomeUnknownError("no answer")
-        for follower in self.followers:
-            follower.publish(end)
-
-    def fail(self, error: BaseException) -> OutcomeUnknownError:
-        self.engine.follow()
-        return OutcomeUnknownError(str(error))
-
-    def wait_for_purge(self, number: int) -> Sequence[str]:
-        return ()
-
-    def ship(self) -> None:
-        journal = self.engine.journal
-        for follower in self.followers:
-            common = next(one for one in follower.boundaries()[::-1] if journal.chain_at(one[0], *self.end) == one[1])
-            follower.cut(common.position)
-            while follower.end != self.end:
-                at, data, _ = journal.commits(follower.end.position, self.end.position, PIECE)
-                follower.append(at, data)
-
-
-@pytest.fixture
-def copies(tmp_path: Path) -> Iterator[list[Store]]:
-    """Two copies of a store. In the end both must be sound, with the same records."""
-    with kafkalite.connect(tmp_path / "a") as first:
-        first.topic("t", partitions=2).append(b"before", partition=0)
-        first.backup(tmp_path / "b")
-    with contextlib.ExitStack() as stack:
-        stores = [stack.enter_context(kafkalite.connect(tmp_path / name)) for name in "ab"]
-        for store in stores:
-            engine_of(store).set_replica(new_replica_id(), 0)
-        yield stores
-        for store in stores:
-            report = store.check()
-            assert report.ok, report
+__all__ = ["copies"]  # fixtures
 
 
 def contents(store: Store) -> dict[str, list[tuple[int, int, object, object]]]:

@@ -10,7 +10,7 @@ import trustme
 
 from kafkalite.errors import ConfigError
 from kafkalite.network.server.security.tls import server_context
-from tests.unit.network.server.security.test_tls import issue
+from tests.unit.network.server.security.kit import issue
 
 __all__ = ["issue"]  # fixtures
 

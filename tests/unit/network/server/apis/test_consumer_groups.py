@@ -17,8 +17,6 @@ from kafkalite.network.protocol.apis.consumer_group_describe import (
     ConsumerGroupDescribeRequest,
 )
 from kafkalite.network.protocol.apis.consumer_group_heartbeat import (
-    CONSUMER_GROUP_HEARTBEAT,
-    ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
 from kafkalite.network.protocol.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
@@ -40,21 +38,12 @@ from kafkalite.network.protocol.apis.offset_fetch import (
 )
 from kafkalite.network.protocol.error_codes import ErrorCode
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.apis.test_groups import join as join_classic
-from tests.unit.network.server.apis.test_groups import join_request, sync
-from tests.unit.network.server.security.test_authentication import PASSWORD, log_in
+from tests.unit.network.server.apis.groups_kit import join as join_classic
+from tests.unit.network.server.apis.groups_kit import join_request, sync
+from tests.unit.network.server.apis.kit import beat, join
+from tests.unit.network.server.security.kit import PASSWORD, log_in
 
 TOPIC_AUTHORIZATION_FAILED = 29
-
-
-def beat(client: WireClient, member_id: str, epoch: int, version: int = 1, **fields: Any) -> Any:
-    request = ConsumerGroupHeartbeatRequest(group_id="g", member_id=member_id, member_epoch=epoch, **fields)
-    return client.call(CONSUMER_GROUP_HEARTBEAT, request, version)
-
-
-def join(client: WireClient, member_id: str = "one", version: int = 1, topic: str = "orders") -> Any:
-    wishes = {"rebalance_timeout_ms": 300_000, "subscribed_topic_names": [topic], "topic_partitions": []}
-    return beat(client, member_id, 0, version, **wishes)
 
 
 def commit(client: WireClient, member_id: str, epoch: int, offset: int) -> int:

@@ -6,15 +6,9 @@ import kafkalite
 from kafkalite.formats.records import batch
 from kafkalite.network.protocol.apis.fetch import FETCH, FetchPartition, FetchTopic
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
-from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
+from tests.unit.network.server.apis.kit import until_a_fetch_waits
 from tests.unit.network.server.kit import BY_NAME, fetch, fetch_request, produce, sent
-
-
-def until_a_fetch_waits(server: kafkalite.Server) -> None:
-    watch = server._broker.watch
-    assert watch is not None
-    until(lambda: watch._asleep, "a fetch waits")
 
 
 def test_a_client_reads_what_clients_and_embedded_producers_append(client: WireClient, store: kafkalite.Store) -> None:

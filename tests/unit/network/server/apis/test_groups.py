@@ -12,7 +12,7 @@ from kafkalite.mirror.group_offsets import GroupOffsetSync
 from kafkalite.network.protocol.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
 from kafkalite.network.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
 from kafkalite.network.protocol.apis.heartbeat import HEARTBEAT, HeartbeatRequest
-from kafkalite.network.protocol.apis.join_group import JOIN_GROUP, JoinGroupRequest, JoinGroupRequestProtocol
+from kafkalite.network.protocol.apis.join_group import JOIN_GROUP
 from kafkalite.network.protocol.apis.leave_group import LEAVE_GROUP, LeaveGroupRequest, MemberIdentity
 from kafkalite.network.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
 from kafkalite.network.protocol.apis.offset_commit import (
@@ -33,38 +33,13 @@ from kafkalite.network.protocol.apis.offset_fetch import (
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
-from kafkalite.network.protocol.apis.sync_group import SYNC_GROUP, SyncGroupRequest, SyncGroupRequestAssignment
+from kafkalite.network.protocol.apis.sync_group import SYNC_GROUP
 from kafkalite.network.server.server import Server
 from tests.kit.wire_client import WireClient
+from tests.unit.network.server.apis.groups_kit import join, join_request, sync
 
 INVALID = ""
 """No group id."""
-
-
-def join_request(member_id: str = "", group_id: str = "g") -> JoinGroupRequest:
-    return JoinGroupRequest(
-        group_id=group_id, session_timeout_ms=30_000, rebalance_timeout_ms=30_000, member_id=member_id,
-        protocol_type="consumer", protocols=[JoinGroupRequestProtocol(name="range", metadata=b"meta")],
-    )  # fmt: skip
-
-
-def join(client: WireClient, version: int = JOIN_GROUP.last) -> Any:
-    """A member of its own group, with its generation begun."""
-    joined = client.call(JOIN_GROUP, join_request(), version)
-    if version >= 4:
-        assert joined.error_code == 79
-        joined = client.call(JOIN_GROUP, join_request(joined.member_id), version)
-    assert (joined.error_code, joined.leader, joined.protocol_name) == (0, joined.member_id, "range")
-    return joined
-
-
-def sync(client: WireClient, joined: Any, assignment: bytes, version: int = SYNC_GROUP.last) -> Any:
-    mine = [SyncGroupRequestAssignment(member_id=joined.member_id, assignment=assignment)]
-    request = SyncGroupRequest(
-        group_id="g", generation_id=joined.generation_id, member_id=joined.member_id, protocol_type="consumer",
-        protocol_name="range", assignments=mine,
-    )  # fmt: skip
-    return client.call(SYNC_GROUP, request, version)
 
 
 def commit(

@@ -14,7 +14,6 @@ from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import GroupNotEmptyError
-from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import seal
 from kafkalite.network.protocol.apis import alter_share_group_offsets, delete_share_group_offsets
 from kafkalite.network.protocol.apis.alter_share_group_offsets import (
@@ -32,22 +31,13 @@ from kafkalite.network.protocol.apis.describe_share_group_offsets import (
     RequestTopic,
 )
 from kafkalite.network.protocol.apis.list_groups import LIST_GROUPS, ListGroupsRequest
-from kafkalite.network.protocol.apis.share_acknowledge import (
-    SHARE_ACKNOWLEDGE,
-    AcknowledgePartition,
-    AcknowledgeTopic,
-    ShareAcknowledgeRequest,
-)
 from kafkalite.network.protocol.apis.share_fetch import (
     SHARE_FETCH,
-    AcknowledgementBatch,
     FetchPartition,
     FetchTopic,
     ForgottenTopic,
-    ShareFetchRequest,
 )
 from kafkalite.network.protocol.apis.share_group_describe import SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest
-from kafkalite.network.protocol.apis.share_group_heartbeat import SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.groups import share_groups
 from kafkalite.network.server.logs.leader_epoch import NOT_LEADING
@@ -55,99 +45,25 @@ from kafkalite.network.server.server import Server, serve
 from kafkalite.system import clock
 from tests.kit.settings_script import GROUP, Script
 from tests.kit.wire_client import WireClient, one_record_batch
-from tests.unit.network.server.logs.test_transactions import Producer
+from tests.unit.network.server.apis.share_groups_kit import (
+    ACCEPT,
+    GAP,
+    RECORD_LIMIT,
+    REJECT,
+    RELEASE,
+    RENEW,
+    Said,
+    Worker,
+    records,
+)
+from tests.unit.network.server.logs.transactions_kit import Producer
 
 CORRUPT_MESSAGE, TOPIC_REFUSED, GROUP_REFUSED = 2, 29, 30
-GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 INVALID_REQUEST, UNKNOWN_MEMBER_ID, NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND, FENCED_MEMBER_EPOCH = 42, 25, 68, 69, 110
 UNKNOWN_TOPIC_ID, INVALID_RECORD_STATE, SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH = 100, 121, 122, 123
 LONG_MS = 20_000
 SESSION_TIMEOUT_S = 45
 """A wait that ends by what the test does."""
-RECORD_LIMIT: dict[str, Any] = {"version": 2, "share_acquire_mode": 1}
-"""The fields of a fetch that never exceeds `max_records`."""
-
-Said = tuple[int, int, list[int]]
-"""First and last offset, and types of acknowledgement."""
-
-
-class Worker:
-    """A Kafka client that takes records of partition 0 of one topic, over a connection of its own."""
-
-    def __init__(self, server: Server, topic: Any, member: str = "one") -> None:
-        self.wire = WireClient(server.host, server.port)
-        self.topic_id = topic._state.topic_id
-        self.names = {"group_id": "g", "member_id": member}
-        self.epoch = 0
-
-    def close(self) -> None:
-        self.wire.socket.close()
-
-    def request(self, *said: Said, epoch: int | None = None, **fields: Any) -> ShareFetchRequest:
-        epoch = self.epoch if epoch is None else epoch
-        partitions = [FetchPartition(partition_index=0, acknowledgement_batches=batches(*said))]
-        given = {"max_wait_ms": 0, "min_bytes": 1, "max_records": 500, "batch_size": 500}
-        topics = [FetchTopic(topic_id=self.topic_id, partitions=partitions)]
-        self.epoch = epoch + 1
-        return ShareFetchRequest(**self.names, share_session_epoch=epoch, **{"topics": topics} | given | fields)
-
-    def fetch(self, *said: Said, version: int = 1, **fields: Any) -> Any:
-        return self.wire.call(SHARE_FETCH, self.request(*said, **fields), version)
-
-    def take(self, *said: Said, **fields: Any) -> list[tuple[bytes, int]]:
-        """The values of the records that it got, and how often they were delivered."""
-        return records(self.fetch(*said, **fields))
-
-    def acknowledge(self, *said: Said, epoch: int | None = None, version: int = 1) -> Any:
-        partitions = [AcknowledgePartition(partition_index=0, acknowledgement_batches=batches(*said))]
-        epoch = self.epoch if epoch is None else epoch
-        topics = [AcknowledgeTopic(topic_id=self.topic_id, partitions=partitions)] if said else []
-        request = ShareAcknowledgeRequest(
-            **self.names,
-            share_session_epoch=epoch,
-            topics=topics,
-            is_renew_ack=any(RENEW in types for _, _, types in said),
-        )
-        self.epoch = epoch + 1
-        return self.wire.call(SHARE_ACKNOWLEDGE, request, version)
-
-    def beat(self, epoch: int, *topics: str) -> Any:
-        request = ShareGroupHeartbeatRequest(**self.names, member_epoch=epoch, subscribed_topic_names=topics or None)
-        return self.wire.call(SHARE_GROUP_HEARTBEAT, request)
-
-
-def batches(*said: Said) -> list[AcknowledgementBatch]:
-    return [
-        AcknowledgementBatch(first_offset=one, last_offset=two, acknowledge_types=types) for one, two, types in said
-    ]
-
-
-def records(response: Any) -> list[tuple[bytes, int]]:
-    """What a consumer makes of a response: the records of the batches that are acquired."""
-    assert response.error_code == 0, response
-    found = []
-    for topic in response.responses:
-        for partition in topic.partitions:
-            assert (partition.error_code, partition.acknowledge_error_code) == (0, 0)
-            counts = {
-                offset: one.delivery_count
-                for one in partition.acquired_records
-                for offset in range(one.first_offset, one.last_offset + 1)
-            }
-            values = {}
-            for raw in split(b"".join(partition.records)):
-                _, columns = batch.decode(raw)
-                values |= dict(zip(columns.offsets, columns.values, strict=True))
-            found += [(values[offset], count) for offset, count in counts.items() if offset in values]
-    return found
-
-
-def split(records: bytes) -> Iterator[bytes]:
-    """The batches, one behind the other."""
-    while records:
-        size = 12 + int.from_bytes(records[8:12])
-        yield records[:size]
-        records = records[size:]
 
 
 @pytest.fixture

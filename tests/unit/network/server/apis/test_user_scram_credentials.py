@@ -15,7 +15,7 @@ from kafkalite.network.protocol.apis.alter_user_scram_credentials import (
 )
 from kafkalite.storage.access import users
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.security.test_authentication import log_in
+from tests.unit.network.server.security.kit import log_in
 
 admin = pytest.importorskip("confluent_kafka.admin")
 SHA_256, SHA_512 = admin.ScramMechanism.SCRAM_SHA_256, admin.ScramMechanism.SCRAM_SHA_512

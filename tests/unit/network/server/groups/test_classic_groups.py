@@ -1,6 +1,5 @@
 """Classic groups of a served store: recorded, shown, and kept apart from other groups. See also `test_migration`."""
 
-import contextlib
 import itertools
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -27,6 +26,7 @@ from kafkalite.network.server.groups.classic_events import (
 )
 from kafkalite.network.server.groups.classic_groups import ClassicGroups, new_member_id
 from kafkalite.system import clock
+from tests.unit.network.server.groups.kit import serving
 from tests.unit.storage.kit import Fault, abandon, reboot
 
 Open = Callable[..., kafkalite.Store]
@@ -52,17 +52,6 @@ def store(open_store: Open, path: Path) -> kafkalite.Store:
 def served(store: kafkalite.Store) -> Iterator[ClassicGroups]:
     with serving(store):
         yield ClassicGroups(engine_of(store))
-
-
-@contextlib.contextmanager
-def serving(store: kafkalite.Store) -> Iterator[None]:
-    """This process holds SERVER."""
-    lock = engine_of(store).locks.server
-    lock.take(0)
-    lock.is_held = True
-    yield
-    lock.is_held = False
-    lock.release()
 
 
 def ask(groups: ClassicGroups, event: Any, group_id: str = "g") -> Any:

@@ -27,7 +27,7 @@ from kafkalite.network.server.groups.coordinator import GroupsByProtocol
 from kafkalite.network.server.groups.migration import Migration
 from tests.kit.manual_clock import ManualClock
 from tests.unit.local.groups.kit import filled
-from tests.unit.network.server.groups.test_classic_groups import serving
+from tests.unit.network.server.groups.kit import serving
 
 SESSION_MS = 10_000
 TOPIC = b"\0\0\0\1\0\1t"

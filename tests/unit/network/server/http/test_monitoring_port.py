@@ -23,7 +23,7 @@ from kafkalite.system import clock, health
 from tests.kit.manual_clock import until
 from tests.kit.probes import get, scrape
 from tests.kit.wire_client import WireClient
-from tests.unit.storage.test_flush import BadDisk
+from tests.unit.storage.kit import BadDisk
 
 pytestmark = pytest.mark.slow
 

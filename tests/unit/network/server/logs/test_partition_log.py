@@ -43,8 +43,8 @@ from kafkalite.system import clock
 from tests.kit import v2_batches
 from tests.kit.manual_clock import ManualClock
 from tests.kit.table import check_each
-from tests.unit.formats.records.test_batch import whole
-from tests.unit.local.read.test_log_reader_isolation import Wire
+from tests.unit.formats.records.kit import whole
+from tests.unit.local.read.kit import Wire
 from tests.unit.storage.kit import abandon, flip, frames_of, reboot
 
 pytestmark = pytest.mark.slow(wine=True)

@@ -6,10 +6,9 @@ from kafkalite import errors
 from kafkalite.api.store import engine_of
 from kafkalite.network.server.logs.partition_log import PartitionLogs, ProducedBatch
 from tests.kit.wire_client import one_record_batch
-from tests.unit.storage.copy import test_repartition
-from tests.unit.storage.copy.test_repartition import Site
+from tests.unit.storage.copy.repartition_kit import Site, site
 
-site = test_repartition.site
+__all__ = ["site"]  # fixtures
 
 
 def test_an_open_transaction_is_refused(site: Site) -> None:

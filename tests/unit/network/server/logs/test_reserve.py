@@ -12,7 +12,7 @@ from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.network.client.native import commit
 from kafkalite.network.protocol.apis.commit import CommitData
 from tests.conftest import OpenStore
-from tests.unit.storage.test_space import BOUND, VALUE, fill
+from tests.unit.storage.space_kit import BOUND, VALUE, fill
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

@@ -9,23 +9,13 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import OffsetConflictError, ProducerFencedError
-from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.local.transactions.transaction_log import transactional_ids
-from kafkalite.network.protocol.api import Api
-from kafkalite.network.protocol.apis.add_offsets_to_txn import ADD_OFFSETS_TO_TXN, AddOffsetsToTxnRequest
-from kafkalite.network.protocol.apis.add_partitions_to_txn import (
-    ADD_PARTITIONS_TO_TXN,
-    AddPartitionsToTxnRequest,
-    AddPartitionsToTxnTopic,
-)
 from kafkalite.network.protocol.apis.describe_producers import (
     DESCRIBE_PRODUCERS,
     DescribeProducersRequest,
     TopicRequest,
 )
 from kafkalite.network.protocol.apis.describe_transactions import DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest
-from kafkalite.network.protocol.apis.end_txn import END_TXN, EndTxnRequest
-from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
 from kafkalite.network.protocol.apis.list_offsets import (
     LIST_OFFSETS,
     ListOffsetsPartition,
@@ -39,86 +29,19 @@ from kafkalite.network.protocol.apis.offset_fetch import (
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
 )
-from kafkalite.network.protocol.apis.produce import PRODUCE
-from kafkalite.network.protocol.apis.txn_offset_commit import (
-    TXN_OFFSET_COMMIT,
-    TxnOffsetCommitRequest,
-    TxnOffsetCommitRequestPartition,
-    TxnOffsetCommitRequestTopic,
-)
 from kafkalite.network.server.server import Server, serve
 from kafkalite.system import clock
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
-from tests.unit.network.server.apis.test_consumer_groups import beat, join
-from tests.unit.network.server.kit import fetch, produce_request, sent
+from tests.unit.network.server.apis.kit import beat, join
+from tests.unit.network.server.kit import fetch
+from tests.unit.network.server.logs.transactions_kit import TIMEOUT_MS, Producer
 
-TIMEOUT_MS = 60_000
 READ_COMMITTED = 1
 LATEST = -1
 FENCED = (47, 90)
 UNKNOWN_ID = 49
 INVALID_REGULAR_EXPRESSION = 128
-
-
-class Producer:
-    """A transactional producer: `version` 1 adds partitions and groups first, `version` 2 does not (KIP-890)."""
-
-    def __init__(self, client: WireClient, version: int, name: str = "t", timeout_ms: int = TIMEOUT_MS) -> None:
-        self._client, self._is_new, self.name = client, version == 2, name
-        self._sequences: dict[str, int] = {}
-        self.claim(timeout_ms=timeout_ms)
-
-    def _call(self, api: Api, request: Any, old: int) -> Any:
-        return self._client.call(api, request, None if self._is_new else old)
-
-    @property
-    def _ids(self) -> dict[str, Any]:
-        return {"transactional_id": self.name, "producer_id": self.id, "producer_epoch": self.epoch}
-
-    def claim(self, timeout_ms: int = TIMEOUT_MS, **claimed: int) -> int:
-        request = InitProducerIdRequest(transactional_id=self.name, transaction_timeout_ms=timeout_ms, **claimed)
-        found = self._client.call(INIT_PRODUCER_ID, request)
-        self.id, self.epoch = found.producer_id, found.producer_epoch
-        return int(found.error_code)
-
-    def add(self, topic: str = "out") -> int:
-        """AddPartitionsToTxn, which only the first version needs."""
-        topics = [AddPartitionsToTxnTopic(name=topic, partitions=[0])]
-        request = AddPartitionsToTxnRequest(
-            v3_and_below_topics=topics, **{f"v3_and_below_{name}": value for name, value in self._ids.items()}
-        )
-        (added,) = self._client.call(ADD_PARTITIONS_TO_TXN, request, 3).results_by_topic_v3_and_below
-        return int(added.results_by_partition[0].partition_error_code)
-
-    def send(self, *values: bytes, topic: str = "out", adds: bool = True) -> int:
-        """Produce a batch, and return the code."""
-        if adds and not self._is_new:
-            self.add(topic)
-        sequence = self._sequences.get(topic, 0)
-        batch = sent(
-            *values, attributes=TRANSACTIONAL, producer_id=self.id, producer_epoch=self.epoch, base_sequence=sequence
-        )
-        request = produce_request(topic, batch, transactional_id=self.name)
-        outcome = self._client.call(PRODUCE, request, 12 if self._is_new else 11).responses[0].partition_responses[0]
-        if not outcome.error_code:
-            self._sequences[topic] = sequence + len(values)
-        return int(outcome.error_code)
-
-    def commit_offset(self, offset: int, group: str = "g", adds: bool = True, **member: Any) -> int:
-        if adds and not self._is_new:
-            self._client.call(ADD_OFFSETS_TO_TXN, AddOffsetsToTxnRequest(group_id=group, **self._ids))
-        partition = TxnOffsetCommitRequestPartition(partition_index=0, committed_offset=offset, committed_metadata="m")
-        topics = [TxnOffsetCommitRequestTopic(name="in", partitions=[partition])]
-        request = TxnOffsetCommitRequest(group_id=group, topics=topics, **self._ids, **member)
-        return int(self._call(TXN_OFFSET_COMMIT, request, 4).topics[0].partitions[0].error_code)
-
-    def end(self, *, commit: bool) -> int:
-        found = self._call(END_TXN, EndTxnRequest(committed=commit, **self._ids), 4)
-        if self._is_new and not found.error_code:
-            self.id, self.epoch = found.producer_id, found.producer_epoch
-            self._sequences.clear()
-        return int(found.error_code)
 
 
 @pytest.fixture(params=[1, 2], ids=["first", "second"])

@@ -26,7 +26,6 @@ from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.network.protocol.apis.sasl_authenticate import (
     SASL_AUTHENTICATE,
     SaslAuthenticateRequest,
-    SaslAuthenticateResponse,
 )
 from kafkalite.network.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
 from kafkalite.network.server import connection, request_stream
@@ -35,11 +34,10 @@ from kafkalite.storage.access import users
 from kafkalite.system import clock
 from tests.kit.wire_client import SIZE, WireClient
 from tests.unit.network.server.kit import BY_NAME, fetch_request, produce, sent
+from tests.unit.network.server.security.kit import FAILED, PASSWORD, authenticate, is_closed, log_in
 
-PASSWORD = "Zebra, 7 = é"
 WRONG = "Tapir"
 CA = trustme.CA()
-FAILED = 58
 
 
 @pytest.fixture
@@ -54,33 +52,6 @@ def guarded(store: kafkalite.Store) -> Iterator[kafkalite.Server]:
 def client(guarded: kafkalite.Server) -> Iterator[WireClient]:
     with WireClient(guarded.host, guarded.port) as connected:
         yield connected
-
-
-def authenticate(client: WireClient, message: bytes) -> SaslAuthenticateResponse:
-    found: SaslAuthenticateResponse = client.call(SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message))
-    return found
-
-
-def log_in(client: WireClient, mechanism: str, name: str, password: str) -> int:
-    """Log in, and return the error code."""
-    assert client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism)).error_code == 0
-    if mechanism == "PLAIN":
-        return authenticate(client, f"\0{name}\0{password}".encode()).error_code
-    scram = ScramClient([mechanism], name, password)
-    answer = authenticate(client, scram.get_client_first().encode())
-    assert answer.error_code == 0
-    scram.set_server_first(answer.auth_bytes.decode())
-    answer = authenticate(client, scram.get_client_final().encode())
-    if not answer.error_code:
-        scram.set_server_final(answer.auth_bytes.decode())
-    return answer.error_code
-
-
-def is_closed(client: WireClient) -> bool:
-    try:
-        return client.socket.recv(1) == b""
-    except ConnectionResetError:
-        return True
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])

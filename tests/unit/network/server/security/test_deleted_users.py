@@ -23,7 +23,7 @@ from kafkalite.storage.access import users
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import BY_NAME, fetch_request
-from tests.unit.network.server.security.test_authentication import FAILED, authenticate, is_closed, log_in
+from tests.unit.network.server.security.kit import FAILED, authenticate, is_closed, log_in
 
 PASSWORD = "secret"
 with_sweeps = pytest.mark.parametrize("server", [0.01], indirect=True)

@@ -5,10 +5,8 @@ import ssl
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 import pytest
-import trustme
 
 import kafkalite
 from kafkalite.errors import ConfigError
@@ -16,21 +14,11 @@ from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.network.server.security.tls import server_context
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import SIZE, WireClient
+from tests.unit.network.server.security.kit import CA, issue
 
-CA = trustme.CA()
+__all__ = ["issue"]  # fixtures
+
 START = datetime(2000, 1, 1, tzinfo=UTC)
-
-
-@pytest.fixture
-def issue(tmp_path: Path) -> Callable[..., Path]:
-    """Writes a certificate and its key into one file."""
-
-    def issue(name: str, **settings: Any) -> Path:
-        found = CA.issue_cert("localhost", **settings)
-        found.private_key_and_cert_chain_pem.write_to_path(str(tmp_path / name))
-        return tmp_path / name
-
-    return issue
 
 
 def test_certificate_and_key_may_share_a_file(issue: Callable[..., Path]) -> None:

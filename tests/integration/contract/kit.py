@@ -1,0 +1,36 @@
+"""Markers and helpers for the contract of worker pools."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+from tests.integration.workers.worker_handlers import events, values
+from tests.kit.manual_clock import until
+from tests.unit.contract.kit import only
+
+
+@contextmanager
+def running(group: Any, handler: Any, **options: Any) -> Iterator[None]:
+    thread = threading.Thread(target=group.run, args=(handler,), kwargs=options)
+    thread.start()
+    try:
+        yield
+    finally:
+        group.stop()
+        thread.join()
+
+
+everywhere = only("file", "served", "replicated")
+both_handlers = pytest.mark.parametrize("handler", ["blocking", "concurrent"])
+
+
+def numbers(count: int) -> list[bytes]:
+    return [b"%d" % number for number in range(count)]
+
+
+def pid_of(value: str) -> int:
+    until(lambda: value in values("began"))
+    return next(int(pid) for _, began, pid in events() if began == value)

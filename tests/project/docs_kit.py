@@ -1,0 +1,34 @@
+"""The pages of the documentation, and their code blocks."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+DOCS = ROOT / "docs"
+PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
+NO_RUN = "<!-- no-run -->"
+OUTPUT = "<!-- output -->"
+FENCE = re.compile(r"^( *)```(\w*)(?: +title=\"([^\"]+)\")?\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
+
+
+@dataclass(frozen=True)
+class Block:
+    """A fenced block: its language and file, its text, the line it begins in, what the page asks to do with it."""
+
+    language: str
+    title: str
+    text: str
+    line: int
+    is_left_out: bool
+    is_output: bool
+
+
+def blocks(page: str) -> Iterator[Block]:
+    for found in FENCE.finditer(page):
+        before = page[: found.start()].rstrip()
+        margin, language, title, text = found[1], found[2], found[3] or "", found[4]
+        text = "".join(line.removeprefix(margin) for line in text.splitlines(keepends=True))
+        line = page[: found.start()].count("\n") + 2
+        yield Block(language, title, text, line, before.endswith(NO_RUN), before.endswith(OUTPUT))
