@@ -6,7 +6,7 @@ import pickle
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Literal, TypedDict
 
 from kafkalite.common.backoff import Backoff, backoff_of
 from kafkalite.errors import ConfigError
@@ -19,6 +19,20 @@ MAX_CONCURRENCY: Final = 1000
 _FIX: Final = (
     "define it at the top level of a module, or of a script whose main code is under `if __name__ == '__main__':`"
 )
+
+
+class HandlingOptions(TypedDict, total=False):
+    """The keyword arguments of `checked_handling`, which pools on both kinds of group accept."""
+
+    concurrency: int
+    lifespan: Callable[[], object] | None
+    backoff: Backoff | float | None
+    job_timeout: float | None
+    max_jobs: int | None
+    until: Literal["end"] | Callable[[], object] | None
+    name_of: Callable[[Any], str] | None
+    begin: Callable[[], object] | None
+    stores_own_sends: bool
 
 
 def checked_handling(

@@ -32,7 +32,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from multiprocessing.connection import wait
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, Unpack
 
 from kafkalite.api.groups.subscription import CHOICES
 from kafkalite.api.share_group import ShareGroup
@@ -43,7 +43,14 @@ from kafkalite.errors import ConfigError, KafkaliteError, WorkerError, text_of
 from kafkalite.log import RepeatedLog, log, log_text, printable
 from kafkalite.system import clock, descriptors, disk, greenlets, signals
 from kafkalite.system.reaper import Reaper
-from kafkalite.workers.arguments import MAX_WORKERS, WORKER_NAME, check_count, check_picklable, checked_handling
+from kafkalite.workers.arguments import (
+    MAX_WORKERS,
+    WORKER_NAME,
+    HandlingOptions,
+    check_count,
+    check_picklable,
+    checked_handling,
+)
 from kafkalite.workers.groups import CALL_SECONDS, AnyGroup, PooledConsumerGroup, PooledShareGroup, recording_signals
 from kafkalite.workers.messages import (
     CLAIMED,
@@ -104,7 +111,7 @@ def run(
     watch_seconds: float = WATCH_SECONDS,
     on_timeout: Callable[[str, int], object] | None = None,
     max_crashes: int = 0,
-    **options: Any,
+    **options: Unpack[HandlingOptions],
 ) -> PoolStatus:
     """Process a group's records in worker processes, until SIGTERM, Ctrl-C or `group.stop()`.
 
@@ -133,7 +140,10 @@ def run(
         The final status.
     """
     if greenlets.is_patched() or greenlets.is_patched("socket"):
-        raise ConfigError("a pool cannot run after gevent's monkey patching: patch in a module that it does not import")
+        raise ConfigError(
+            "a worker pool cannot run after gevent's monkey patching: patch in the web server's entry point, not in a "
+            "module that the pool imports. For concurrent jobs, use `async def` functions"
+        )
     check_count("workers", workers, MAX_WORKERS)
     if type(max_crashes) is not int or max_crashes < 0:
         raise ConfigError(f"max_crashes={max_crashes!r} is not valid: pass an int, 0 or more")

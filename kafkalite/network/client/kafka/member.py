@@ -122,7 +122,8 @@ class KafkaMember:
         self._is_cooperative = protocol_settings.get("partition_assignment_strategy") not in ("range", "roundrobin")
         self.owned: dict[PartitionKey, tuple[TopicState, int]] = {}
         self.positions: dict[PartitionKey, int] = {}
-        self.paused, self.busy = set[PartitionKey](), set[PartitionKey]()
+        self.paused: set[PartitionKey] = set()
+        self.busy: set[PartitionKey] = set()
         self.seek_offsets: dict[PartitionKey, int] = {}
         self._moving: set[PartitionKey] = set()
         """Partitions that the library has yet to move to their positions. Their messages are dropped until then."""
