@@ -47,6 +47,8 @@ def test_a_higher_priority_has_at_least_as_much_room(usage: Usage) -> None:
         (1535, 0, Priority.BOOKKEEPING),
         (768, 0, Priority.BOOKKEEPING),
         (768, 1, Priority.DRAINING),
+        (968, 100, Priority.BOOKKEEPING),  # the state is reserved twice
+        (967, 100, Priority.DRAINING),
         (767, 0, Priority.FREEING),
     ],
 )

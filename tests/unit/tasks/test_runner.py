@@ -11,6 +11,7 @@ import pytest
 from kafkalite import Backoff, Defer, DoNotRetry, KafkaTimeoutError, OutcomeUnknownError, RetryAfter, StoreFullError
 from kafkalite.errors import TransactionStateError
 from kafkalite.tasks import TaskContext, Tasks, pool
+from kafkalite.tasks.runner import RECONNECT_SECONDS
 from tests.kit.manual_clock import ManualClock
 from tests.unit.tasks.kit import declare, deliver, errors_of, lose_worker, redeployed, throw
 
@@ -269,3 +270,25 @@ def test_a_task_succeeds_only_once_its_sends_are_stored(app: Tasks, does_send_fa
         assert deliveries[0].done()
         assert (deliveries[0].exception() is not None) == does_send_fail
         assert result.status == ("READY" if does_send_fail else "SUCCESSFUL")
+
+
+def test_a_worker_defers_the_redelivery_of_a_task_that_it_is_running(app: Tasks) -> None:
+    worker = app._runner()
+    attempts = []
+    deferrals = []
+
+    def receive_own_record(context: TaskContext) -> None:
+        attempts.append(context.attempt)
+        if len(attempts) == 1:
+            # The second redelivery shows that the first has not made the worker forget the task.
+            deferrals.extend(deliver(worker, result, count=count) for count in (2, 3))
+
+    result = declare(app, receive_own_record, takes_context=True).enqueue()
+
+    first_deferral = deliver(worker, result)
+
+    assert first_deferral is None
+    assert deferrals == [RECONNECT_SECONDS, RECONNECT_SECONDS]
+    assert attempts == [1]
+    assert errors_of(result) == []
+    assert result.status == "SUCCESSFUL"

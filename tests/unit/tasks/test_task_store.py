@@ -145,3 +145,13 @@ def test_arguments_expire_by_the_current_ttl(app: Tasks, manual_clock: ManualClo
         manual_clock.advance(10)
         assert len(list(tasks._arguments.items())) == 1 + count
     assert (app.run_due(), retried.get()) == (1, 1000)
+
+
+def test_a_running_task_cannot_be_canceled(app: Tasks) -> None:
+    was_canceled = []
+    result = declare(app, lambda: was_canceled.append(result.cancel())).enqueue()
+
+    deliver(app, result)
+
+    assert was_canceled == [False]
+    assert result.status == "SUCCESSFUL"

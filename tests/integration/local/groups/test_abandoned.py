@@ -16,7 +16,6 @@ from tests.kit import procs
 from tests.kit.manual_clock import until
 from tests.unit.local.groups.kit import FIRST, PATIENCE_S, _no_chance_collection, topic
 
-
 __all__ = ["_no_chance_collection", "topic"]  # fixtures
 
 APPEND = """
