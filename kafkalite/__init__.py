@@ -8,8 +8,8 @@
         for record in orders.read():
             print(record.partition, record.offset, record.key, record.value)
 
-This package exports what applications use. All errors are in `kafkalite.errors`, and each report is in the module of
-its operation.
+This package exports what applications use. All errors are in `kafkalite.errors`, the reports of `check`, `repair` and
+similar operations in `kafkalite.reports`, and the types of statistics in `kafkalite.stats`.
 
 kafkalite is not affiliated with the Apache Software Foundation; Apache Kafka is its trademark.
 """
@@ -55,6 +55,8 @@ from kafkalite.version import __version__
 
 if TYPE_CHECKING:
     from kafkalite import aio as aio
+    from kafkalite import reports as reports
+    from kafkalite import stats as stats
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.dead_letters import DeadLetter, dead_letters, resend
     from kafkalite.api.retries import Defer, DoNotRetry, RetryAfter
@@ -144,13 +146,15 @@ _LAZY = {
     "serve": "kafkalite.network.server.server",
 }
 """Names that are imported on first use (PEP 562): importing groups and maintenance would double the import time."""
+_LAZY_MODULES = ("aio", "reports", "stats")
+"""Public modules that are imported on first use, so that `import kafkalite` is enough to reach them."""
 _ALIASES = {"check": "check_store"}
 """The names in their own modules, where these differ."""
 
 
 def _load(name: str) -> Any:
-    if name == "aio":
-        return importlib.import_module("kafkalite.aio")
+    if name in _LAZY_MODULES:
+        return importlib.import_module(f"kafkalite.{name}")
     if name in _LAZY:
         return getattr(importlib.import_module(_LAZY[name]), _ALIASES.get(name, name))
     if name in errors.__all__:

@@ -17,11 +17,12 @@ from kafkalite.common.unstored_sends import SendBarrier
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.model import Acl, BrokerInfo, CompactReport, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
+from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:
+    from kafkalite.reports import CompactReport
     from kafkalite.stats import PartitionStats, Stats
 
 T = TypeVar("T")
@@ -667,7 +668,7 @@ class Admin(Protocol):
     def flush(self, timeout: float | None) -> None: ...
     def ping(self) -> None: ...
     @idempotent
-    def compact(self, purge: bool) -> CompactReport: ...
+    def compact(self, purge: bool) -> "CompactReport": ...
     @idempotent
     def stats(self) -> "Stats": ...
     @idempotent

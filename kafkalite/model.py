@@ -333,25 +333,6 @@ class ShareRecord(Record[K_co, V_co]):
 RawRecord = Record[bytes, Raw]
 
 
-class CompactReport(NamedTuple):
-    """The result of a cleaning.
-
-    Attributes:
-        superseded: The number of records removed by compaction.
-        freed_bytes: The total size in bytes of the freed segments.
-        problems: What was not cleaned or purged completely, such as a partition with an unreadable batch, or segments
-            that a backup or a check still needs. A purge is complete only if there are none.
-        expired: The number of records removed by retention or `delete_finished`.
-        merged: The number of small batches that were merged into larger ones.
-    """
-
-    superseded: int = 0
-    freed_bytes: int = 0
-    problems: Sequence[str] = ()
-    expired: int = 0
-    merged: int = 0
-
-
 class RowChange(NamedTuple):
     """A change of a streaming query's result. Users see it as a `Row`."""
 

@@ -43,8 +43,9 @@ from kafkalite import accelerator
 from kafkalite.errors import ClosedError
 from kafkalite.formats.records import runs
 from kafkalite.log import end_repeated
+from kafkalite.reports import CheckReport
 from kafkalite.storage.engine import Engine, open_engine
-from kafkalite.storage.repair.check import Report, check
+from kafkalite.storage.repair.check import check
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 from tests.kit import lock_order
@@ -431,7 +432,7 @@ def store(request: pytest.FixtureRequest, open_store: OpenStore, layout: Path | 
     return open_store(layout, **settings)
 
 
-def check_and_close(target: Path | str, store: kafkalite.Store) -> Report | None:
+def check_and_close(target: Path | str, store: kafkalite.Store) -> CheckReport | None:
     """What the check says; `None` if there is no store any more."""
     try:
         with store:

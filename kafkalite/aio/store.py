@@ -35,10 +35,9 @@ from kafkalite.backend import Commit, Writer
 from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
-from kafkalite.model import CompactReport, Position, Progress, Raw, Record, Until
+from kafkalite.model import Position, Progress, Raw, Record, Until
+from kafkalite.reports import BackupReport, CheckReport, CompactReport
 from kafkalite.scalars import accepts_numpy
-from kafkalite.storage.copy.backup import BackupReport
-from kafkalite.storage.repair.check import Report
 from kafkalite.system import lifecycle
 from kafkalite.system.loop.batching import BatchQueue
 from kafkalite.system.loop.threads import MAINTENANCE, Threads, call_in_loop, outcome
@@ -474,7 +473,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     ping = in_thread(sync.Store.ping, MAINTENANCE)
     flush = in_thread(sync.Store.flush)
 
-    async def check(self, *, progress: Progress | None = None) -> Report:
+    async def check(self, *, progress: Progress | None = None) -> CheckReport:
         """Verify the whole journal and compare the index with it. Other processes may keep writing.
 
         Canceling the task stops the check at its next progress report.

@@ -41,6 +41,7 @@ from kafkalite.formats.records.dead_letter import HEADER_PREFIX, MAX_ADDED_BYTES
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.serde import JSON
 from kafkalite.model import Record
+from kafkalite.reports import ResendReport
 from kafkalite.system import clock
 
 MAX_BYTES: Final = 1 << 20
@@ -79,21 +80,6 @@ class DeadLetter(NamedTuple):
     delivery_count: int | None
     error: str | None
     traceback: str | None = None
-
-
-class ResendReport(NamedTuple):
-    """The result of `resend`.
-
-    Attributes:
-        sent: The number of letters that this call resent, by destination topic.
-        skipped: The number of letters that `where` rejected. A later call can resend them.
-        lost: The number of letters that an earlier call skipped, and that can no longer be resent, because the dead
-            letter topic has since been truncated, repartitioned or created again. Only one call reports each.
-    """
-
-    sent: dict[str, int]
-    skipped: int
-    lost: int
 
 
 class _Listing(NamedTuple):

@@ -29,7 +29,7 @@ from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
 from kafkalite.formats.serde import BatchSerde, Serde, recorded, resolve, resolve_key
 from kafkalite.local.files import local_engine
-from kafkalite.model import CompactReport, Durability, Position, Raw, Record, Until
+from kafkalite.model import Durability, Position, Raw, Record, Until
 from kafkalite.scalars import plain_parts
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
@@ -44,8 +44,7 @@ if TYPE_CHECKING:  # imported when first used, with the groups: half of what thi
     from kafkalite.api.share_group import ShareGroup
     from kafkalite.api.transaction import Transaction
     from kafkalite.model import Progress
-    from kafkalite.storage.copy.backup import BackupReport
-    from kafkalite.storage.repair.check import Report
+    from kafkalite.reports import BackupReport, CheckReport, CompactReport
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -560,7 +559,7 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
         self._handle.writer.resolve_in_doubt(timeout)
         self._backend.admin.flush(deadline.timeout())
 
-    def check(self, *, progress: "Progress | None" = None) -> "Report":
+    def check(self, *, progress: "Progress | None" = None) -> "CheckReport":
         """Verify the whole journal and compare the index with it. Other processes may keep writing.
 
         Args:
@@ -612,7 +611,7 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
 
         return backup(local_engine(self._backend, "backup()"), path, progress)
 
-    def compact(self, *, purge: bool = False, progress: "Progress | None" = None) -> CompactReport:
+    def compact(self, *, purge: bool = False, progress: "Progress | None" = None) -> "CompactReport":
         """Apply retention, compact topics, merge small batches and reclaim disk space now, like the background cleaner.
 
         Topics are compacted regardless of `min_cleanable_dirty_ratio`. Reads and writes continue in the meantime.

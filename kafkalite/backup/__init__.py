@@ -11,7 +11,8 @@
 Credentials come from the provider's usual environment variables, such as `AWS_ACCESS_KEY_ID`.
 """
 
-from kafkalite.backup.restoring import RestoreReport, restore
+from kafkalite.backup.restoring import restore
 from kafkalite.backup.uploader import Uploader
+from kafkalite.reports import RestoreReport
 
 __all__ = ["RestoreReport", "Uploader", "restore"]

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from itertools import islice
 from pathlib import Path
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal
 
 from kafkalite.backup import archive
 from kafkalite.backup.archive import CLOCK, CLOCK_TOLERANCE_MS, GENERATIONS, LOG, RESTORE_ERAS, RESTORES, Entry
@@ -23,6 +23,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import log
 from kafkalite.model import EPOCH, Progress
+from kafkalite.reports import RestoreReport
 from kafkalite.storage.copy import shipping
 from kafkalite.system import disk
 from kafkalite.system.clock import now_ms
@@ -33,22 +34,6 @@ UNCLAIMED_TOKENS: Final = 4096
 """A restore takes one of this many tokens at random if it cannot write to the bucket, or is the first to claim one."""
 NEVER: Final = 2**63
 MILLISECOND: Final = timedelta(milliseconds=1)
-
-
-class RestoreReport(NamedTuple):
-    """The result of a restore.
-
-    Attributes:
-        path: The path of the restored store.
-        generation: The number of the generation whose snapshot was used.
-        uploaded_at: When the last restored object was uploaded.
-        records: The number of records that the check has verified, including internal ones.
-    """
-
-    path: Path
-    generation: int
-    uploaded_at: datetime
-    records: int
 
 
 class _DamagedSnapshotError(CorruptRecordError):

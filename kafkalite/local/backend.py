@@ -36,7 +36,7 @@ from kafkalite.local.cleaning import delete_key, start_cleaner
 from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
-from kafkalite.model import Acl, BrokerInfo, CompactReport, GroupInfo, SettingInfo, TopicPartition
+from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
 from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.delay_timer import timer_of
@@ -47,6 +47,7 @@ from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:
     from kafkalite.local.transactions.transactional_id import TransactionalIdClaim
+    from kafkalite.reports import CompactReport
     from kafkalite.stats import PartitionStats, Stats
     from kafkalite.storage.stats import PartitionWatch
 
@@ -256,7 +257,7 @@ class LocalAdmin:
     def flush(self, timeout: float | None) -> None:
         self._engine.flush(timeout)
 
-    def compact(self, purge: bool) -> CompactReport:
+    def compact(self, purge: bool) -> "CompactReport":
         return cleaner_of(self._engine).compact(purge)
 
     def stats(self) -> "Stats":

@@ -4,7 +4,8 @@ import os
 
 from kafkalite.local.cleaning import LocalGroups
 from kafkalite.model import Progress
-from kafkalite.storage.repair.vacuum import VacuumReport, vacuum_store
+from kafkalite.reports import VacuumReport
+from kafkalite.storage.repair.vacuum import vacuum_store
 
 
 def vacuum(path: str | os.PathLike[str], *, progress: Progress | None = None) -> VacuumReport:

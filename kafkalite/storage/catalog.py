@@ -34,6 +34,7 @@ import lmdb
 import msgpack
 
 from kafkalite import config
+from kafkalite.common.addresses import CATALOG_LOG as CATALOG_LOG  # noqa: PLC0414  (re-exported)
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, UnknownTopicError
@@ -43,7 +44,6 @@ from kafkalite.formats.records.native import Columns
 from kafkalite.storage.index import index
 from kafkalite.system import clock, disk
 
-CATALOG_LOG: Final = 0
 FIRST_USER_LOG: Final = 16
 MAX_GROWN: Final = 32
 """A topic remembers its end offsets for this many of the most recent partition increases."""

@@ -29,6 +29,7 @@ LAYERS: Final = (
     "formats",
     "system",
     "common",
+    "reports",
     "backend network network.protocol",
     "catch_up",
     "storage network.client",
@@ -49,7 +50,19 @@ MUTUAL_TYPES: Final = ("api", "aio")
 
 APPLICATIONS: Final = "sql mirror tasks console contrib"
 """These packages use only `PUBLIC`."""
-PUBLIC: Final = (PACKAGE, "errors", "model", "config", "stats", "formats", "log", "extras", "interpreter", "noop")
+PUBLIC: Final = (
+    PACKAGE,
+    "errors",
+    "model",
+    "config",
+    "reports",
+    "stats",
+    "formats",
+    "log",
+    "extras",
+    "interpreter",
+    "noop",
+)
 PUBLIC_INIT: Final = ("aio", "workers", "tasks")
 """Of these packages, only the names in `__init__` are public."""
 
@@ -266,7 +279,6 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("api.consumer_group", "workers"): "`ConsumerGroup.run` starts a pool, and imports this when it does",
     ("api.share_group", "workers"): "as `api.consumer_group`",
     ("api.store", "storage"): "`check`, `backup` and `compact`, and `engine_of` for the server",
-    ("aio.store", "storage"): "the reports of those methods",
     ("api.transaction", "storage.journal.frame"): "counts a frame's overhead toward `max_commit_bytes`",
     ("tasks", "system.clock"): "due times follow the store's clock, which tests replace",
     ("tasks.app", "api.store"): "a test must not write to the real store",
@@ -281,8 +293,6 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("cli.commands.log", "storage"): "prints frames",
     ("cli.commands.info", "storage"): "describes the files",
     ("cli.commands.acl", "storage.access"): "warns before the first entry restricts the store",
-    ("cli.commands.check", "storage.repair"): "prints its report",
-    ("cli.commands.repair", "storage.repair"): "prints its report",
 }
 """Imports that break the rules: the module, what it imports, and why. Both names include everything inside them."""
 

@@ -73,10 +73,13 @@ SECTIONS = (
     ("Records", ("Record", "RecordBatch", "TopicPartition")),
     ("SQL", ("QueryResult",)),
     ("Serialization", ("JSON", "MSGPACK", "json", "optional", "Serde")),
-    ("Checking and repairing", ("check", "Report", "repair", "RepairReport")),
+    (
+        "Checking and repairing",
+        ("check", "CheckReport", "repair", "RepairReport", "DamagedRange", "LogRange", "TornCommit"),
+    ),
     (
         "Backing up and compacting",
-        ("BackupReport", "CompactReport", "vacuum", "VacuumReport"),
+        ("BackupReport", "RestoreReport", "CompactReport", "vacuum", "VacuumReport"),
     ),
     ("Serving Kafka clients", ("serve", "Server")),
 )
@@ -749,8 +752,8 @@ def api_page() -> str:
         f"""# Python API
 
 {GENERATED}
-The public API consists of the names in the `kafkalite` package and their [asyncio counterparts](asyncio.md). A report,
-which an operation returns, is imported from the module in its heading. Everything else in internal modules, such as
+The public API consists of the names in the `kafkalite` package and their [asyncio counterparts](asyncio.md). Reports
+are imported from `kafkalite.reports`, and statistics from `kafkalite.stats`. Everything in internal modules, such as
 `kafkalite.storage`, can change without notice. [Errors](errors.md) and [settings](settings.md) have their own pages,
 as do [tasks](tasks.md), [`QueryRunner`](query-runner.md),
 [`Registry`](registry.md) and [`Mirror`](mirror.md), which are public too.

@@ -13,7 +13,7 @@ from kafkalite.cli.options import json_option, store_argument
 from kafkalite.cli.output import print_fields, print_heading, print_json, print_line, print_message, print_table, size
 from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.model import INTERNAL_TOPICS
-from kafkalite.storage.repair.check import Report
+from kafkalite.reports import CheckReport
 
 LOST_COLUMNS = ("topic", "partition", "log", "first offset", "last offset")
 NUMBERS = LOST_COLUMNS[1:]
@@ -38,7 +38,7 @@ def check(store: str, *, as_json: bool) -> None:
         fail()
 
 
-def report_as_json(store: str, report: Report) -> dict[str, Any]:
+def report_as_json(store: str, report: CheckReport) -> dict[str, Any]:
     """Convert a report to a JSON object."""
     return {
         "store": str(Path(store).absolute()),
@@ -82,7 +82,7 @@ def print_section(heading: str, lines: Sequence[object]) -> None:
             print_line(str(line))
 
 
-def _print(store: str, report: Report) -> None:
+def _print(store: str, report: CheckReport) -> None:
     print_fields(
         {
             "store": store,

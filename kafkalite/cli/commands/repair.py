@@ -9,7 +9,7 @@ from kafkalite.cli.commands.check import lost_as_json, print_lost, print_section
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.cli.output import print_fields, print_heading, print_json, print_message, print_table, size
 from kafkalite.cli.progress_bar import progress_callback
-from kafkalite.storage.repair.repair import RepairReport
+from kafkalite.reports import RepairReport
 
 OUTCOMES = {
     "healthy": "no damage: nothing was changed",

@@ -55,8 +55,9 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.codec.internal_records import OffsetCommit, decode
 from kafkalite.log import ERROR, WARNING, Outage, rarely
-from kafkalite.model import CompactReport, Progress
+from kafkalite.model import Progress
 from kafkalite.noop import do_nothing
+from kafkalite.reports import CompactReport
 from kafkalite.storage import delayed, free_space, internal_logs
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG

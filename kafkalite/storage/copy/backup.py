@@ -30,7 +30,7 @@ import os
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 import lmdb
 
@@ -45,6 +45,7 @@ from kafkalite.errors import (
 )
 from kafkalite.model import Progress
 from kafkalite.noop import do_nothing
+from kafkalite.reports import BackupReport
 from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy, restarting
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
@@ -62,20 +63,6 @@ CHUNK_BYTES: Final = 16 << 20
 """Maximum bytes copied between two calls of the progress callback."""
 LOCK_NAME: Final = "backup-lock"
 STORE_NAME: Final = "store"
-
-
-class BackupReport(NamedTuple):
-    """The result of a backup.
-
-    Attributes:
-        path: The path of the backup.
-        segments: The number of journal segments copied.
-        bytes: The number of journal bytes in use.
-    """
-
-    path: Path
-    segments: int
-    bytes: int
 
 
 def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | None = None) -> BackupReport:

@@ -43,6 +43,8 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
+from kafkalite.common.addresses import BYTE_MASK as BYTE_MASK  # noqa: PLC0414  (re-exported)
+from kafkalite.common.addresses import NUMBER_SHIFT as NUMBER_SHIFT  # noqa: PLC0414  (re-exported)
 from kafkalite.config import KIB
 from kafkalite.errors import (
     ClosedError,
@@ -68,8 +70,6 @@ LINK_AT: Final = 72
 HEADER_SIZE: Final = 96
 UNIT: Final = 4096
 FIRST_SIZE: Final = 512 * KIB
-NUMBER_SHIFT: Final = 32
-BYTE_MASK: Final = 0xFFFF_FFFF
 FILE_NAME: Final = re.compile(r"\d{20}\.segment")
 assert _LAYOUT.size + _CHECKSUM.size == LINK_AT
 

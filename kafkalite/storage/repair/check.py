@@ -16,7 +16,6 @@ import sys
 import tempfile
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby, islice
 from pathlib import Path
@@ -29,6 +28,7 @@ from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedErro
 from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
 from kafkalite.interpreter import helper_command
 from kafkalite.model import Progress
+from kafkalite.reports import CheckReport, LogRange
 from kafkalite.storage import recovery
 from kafkalite.storage.cleaner import timestamps
 from kafkalite.storage.copy.backup import copy_index
@@ -46,7 +46,7 @@ from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.storage.opening import is_trusted
 from kafkalite.storage.recovery import Derivation, JournalScan, SegmentPath
 from kafkalite.storage.repair import damaged_files, salvage
-from kafkalite.storage.repair.salvage import Lost, Owners, Salvage
+from kafkalite.storage.repair.salvage import Owners, Salvage
 from kafkalite.system import disk
 
 MAX_PROBLEMS: Final = 100
@@ -67,68 +67,22 @@ TABLE_NAMES: Final = {
 Row = tuple[bytes, bytes]
 
 
-@dataclass(slots=True)
-class Report:
-    """The result of a check. `ok` is true if no problems were found.
-
-    Attributes:
-        problems: One description per problem found.
-        segments: The number of journal segments read.
-        frames: The number of record batches read.
-        records: The number of records in those batches.
-        bytes: The size of those batches in bytes.
-        rows: The number of index rows.
-        topics: The number of topics.
-        logs: The number of partitions with records, including internal ones.
-        lost: Offset ranges that an earlier repair discarded. They do not count as problems.
-        notes: Data that belongs to no topic: prepared segments, deleted topics, unrelated files.
-        cannot_open: The reason why the store cannot be opened, or "" if it can.
-    """
-
-    segments: int = 0
-    frames: int = 0
-    records: int = 0
-    bytes: int = 0
-    rows: int = 0
-    topics: int = 0
-    logs: int = 0
-    problems: list[str] = field(default_factory=list)
-    lost: list[Lost] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
-    cannot_open: str = ""
-
-    @property
-    def ok(self) -> bool:
-        """Whether the check found no problems."""
-        return not self.problems
-
-    def __str__(self) -> str:
-        summary = (
-            f"{self.segments} segments, {self.frames} batches, {self.records} records, {self.bytes} bytes, "
-            f"{self.rows} index rows, {self.topics} topics, {self.logs} logs"
-        )
-        lost = [f"lost, and discarded by a repair: {one}" for one in self.lost]
-        if self.ok:
-            return "\n".join([f"ok: {summary}", *lost])
-        return "\n".join([f"{len(self.problems)} problems in {summary}:", *self.problems, *lost])
-
-
-def check_open_store(engine: Engine, progress: Progress | None = None) -> Report:
+def check_open_store(engine: Engine, progress: Progress | None = None) -> CheckReport:
     """`check` for a store that this process has open."""
     engine.check_open()
     return check(engine.index, engine.journal, engine.current_location(), progress)
 
 
-def check(environment: Index, journal: Journal, place: Place, progress: Progress | None = None) -> Report:
+def check(environment: Index, journal: Journal, place: Place, progress: Progress | None = None) -> CheckReport:
     """Check an open store and the files around its journal, while other processes append and clean."""
     report = restarting(partial(_check_snapshot, environment, journal, place, progress))
     _check_files(place, journal, report)
     return report
 
 
-def _check_snapshot(environment: Index, journal: Journal, place: Place, progress: Progress | None) -> Report:
+def _check_snapshot(environment: Index, journal: Journal, place: Place, progress: Progress | None) -> CheckReport:
     """Check the store as of now. If the journal is damaged, locate the damage. Raises `EvictedError`."""
-    report, positions, retained = Report(), environment.positions(), None
+    report, positions, retained = CheckReport(), environment.positions(), None
     with contextlib.ExitStack() as stack:
         path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-check-")), "index")
         try:
@@ -156,12 +110,12 @@ def _temporary_index() -> Iterator[Index]:
         yield derived
 
 
-def check_journal(place: Place, found: Superblock, progress: Progress | None = None) -> Report:
+def check_journal(place: Place, found: Superblock, progress: Progress | None = None) -> CheckReport:
     """Check the journal of a closed store without its index, as a rebuild would read it.
 
     Raises the errors of a rebuild: `CorruptRecordError`, `StoreVersionError`.
     """
-    report = Report()
+    report = CheckReport()
     with place.journal(found.store_id) as journal:
         sealed_at = recovery.sealed_end(found)
         path = recovery.find_path(journal, found.era_segment, sealed_at)
@@ -221,7 +175,7 @@ class _UnreadableBatch(NamedTuple):
 class _Reading:
     """The journal, read and derived into an empty index, with its problems by topic."""
 
-    def __init__(self, journal: Journal, derived: Index, report: Report, progress: Progress | None) -> None:
+    def __init__(self, journal: Journal, derived: Index, report: CheckReport, progress: Progress | None) -> None:
         self._journal = journal
         self._derived = derived
         self.derivation = Derivation(derived)
@@ -276,16 +230,16 @@ class _Reading:
         report.logs = len(self.derivation.ends)
         for log_id, envelope, position, why in self._unreadable:
             where = f"segment {segment.number_of(position)}, byte {segment.byte_of(position)}"
-            offsets = owners.named(Lost(log_id, envelope.base_offset, envelope.last_offset))
+            offsets = owners.named(LogRange(log_id, envelope.base_offset, envelope.last_offset))
             report.problems.append(f"{offsets}, {where}: {why}")
         for log_id, first, last in self._empty:
             is_removed = removed.is_deleted(log_id) or last < removed.starts.get(log_id, 0)
             if not is_removed and not any(start <= first and last < end for start, end in known_lost.get(log_id, [])):
                 report.problems.append(
-                    f"{owners.named(Lost(log_id, first, last))} have no records, and are not recorded as lost"
+                    f"{owners.named(LogRange(log_id, first, last))} have no records, and are not recorded as lost"
                 )
         report.lost += [
-            owners.named(Lost(log_id, start, end - 1))
+            owners.named(LogRange(log_id, start, end - 1))
             for log_id, ranges in sorted(known_lost.items())
             for start, end in ranges
         ]
@@ -312,7 +266,7 @@ class _Comparison:
     """Compares an index that does not change with the one derived from the journal."""
 
     def __init__(
-        self, environment: Index, journal: Journal, derived: Index, report: Report, progress: Progress | None
+        self, environment: Index, journal: Journal, derived: Index, report: CheckReport, progress: Progress | None
     ) -> None:
         self._environment = environment
         self._journal = journal
@@ -391,7 +345,7 @@ def _effective(rows: Iterator[Row], removed: StaleRows) -> Iterator[Row]:
             yield key, effect
 
 
-def _locate(place: Place, end: JournalEnd, report: Report) -> None:
+def _locate(place: Place, end: JournalEnd, report: CheckReport) -> None:
     """Report what can still be read of a damaged journal, and what cannot, by topic and offset."""
     found = Salvage(place, end).survey()
     report.segments, report.frames, report.records = len(found.path), found.batches, found.records
@@ -405,7 +359,7 @@ def _locate(place: Place, end: JournalEnd, report: Report) -> None:
     del report.problems[MAX_PROBLEMS:]
 
 
-def _differences(name: str, actual: Iterator[Row], expected: Iterator[Row], report: Report) -> Iterator[str]:
+def _differences(name: str, actual: Iterator[Row], expected: Iterator[Row], report: CheckReport) -> Iterator[str]:
     """Compare two sorted sequences of rows."""
     have, want = next(actual, None), next(expected, None)
     while have or want:
@@ -435,7 +389,7 @@ def slot_problems(place: Place) -> list[str]:
     ]
 
 
-def _check_files(place: Place, journal: Journal, report: Report) -> None:
+def _check_files(place: Place, journal: Journal, report: CheckReport) -> None:
     """Check the superblock's slots, prepared segments, and files that do not belong to the store."""
     report.problems += slot_problems(place)
     try:

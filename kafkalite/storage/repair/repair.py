@@ -21,10 +21,8 @@ is used twice.
 import contextlib
 import os
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
 from itertools import count
-from pathlib import Path
-from typing import Final, Literal
+from typing import Final
 
 from kafkalite.errors import (
     CorruptRecordError,
@@ -37,8 +35,8 @@ from kafkalite.errors import (
 )
 from kafkalite.model import Progress
 from kafkalite.noop import always
+from kafkalite.reports import CheckReport, RepairReport
 from kafkalite.storage import space
-from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.index import index
 from kafkalite.storage.journal import frame, replacement, segment, superblock
@@ -47,97 +45,15 @@ from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.segment import Header
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.storage.opening import NO_BOOT_ID
-from kafkalite.storage.repair.check import Report, check, check_journal, matches_index, slot_problems
+from kafkalite.storage.repair.check import check, check_journal, matches_index, slot_problems
 from kafkalite.storage.repair.damaged_files import damaged_slots, read_superblock
 from kafkalite.storage.repair.lost_outcomes import SalvagedBatch
-from kafkalite.storage.repair.salvage import NEW_EPOCH, Damage, Lost, Salvage, Torn, salvage_whole
+from kafkalite.storage.repair.salvage import NEW_EPOCH, Salvage, salvage_whole
 from kafkalite.system import disk, permissions
 from kafkalite.system.locks import Locks
 
 LOCK_TIMEOUT: Final = 2.0
 MAX_ERA: Final = 2**31 - 1
-Outcome = Literal["healthy", "index", "journal"]
-
-
-@dataclass(slots=True)
-class RepairReport:
-    """What a repair found and did, or would do with `dry_run`.
-
-    Attributes:
-        path: The path of the store.
-        outcome: "healthy" if nothing was wrong or changed; "index" if the index was rebuilt from an undamaged journal;
-            "journal" if the store was rebuilt without the damaged records.
-        dry_run: Whether the repair only reported what it would do.
-        problems: One description per problem found.
-        kept: The path of the damaged original, or `None` if it was not replaced.
-        segments: The number of segments read.
-        batches: The number of record batches that the store has now.
-        records: The number of records in those batches.
-        bytes: The size of those batches in bytes.
-        damages: The damaged byte ranges of the journal.
-        lost: The offset ranges whose records were lost.
-        torn: The commits of which only a part was kept.
-        recovered: The topics created for logs whose original topic is unknown.
-        is_exact: False if the damage left no trace of what it destroyed, so that the last records of any log may be
-            lost in addition to `lost`.
-    """
-
-    path: Path
-    dry_run: bool = False
-    outcome: Outcome = "healthy"
-    kept: Path | None = None
-    segments: int = 0
-    batches: int = 0
-    records: int = 0
-    bytes: int = 0
-    problems: list[str] = field(default_factory=list)
-    damages: list[Damage] = field(default_factory=list)
-    lost: list[Lost] = field(default_factory=list)
-    torn: list[Torn] = field(default_factory=list)
-    recovered: list[str] = field(default_factory=list)
-    is_exact: bool = True
-
-    @property
-    def ok(self) -> bool:
-        """Whether nothing was wrong."""
-        return self.outcome == "healthy"
-
-    @property
-    def damaged_bytes(self) -> int:
-        """Damaged bytes of the journal, without missing segments."""
-        return sum(one.size for one in self.damages)
-
-    def warnings(self) -> list[str]:
-        """List what to verify in the repaired store.
-
-        Returns:
-            One message per warning.
-        """
-        lines = [f"the topic of log {name.split('-')[2]} is not known: it is {name!r} now" for name in self.recovered]
-        if any(one.log_id == CATALOG_LOG for one in self.lost) or (self.recovered and not self.is_exact):
-            lines.append("topics, users, ACLs and settings may be older than they were, and deleted topics may be back")
-        if not self.is_exact:
-            lines.append("the extent of the damage is unknown: the last records of a partition may be lost undetected")
-            lines.append("if delete_key was used, deleted keys may be back")
-        return lines
-
-    def __str__(self) -> str:
-        has = f"{self.segments} segments, {self.batches} batches, {self.records} records, {self.bytes} bytes"
-        if self.ok:
-            return f"{self.path} is healthy: {has}; nothing was changed"
-        would = "would be " if self.dry_run else ""
-        if self.outcome == "index":
-            first = f"{self.path}: the journal is intact ({has}); the index {would or 'was '}rebuilt"
-        else:
-            first = f"{self.path}: {would}rebuilt around the damage with {has}"
-        lines = [first, *self.problems]
-        lines += [f"damaged: {one}" for one in self.damages]
-        lines += [f"lost: {one}" for one in self.lost]
-        lines += [f"torn: {one}" for one in self.torn]
-        lines += self.warnings()
-        if self.kept is not None:
-            lines.append(f"the damaged original is {self.kept}")
-        return "\n".join(lines)
 
 
 def repair(path: str | os.PathLike[str], *, dry_run: bool = False, progress: Progress | None = None) -> RepairReport:
@@ -234,7 +150,7 @@ def _examine(place: Place, progress: Progress | None) -> RepairReport:
     except StoreVersionError:
         raise
     except KafkaliteError as error:
-        checked = Report(problems=[str(error)])
+        checked = CheckReport(problems=[str(error)])
     report.segments, report.batches, report.records = checked.segments, checked.frames, checked.records
     report.bytes = checked.bytes
     if found is None or checked.problems:
@@ -423,7 +339,7 @@ class _Builder:
 # Checking by path
 
 
-def check_store(path: str | os.PathLike[str], *, progress: Progress | None = None) -> Report:
+def check_store(path: str | os.PathLike[str], *, progress: Progress | None = None) -> CheckReport:
     """Check the store at a path, even if it is in use or cannot be opened; see `Store.check`.
 
     A store that cannot be opened is read without its index. The report's `cannot_open` then has the reason, and
@@ -455,9 +371,9 @@ def check_store(path: str | os.PathLike[str], *, progress: Progress | None = Non
         return check(engine.index, engine.journal, place, progress)
 
 
-def _check_closed(place: Place, error: Exception, progress: Progress | None) -> Report:
+def _check_closed(place: Place, error: Exception, progress: Progress | None) -> CheckReport:
     found = _dry_run(place, RepairReport(place.path, dry_run=True, outcome="journal"), progress)
-    report = Report(found.segments, found.batches, found.records, found.bytes)
+    report = CheckReport(found.segments, found.batches, found.records, found.bytes)
     report.cannot_open = str(error)
     report.problems = [str(error), *found.problems, *(f"damaged: {one}" for one in found.damages)]
     report.problems += [f"repair would discard {one}" for one in found.lost]

@@ -33,7 +33,7 @@ import contextlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Container, Iterable, Iterator, Sequence
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgpack
 
@@ -56,6 +56,7 @@ from kafkalite.formats.records.envelope import (
 )
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.model import Progress
+from kafkalite.reports import DamagedRange, LogRange, TornCommit
 from kafkalite.storage import catalog, validation
 from kafkalite.storage.access.acls import RESTRICTED
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, Fact
@@ -87,54 +88,6 @@ MAX_OFFSETS: Final = 2**31 - 1
 MAX_FILLED: Final = 2**48
 """The offsets that all fillers together may span. No real store has assigned as many."""
 FACTS_PER_BATCH: Final = 10_000
-
-
-class Damage(NamedTuple):
-    """Damaged bytes of the journal; size 0 if the number is not known."""
-
-    segment: int
-    byte: int
-    size: int
-    what: str
-
-    def __str__(self) -> str:
-        return f"segment {self.segment}, byte {self.byte}, {self.size} bytes: {self.what}"
-
-
-class Lost(NamedTuple):
-    """Offsets of a log whose records are lost, `last` included. `topic` is None if log 0 does not name the log."""
-
-    log_id: int
-    first: int
-    last: int
-    topic: str | None = None
-    partition: int | None = None
-
-    @property
-    def where(self) -> str:
-        return name_of(self.log_id) if self.topic is None else f"topic {self.topic!r}, partition {self.partition}"
-
-    def __str__(self) -> str:
-        return f"{self.where}: offsets {self.first} to {self.last}"
-
-
-class Torn(NamedTuple):
-    """A partially lost commit, with the offsets that were kept. With `is_certain=False` it may be complete."""
-
-    position: int
-    kept: tuple[Lost, ...]
-    is_certain: bool
-
-    def __str__(self) -> str:
-        kept = "; ".join(f"{one.where}, {one.first} to {one.last}" for one in self.kept)
-        end = segment.number_of(self.position), segment.byte_of(self.position)
-        torn = "is torn" if self.is_certain else "may be torn"
-        return f"the commit that ends in segment {end[0]}, byte {end[1]} {torn}: kept {kept}"
-
-
-def name_of(log_id: int) -> str:
-    """Return a name for a log without a topic."""
-    return "the catalog (log 0)" if log_id == CATALOG_LOG else f"log {log_id}"
 
 
 def batch_problem(found: Frame) -> str:
@@ -184,7 +137,7 @@ class Owners:
         """Return the first log id after all of them."""
         return max((first + count for first, (count, *_) in self._ranges.items()), default=FIRST_USER_LOG)
 
-    def named(self, offsets: "Lost") -> "Lost":
+    def named(self, offsets: "LogRange") -> "LogRange":
         """Return the same offsets, with topic and partition."""
         topic, partition = self.of(offsets.log_id)
         return offsets._replace(topic=topic, partition=partition)
@@ -209,9 +162,11 @@ class Salvage:
             for piece, _ in self.path
         ):
             self.problems.append(f"segment {found.era_segment}, with which the journal's era began, is missing")
-        self.damages: list[Damage] = [Damage(number, 0, 0, "the segment is missing") for number in self.missing]
-        self.lost: list[Lost] = []
-        self.torn: list[Torn] = []
+        self.damages: list[DamagedRange] = [
+            DamagedRange(number, 0, 0, "the segment is missing") for number in self.missing
+        ]
+        self.lost: list[LogRange] = []
+        self.torn: list[TornCommit] = []
         self.batches = self.records = self.bytes = 0
         is_end_known = sealed_at is not None or (found is not None and not self._slots)
         first = self.path[0].piece if self.path else None
@@ -235,7 +190,7 @@ class Salvage:
         self.has_transactions = False
         """Whether there are transactions of Kafka clients."""
         self.outcomes: Outcomes = {}
-        self._decided: dict[bool, list[Lost]] = {True: [], False: []}
+        self._decided: dict[bool, list[LogRange]] = {True: [], False: []}
         self.settings = config.defaults("store")
         """The store's last settings."""
         self._copies = self._find_copies()
@@ -294,7 +249,7 @@ class Salvage:
             some.sort(key=itemgetter(0, 1))
         return copies
 
-    def _events(self, stretch: PathSegment) -> Iterator[Frame | Damage]:
+    def _events(self, stretch: PathSegment) -> Iterator[Frame | DamagedRange]:
         """Yield the frames of a segment that count, and the damage between them."""
         piece, bound = stretch
         limit = self._limit if stretch is self.path[-1] else NO_LIMIT
@@ -327,7 +282,7 @@ class Salvage:
         elif not bound and not ended:
             yield from self._cut(stretch, data, at)
 
-    def _cut(self, stretch: PathSegment, data: memoryview | bytes, end: int) -> Iterator[Damage]:
+    def _cut(self, stretch: PathSegment, data: memoryview | bytes, end: int) -> Iterator[DamagedRange]:
         """Report what follows the last frame if no end is known: a torn commit, or damage that left no trace."""
         is_open_end = stretch is self.path[-1] and self._limit < NO_LIMIT
         self.has_unknown_losses |= not is_open_end
@@ -335,15 +290,15 @@ class Salvage:
         if rest:
             self.has_unknown_losses = True
             what = "a torn tail, or damage to the last write: truncated"
-            damage = Damage(segment.number_of(end), segment.byte_of(end), rest, what)
+            damage = DamagedRange(segment.number_of(end), segment.byte_of(end), rest, what)
             self.damages.append(damage)
             if not is_open_end:
                 yield damage
 
-    def _damage(self, data: memoryview | bytes, start: int, end: int) -> Damage:
+    def _damage(self, data: memoryview | bytes, start: int, end: int) -> DamagedRange:
         number, byte = segment.number_of(start), segment.byte_of(start)
         what = "no valid frame" if len(data) >= segment.byte_of(end) else f"the segment ends at byte {len(data)}"
-        damage = Damage(number, byte, end - start, what)
+        damage = DamagedRange(number, byte, end - start, what)
         self.damages.append(damage)
         return damage
 
@@ -355,7 +310,7 @@ class Salvage:
         for stretch in self.path:
             if stretch.piece.header is None:
                 self.damages.append(
-                    Damage(stretch.piece.number, 0, segment.HEADER_SIZE, "the segment's header is damaged")
+                    DamagedRange(stretch.piece.number, 0, segment.HEADER_SIZE, "the segment's header is damaged")
                 )
             yield from self._commits_of(stretch)
             self._report_progress(stretch.piece.size)
@@ -375,7 +330,7 @@ class Salvage:
         position, torn, certain = segment.position_of(stretch.piece.number, segment.HEADER_SIZE), False, False
         data = data_of(stretch.piece)
         for event in self._events(stretch):
-            if isinstance(event, Damage):
+            if isinstance(event, DamagedRange):
                 has_commit, ends_commit = self._read_damaged_headers(data, event)
                 if group and has_commit is not False:  # what follows seems to belong to another commit
                     yield self._finish_commit(group, position, torn=True, certain=True)
@@ -406,8 +361,10 @@ class Salvage:
         self._pending_facts.clear()
         kept = [one for one in group if one.batch.count]
         if torn and kept:
-            ranges = [Lost(one.log_id, one.base_offset, one.base_offset + one.batch.last_offset_delta) for one in kept]
-            self.torn.append(Torn(position, tuple(ranges), certain))
+            ranges = [
+                LogRange(one.log_id, one.base_offset, one.base_offset + one.batch.last_offset_delta) for one in kept
+            ]
+            self.torn.append(TornCommit(position, tuple(ranges), certain))
         return group
 
     def _drop_uncommitted(self, group: list[SalvagedBatch]) -> None:
@@ -426,7 +383,7 @@ class Salvage:
             why = f"the batch begins more than {MAX_FILLED} offsets after the start of its log"
         if why:
             self.damages.append(
-                Damage(segment.number_of(found.position), segment.byte_of(found.position), found.length, why)
+                DamagedRange(segment.number_of(found.position), segment.byte_of(found.position), found.length, why)
             )
             with contextlib.suppress(CorruptRecordError):
                 self._trust_header(found.log_id, parse(found.batch))
@@ -474,7 +431,7 @@ class Salvage:
         was_committed = self.outcomes.get((log_id, envelope.base_offset))
         if was_committed is None:
             return sealed(envelope, data)
-        self._decided[was_committed].append(Lost(log_id, envelope.base_offset, envelope.last_offset))
+        self._decided[was_committed].append(LogRange(log_id, envelope.base_offset, envelope.last_offset))
         return _plain(envelope, data) if was_committed else _emptied(envelope)
 
     def _is_superseded(self, log_id: int, envelope: Envelope) -> bool:
@@ -488,7 +445,7 @@ class Salvage:
         self._filled_count += end - first
         if self._filled_count > MAX_FILLED:
             raise CorruptRecordError(f"the logs of {self.place.path} skip over {MAX_FILLED} offsets: restore a backup")
-        self.lost.append(Lost(log_id, first, end - 1))
+        self.lost.append(LogRange(log_id, first, end - 1))
         self.ends[log_id] = end
         fillers = []
         while first < end:
@@ -500,7 +457,7 @@ class Salvage:
 
     # Headers within the damage
 
-    def _read_damaged_headers(self, data: memoryview | bytes, damage: Damage) -> tuple[bool | None, bool | None]:
+    def _read_damaged_headers(self, data: memoryview | bytes, damage: DamagedRange) -> tuple[bool | None, bool | None]:
         """Read the headers within a damaged range. Return whether a commit ended within it, and whether one ended at
         its end; None where that is not known.
         """
@@ -546,7 +503,7 @@ class Salvage:
         Without `end`, the last one is None: the log may have been longer.
         """
         lost = self.lost[bisect_left(self.lost, (log_id, offset)) : bisect_left(self.lost, (log_id, end or NO_LIMIT))]
-        for gap in lost if end else [*lost, Lost(log_id, self.ends[log_id], NO_LIMIT)]:
+        for gap in lost if end else [*lost, LogRange(log_id, self.ends[log_id], NO_LIMIT)]:
             at = gap.first
             while at <= gap.last:
                 remnant, *others = self._remnants.get((log_id, at), {None})
@@ -600,7 +557,7 @@ class Salvage:
             closing.append(SalvagedBatch(CATALOG_LOG, end + start, NEW_EPOCH, some))
         return [closing] if closing else []
 
-    def _is_before_start(self, missing: Lost) -> bool:
+    def _is_before_start(self, missing: LogRange) -> bool:
         """Return whether missing offsets are not a loss, because they are before their log's start."""
         return missing.last < self._start_of(missing.log_id)
 
@@ -720,9 +677,9 @@ def _emptied(header: Envelope) -> SealedBatch:
     )
 
 
-def _merged(ranges: Iterable[Lost]) -> list[Lost]:
+def _merged(ranges: Iterable[LogRange]) -> list[LogRange]:
     """Return the same offsets, with adjacent ranges merged."""
-    merged: list[Lost] = []
+    merged: list[LogRange] = []
     for one in sorted(ranges):
         if merged and merged[-1].log_id == one.log_id and merged[-1].last + 1 == one.first:
             merged[-1] = merged[-1]._replace(last=one.last)

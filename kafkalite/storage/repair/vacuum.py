@@ -10,10 +10,10 @@ import contextlib
 import os
 from collections import deque
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.model import Progress
+from kafkalite.reports import VacuumReport
 from kafkalite.storage import opening, recovery
 from kafkalite.storage.cleaner.cleaner import Groups
 from kafkalite.storage.cleaner.purge import DAMAGED_ORIGINAL
@@ -28,20 +28,6 @@ from kafkalite.storage.repair import repair
 from kafkalite.storage.repair.lost_outcomes import SalvagedBatch
 from kafkalite.storage.repair.salvage import Salvage
 from kafkalite.system import disk
-
-
-class VacuumReport(NamedTuple):
-    """The result of a vacuum.
-
-    Attributes:
-        bytes_before: The length of the store's file before the vacuum, in bytes. For a directory, that of all segments.
-        bytes_after: Its length afterward, in bytes.
-        problems: A message for each damaged original beside the store, which may still have removed records.
-    """
-
-    bytes_before: int
-    bytes_after: int
-    problems: tuple[str, ...] = ()
 
 
 def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progress | None) -> VacuumReport:

@@ -8,7 +8,7 @@ from typing import Any, assert_type
 
 import kafkalite
 from kafkalite import Delivery, Record, RecordBatch, RecordMetadata, ShareRecord, TopicPartition, aio
-from kafkalite.storage.repair.check import Report
+from kafkalite.reports import CheckReport
 
 
 @dataclass
@@ -73,7 +73,7 @@ async def main() -> None:
             await tx.abort()
         with store.transaction():  # type: ignore[attr-defined]  # error
             pass
-        assert_type(await store.check(), Report)
+        assert_type(await store.check(), CheckReport)
         assert_type((await store.backup("copy.klite")).path.name, str)
 
 

@@ -7,8 +7,8 @@ import pytest
 import kafkalite
 from kafkalite import DeadLetter
 from kafkalite.api import dead_letters as module
-from kafkalite.api.dead_letters import ResendReport
 from kafkalite.errors import ConfigError, GroupNotEmptyError, UnknownTopicError
+from kafkalite.reports import ResendReport
 
 pytestmark = pytest.mark.store("memory")
 

@@ -13,11 +13,12 @@ from kafkalite.common.acls import sorted_acls
 from kafkalite.common.credentials import ITERATIONS
 from kafkalite.common.offsets import group_not_found
 from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
-from kafkalite.model import Acl, BrokerInfo, CompactReport, GroupInfo, GroupMember, GroupPartition
+from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMember, GroupPartition
 from kafkalite.network.client.failure import failure, unsupported
 from kafkalite.network.client.kafka.cluster import KafkaCluster, config_changes
 from kafkalite.network.client.kafka.reader import PartitionKey
 from kafkalite.network.client.kafka.topics import known_settings
+from kafkalite.reports import CompactReport
 from kafkalite.stats import PartitionStats, Stats
 from kafkalite.system.network import host_and_port
 

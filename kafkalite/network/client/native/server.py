@@ -13,7 +13,7 @@ from kafkalite.common.scheduled import Row, check_row
 from kafkalite.common.shapes import require
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import StorePermissionError
-from kafkalite.model import CompactReport, GroupInfo
+from kafkalite.model import GroupInfo
 from kafkalite.network.client.connection import DEFAULT_TIMEOUT, ClusterConnection
 from kafkalite.network.client.kafka.admin import KafkaAdmin
 from kafkalite.network.client.kafka.topics import RemoteTopicStates
@@ -25,6 +25,7 @@ from kafkalite.network.protocol.apis.consumer_group_heartbeat import (
     CONSUMER_GROUP_HEARTBEAT,
     ConsumerGroupHeartbeatRequest,
 )
+from kafkalite.reports import CompactReport
 from kafkalite.stats import PartitionStats
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline

@@ -6,7 +6,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.formats.records.envelope import parse
-from kafkalite.storage.repair.repair import RepairReport
+from kafkalite.reports import RepairReport
 from tests.kit import small_store
 from tests.unit.storage.kit import LOG, batch, frames_of, values
 

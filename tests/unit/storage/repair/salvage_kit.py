@@ -11,11 +11,10 @@ import kafkalite
 from kafkalite.errors import NotAStoreError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records.envelope import parse
+from kafkalite.reports import LogRange, RepairReport
 from kafkalite.storage import recovery
 from kafkalite.storage.journal import frame, segment, superblock
 from kafkalite.storage.journal.frame import Frame
-from kafkalite.storage.repair.repair import RepairReport
-from kafkalite.storage.repair.salvage import Lost
 from tests.kit import independent_reader, small_store
 from tests.kit.ledger import LEDGER
 from tests.unit.storage.kit import LOG, copy, frames_of, journal_of, state_of, where
@@ -83,7 +82,7 @@ def twin(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     return twin_of(path)
 
 
-def offsets_of(lost: list[Lost], log_id: int) -> set[int]:
+def offsets_of(lost: list[LogRange], log_id: int) -> set[int]:
     return {offset for one in lost if one.log_id == log_id for offset in range(one.first, one.last + 1)}
 
 

@@ -21,13 +21,13 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import seal
+from kafkalite.reports import DamagedRange, LogRange
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner.segment_space import _append_state
 from kafkalite.storage.index import index
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.repair import repair as repair_module
-from kafkalite.storage.repair.salvage import Damage, Lost
 from kafkalite.system import disk
 from tests.kit import small_store
 from tests.unit.storage.kit import (
@@ -126,8 +126,8 @@ def test_flipped_bit_loses_only_its_batch(path: Path) -> None:
     flip(path, at + BODY)
     report = reported(path)
     assert report.outcome == "journal"
-    assert report.lost == [Lost(LOG + 1, 1, 1, "t", 1)]
-    assert report.damages == [Damage(1, segment.byte_of(at), size, "no valid frame")]
+    assert report.lost == [LogRange(LOG + 1, 1, 1, "t", 1)]
+    assert report.damages == [DamagedRange(1, segment.byte_of(at), size, "no valid frame")]
     assert (report.damaged_bytes, report.torn, report.recovered, report.is_exact) == (size, [], [], True)
     assert "lost: topic 't', partition 1: offsets 1 to 1" in str(report)
     with kafkalite.connect(path, create=False) as store:
@@ -136,7 +136,7 @@ def test_flipped_bit_loses_only_its_batch(path: Path) -> None:
         assert [one.offset for one in store.topic("t").read(1, start=1)] == [2, 3, 4]
         assert store.settings["durability"] == "interval"
         checked = store.check()
-        assert checked.lost == [Lost(LOG + 1, 1, 1, "t", 1)]
+        assert checked.lost == [LogRange(LOG + 1, 1, 1, "t", 1)]
         assert "lost, and discarded by a repair: topic 't', partition 1: offsets 1 to 1" in str(checked)
         assert store.topic("t").append(b"new", partition=1).offset == 5
     assert report.kept == path.with_name(f"{path.name}.damaged-1")
@@ -153,7 +153,7 @@ def test_damage_in_a_partition_that_was_added_is_named_and_the_topic_keeps_all_o
         assert topic._state.log_id(3) == LOG + 4
     flip(path, batch_at(path, LOG + 4, 1) + BODY)
     report = reported(path)
-    assert report.lost == [Lost(LOG + 4, 1, 1, "t", 3)]
+    assert report.lost == [LogRange(LOG + 4, 1, 1, "t", 3)]
     assert "lost: topic 't', partition 3: offsets 1 to 1" in str(report)
     with kafkalite.connect(path, create=False) as store:
         topic = store.topic("t")
@@ -182,22 +182,22 @@ def test_the_original_is_kept_with_its_index_and_can_still_be_read(path: Path) -
 def test_rest_of_a_torn_commit_is_kept_and_reported(path: Path) -> None:
     flip(path, batch_at(shop(path), LOG, 3) + BODY)
     report = reported(path)
-    assert report.lost == [Lost(LOG, 3, 3, "t", 0)]
+    assert report.lost == [LogRange(LOG, 3, 3, "t", 0)]
     (torn,) = report.torn
-    assert (torn.kept, torn.is_certain) == ((Lost(LOG + 1, 3, 3, "t", 1),), True)
+    assert (torn.kept, torn.is_certain) == ((LogRange(LOG + 1, 3, 3, "t", 1),), True)
     assert "torn: the commit that ends in segment 1" in str(report)
 
 
 def test_a_commit_whose_last_frame_is_damaged_is_torn_too(path: Path) -> None:
     flip(path, batch_at(shop(path), LOG + 1, 3) + BODY)
     report = reported(path)
-    assert [one.kept for one in report.torn] == [(Lost(LOG, 3, 3, "t", 0),)]
+    assert [one.kept for one in report.torn] == [(LogRange(LOG, 3, 3, "t", 0),)]
 
 
 def test_offsets_at_the_end_of_a_log_are_known_from_the_damaged_header(path: Path) -> None:
     flip(path, batch_at(shop(path), LOG, 4) + BODY)
     report = reported(path)
-    assert (report.lost, report.is_exact) == ([Lost(LOG, 4, 4, "t", 0)], True)
+    assert (report.lost, report.is_exact) == ([LogRange(LOG, 4, 4, "t", 0)], True)
     with kafkalite.connect(path, create=False) as store:
         assert store.topic("t").append(b"new", partition=0).offset == 5
         assert store.check().ok
@@ -218,7 +218,7 @@ def test_logs_of_a_lost_catalog_become_recovered_topics(path: Path, both: bool) 
         flip(path, one.position + BODY)
     report = reported(path)
     assert report.recovered == ["recovered-log-16", "recovered-log-17"]
-    assert report.lost == [Lost(0, 0 if both else 1, 2, None, None)]
+    assert report.lost == [LogRange(0, 0 if both else 1, 2, None, None)]
     assert "it is 'recovered-log-16' now" in str(report)
     assert "deleted topics may be back" in str(report)
     with kafkalite.connect(path, create=False) as store:
@@ -237,7 +237,7 @@ def test_a_deleted_topic_does_not_come_back(path: Path) -> None:
         store.delete_topic("gone")
     flip(path, batch_at(path, LOG + 1, 0) + BODY)
     report = reported(path)
-    assert (report.lost, report.recovered) == ([Lost(LOG + 1, 0, 0, "t", 0)], [])
+    assert (report.lost, report.recovered) == ([LogRange(LOG + 1, 0, 0, "t", 0)], [])
     with kafkalite.connect(path, create=False) as store:
         assert store.topics() == ["t"]
         assert any("deleted topics" in line for line in kafkalite.check(path).notes)
@@ -259,7 +259,7 @@ def test_a_damaged_log_id_names_no_new_log(path: Path) -> None:
         store.topic("t").append(b"2")
     flip(path, batch_at(path, LOG, 0) + LOG_ID)
     report = reported(path)
-    assert (report.lost, report.recovered) == ([Lost(LOG, 0, 0, "t", 0)], [])
+    assert (report.lost, report.recovered) == ([LogRange(LOG, 0, 0, "t", 0)], [])
     assert_sound(path)
 
 
@@ -332,7 +332,7 @@ def test_a_missing_segment(tmp_path: Path) -> None:
     truth = small_store.make(path).answer
     (path / f"{2:020d}.segment").unlink()
     report = reported(path)
-    assert report.damages == [Damage(2, 0, 0, "the segment is missing")]
+    assert report.damages == [DamagedRange(2, 0, 0, "the segment is missing")]
     assert report.is_exact is False
     left = small_store.derive(path)
     assert left == {log_id: [row for row in rows if row in left[log_id]] for log_id, rows in truth.items()}
@@ -383,7 +383,7 @@ def test_unreadable_batch_is_discarded(path: Path) -> None:
     store.topic("t").append(b"after", partition=0)
     store.close()
     report = reported(path)
-    assert report.lost == [Lost(LOG, 5, 6, "t", 0)]
+    assert report.lost == [LogRange(LOG, 5, 6, "t", 0)]
     assert "not a msgpack array" in report.damages[0].what
     assert read(path)[:6] == [b"0", b"2", b"4", b"both", b"last", b"after"]
 
@@ -393,10 +393,10 @@ def test_damage_to_a_repaired_store_adds_to_what_was_lost(path: Path) -> None:
     kafkalite.repair(path)
     flip(path, batch_at(path, LOG, 2) + BODY)
     report = kafkalite.repair(path)
-    assert report.lost == [Lost(LOG, 2, 2, "t", 0)]
+    assert report.lost == [LogRange(LOG, 2, 2, "t", 0)]
     assert report.kept == path.with_name(f"{path.name}.damaged-2")
     with kafkalite.connect(path, create=False) as store:
-        assert store.check().lost == [Lost(LOG, 1, 1, "t", 0), Lost(LOG, 2, 2, "t", 0)]
+        assert store.check().lost == [LogRange(LOG, 1, 1, "t", 0), LogRange(LOG, 2, 2, "t", 0)]
 
 
 def test_positions_and_eras_of_the_repaired_store_are_new(path: Path) -> None:
