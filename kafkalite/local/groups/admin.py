@@ -1,8 +1,10 @@
 """Administration of consumer groups and share groups: list and describe them, change their offsets, delete them.
 
 A description comes from one snapshot of the index, so it shows one moment. Offsets can be changed, and groups deleted,
-only while a group has no members. This is decided under WRITE, so no member can join in between. Each call first
-removes members whose process has died: if all members have crashed, no other process would.
+only while a group has no members. This is decided under the write lock, so no member can join in between. Each call
+first removes members whose process has died: if all members have crashed, no other process would.
+
+A function passed to `engine.decide` runs under that lock, perhaps more than once, and returns the appends to commit.
 """
 
 import contextlib
@@ -62,7 +64,7 @@ GroupType = Literal["Classic", "Consumer", "Share"]
 def list_groups(engine: Engine, is_wanted: Callable[[str], bool] | None = None) -> list[GroupInfo]:
     """Return the groups that have or had members, or have offsets, sorted by name. One may have the empty id."""
     try_remove_dead(engine)
-    return [_info(engine, name) for name in group_ids(engine) if is_wanted is None or is_wanted(name)]
+    return [_describe(engine, name) for name in group_ids(engine) if is_wanted is None or is_wanted(name)]
 
 
 def describe_group(engine: Engine, group_id: str) -> GroupInfo:
@@ -71,7 +73,7 @@ def describe_group(engine: Engine, group_id: str) -> GroupInfo:
     try_remove_dead(engine, group_id)
     if not engine.read(_exists, group_id):
         raise group_not_found(group_id)
-    return _info(engine, group_id)
+    return _describe(engine, group_id)
 
 
 def group_ids(engine: Engine) -> list[str]:
@@ -97,13 +99,16 @@ def outline(engine: Engine, group_id: str) -> GroupInfo | None:
     def describe(snapshot: Snapshot) -> GroupInfo | None:
         if is_share_group(snapshot, group_id):
             state = "Stable" if live_members(snapshot, engine.member_files, group_id) else "Empty"
-            return GroupInfo(group_id, state, group_epoch(snapshot, group_id), "", (), (), "Share")
+            epoch = group_epoch(snapshot, group_id)
+            return GroupInfo(group_id, state, epoch, assignor="", members=(), partitions=(), type="Share")
         if not _exists(snapshot, group_id):
             return None
+
         classic = classic_log.classic_group(snapshot, group_id)
         if classic is not None:
-            return _classic(engine, classic)
-        return _embedded(*load_live_group(engine, snapshot, group_id))
+            return _outline_classic_group(engine, classic)
+        group, topics = load_live_group(engine, snapshot, group_id)
+        return _outline_consumer_group(group, topics)
 
     return engine.read(describe)
 
@@ -121,7 +126,7 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
     _check_offsets(engine, offsets)
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
-        _refuse_members(engine, snapshot, group_id)
+        _require_no_members(engine, snapshot, group_id)
         if is_share_group(snapshot, group_id):
             topics = TopicLookup(snapshot)
             starts = {(existing_topic(topics, name), number): offset for (name, number), offset in offsets.items()}
@@ -134,17 +139,21 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
 
 def record_join(engine: Engine, group_id: str, names: Iterable[str], may_read: Callable[[str], bool]) -> None:
     """Make a group that a client has joined count for `delete_finished`, in the topics that this client may read."""
-    existing = engine.read(lambda snapshot: list(filter(None, map(snapshot.topic, set(names)))))
-    topics = [one for one in existing if may_read(one.name)]
+    topics = engine.read(lambda snapshot: [snapshot.topic(name) for name in set(names)])
+    readable_topics = [topic for topic in topics if topic is not None and may_read(topic.name)]
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        return _appends(joined_topics.add(snapshot, group_id, topics) if _exists(snapshot, group_id) else [])
+        if not _exists(snapshot, group_id):
+            return []
+        return _appends(joined_topics.add(snapshot, group_id, readable_topics))
 
+    # A trial on a snapshot avoids the write lock if the topics are already recorded.
     if engine.read(decide):
         engine.decide(decide, waits=False)
 
 
 def _appends(records: list[KeyedRecord]) -> list[Append]:
+    """Return the appends that write these records, if any, to `__consumer_offsets`."""
     return [internal_logs.append_of(OFFSETS_LOG, records)] if records else []
 
 
@@ -159,20 +168,27 @@ def alter_settings(engine: Engine, group_id: str, changes: Mapping[str, Any]) ->
 
 
 def read_offsets(
-    engine: Engine, group_id: str, wanted: Iterable[TopicPartition] | None = None
+    engine: Engine, group_id: str, partitions: Iterable[TopicPartition] | None = None
 ) -> dict[TopicPartition, Committed]:
     """Return a group's committed offsets for these partitions, or for all. Deleted topics are omitted."""
 
-    def offsets(snapshot: Snapshot) -> dict[TopicPartition, Committed]:
+    def find_offsets(snapshot: Snapshot) -> dict[TopicPartition, Committed]:
         topics = TopicLookup(snapshot)
-        named = (committed(snapshot, group_id, *one) for one in wanted or () if topics.named(one.topic))
-        return {
-            TopicPartition(one.topic, one.partition): Committed(one.offset, one.metadata, one.leader_epoch)
-            for one in (records_of_kind(snapshot, OffsetCommit, group_id) if wanted is None else filter(None, named))
-            if (topic := topics.named(one.topic)) is not None and belongs_to(one, topic)
-        }
+        commits: Iterable[OffsetCommit | None]
+        if partitions is None:
+            commits = records_of_kind(snapshot, OffsetCommit, group_id)
+        else:
+            commits = (committed(snapshot, group_id, name, number) for name, number in partitions if topics.named(name))
 
-    return engine.read(offsets)
+        offsets = {}
+        for commit in filter(None, commits):
+            topic = topics.named(commit.topic)
+            if topic is not None and belongs_to(commit, topic):
+                partition = TopicPartition(commit.topic, commit.partition)
+                offsets[partition] = Committed(commit.offset, commit.metadata, commit.leader_epoch)
+        return offsets
+
+    return engine.read(find_offsets)
 
 
 def delete_group(engine: Engine, group_id: str) -> None:
@@ -186,8 +202,8 @@ def delete_group(engine: Engine, group_id: str) -> None:
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         if not _exists(snapshot, group_id):
             raise group_not_found(group_id)
-        _refuse_members(engine, snapshot, group_id)
-        appends = _deletion(snapshot, group_id)
+        _require_no_members(engine, snapshot, group_id)
+        appends = _group_deletion(snapshot, group_id)
         if is_share_group(snapshot, group_id):
             appends += share_groups.forget(snapshot, group_id)
         return appends
@@ -198,7 +214,7 @@ def delete_group(engine: Engine, group_id: str) -> None:
 def delete_unused(engine: Engine, oldest_ms: int) -> int:
     """Delete the consumer groups that have had neither members nor commits since a time (KIP-211).
 
-    Returns the number of keys that the groups had, offsets included.
+    Returns the number of keys that all groups had before, offsets included, as a measure of this call's work.
 
     Share groups and the groups of `INSERT INTO … EMIT CHANGES` statements are kept, because they would otherwise repeat
     finished work.
@@ -212,34 +228,40 @@ def delete_unused(engine: Engine, oldest_ms: int) -> int:
         return is_old and not _all_members(engine, snapshot, group_id)
 
     def decide(group_id: str, snapshot: WritableSnapshot) -> list[Append]:
-        return _deletion(snapshot, group_id) if is_unused(snapshot, group_id) else []
+        # The group may have been used since the check without the write lock.
+        return _group_deletion(snapshot, group_id) if is_unused(snapshot, group_id) else []
 
-    count = len(engine.read(Snapshot.state_keys, OFFSETS_LOG, b""))
+    key_count = len(engine.read(Snapshot.state_keys, OFFSETS_LOG, b""))
     for group_id in engine.read(groups):
-        if (
-            engine.read(is_unused, group_id)
-            and engine.decide(partial(decide, group_id), waits=False, priority=Priority.FREEING).appends
-        ):
+        if not engine.read(is_unused, group_id):
+            continue
+        operation = engine.decide(partial(decide, group_id), waits=False, priority=Priority.FREEING)
+        if operation.appends:
             rarely.info("group %r was deleted: it was not used for offsets_retention_minutes", group_id)
-    return count
+    return key_count
 
 
 def _activity_times(snapshot: Snapshot, group_id: str) -> Iterator[int]:
     """Yield the times of a group's last membership change, and of each offset's commit."""
-    targets = records_of_kind(snapshot, ConsumerGroupTargetAssignmentMetadata, group_id)
-    yield from (one.assignment_timestamp_ms for one in targets)
-    yield from (one.current_state_timestamp_ms for one in records_of_kind(snapshot, GroupMetadata, group_id))
-    yield from (one.commit_timestamp_ms for one in records_of_kind(snapshot, OffsetCommit, group_id))
+    for target in records_of_kind(snapshot, ConsumerGroupTargetAssignmentMetadata, group_id):
+        yield target.assignment_timestamp_ms
+    for classic_group in records_of_kind(snapshot, GroupMetadata, group_id):
+        yield classic_group.current_state_timestamp_ms
+    for commit in records_of_kind(snapshot, OffsetCommit, group_id):
+        yield commit.commit_timestamp_ms
 
 
-def _deletion(snapshot: Snapshot, group_id: str) -> list[Append]:
+def _group_deletion(snapshot: Snapshot, group_id: str) -> list[Append]:
     """Return the records that delete a consumer group and its offsets."""
-    return _appends([(key, None) for key in _keys(snapshot, group_id, joined_topics.JoinedTopics)])
+    return _appends([(key, None) for key in _group_keys(snapshot, group_id, joined_topics.JoinedTopics)])
 
 
-def _keys(snapshot: Snapshot, group_id: str, *more: type[InternalRecord]) -> list[bytes]:
-    kinds = OffsetCommit, GroupMetadata, *KINDS, *more
-    return [key for kind in kinds for key in snapshot.state_keys(OFFSETS_LOG, group_prefix(kind, group_id))]
+def _group_keys(snapshot: Snapshot, group_id: str, *extra_kinds: type[InternalRecord]) -> list[bytes]:
+    """Return the keys of a group's offsets, of its records as a classic or consumer group, and of `extra_kinds`."""
+    keys: list[bytes] = []
+    for kind in (OffsetCommit, GroupMetadata, *KINDS, *extra_kinds):
+        keys += snapshot.state_keys(OFFSETS_LOG, group_prefix(kind, group_id))
+    return keys
 
 
 def delete_offsets(engine: Engine, group_id: str, topic_partitions: Iterable[TopicPartition]) -> None:
@@ -253,13 +275,9 @@ def delete_offsets(engine: Engine, group_id: str, topic_partitions: Iterable[Top
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         if not _exists(snapshot, group_id):
             raise group_not_found(group_id)
-        _refuse_members(engine, snapshot, group_id)
+        _require_no_members(engine, snapshot, group_id)
         if is_share_group(snapshot, group_id):
-            topics = TopicLookup(snapshot)
-            known = [(existing_topic(topics, name).topic_id, number) for name, number in topic_partitions]
-            counted = [topics.identified(one) for one in dict(known) if group_id in snapshot.share_groups_of(one)]
-            joined = _appends(joined_topics.add(snapshot, group_id, counted))
-            return share_groups.forget_partitions(snapshot, group_id, known) + joined
+            return _share_state_deletion(snapshot, group_id, topic_partitions)
         return _offset_deletion(snapshot, group_id, topic_partitions)
 
     engine.decide(decide, priority=Priority.FREEING)
@@ -268,7 +286,10 @@ def delete_offsets(engine: Engine, group_id: str, topic_partitions: Iterable[Top
 def delete_unsubscribed_offsets(
     engine: Engine, group_id: str, topic_partitions: Collection[TopicPartition]
 ) -> set[str]:
-    """Delete a group's offsets, except in topics to which a member of a consumer group subscribes. Return those."""
+    """Delete a group's offsets, except in topics to which a member of a consumer group subscribes.
+
+    Returns the names of the subscribed topics.
+    """
     remove_dead(engine, group_id)
     subscribed: set[str] = set()
 
@@ -276,25 +297,56 @@ def delete_unsubscribed_offsets(
         group, _ = load_live_group(engine, snapshot, group_id)
         subscribed.clear()
         subscribed.update(name for member in group.members.values() for name in member.topics)
-        return _offset_deletion(snapshot, group_id, [one for one in topic_partitions if one.topic not in subscribed])
+        unsubscribed = [partition for partition in topic_partitions if partition.topic not in subscribed]
+        return _offset_deletion(snapshot, group_id, unsubscribed)
 
     engine.decide(decide, priority=Priority.FREEING)
     return subscribed
 
 
 def _offset_deletion(snapshot: Snapshot, group_id: str, topic_partitions: Iterable[TopicPartition]) -> list[Append]:
-    """The group still counts for `delete_finished`, unless it consisted only of these offsets."""
-    keys, commits = set(_keys(snapshot, group_id)), OffsetCommits(group_id)
-    found = {key: name for name, number in topic_partitions if (key := commits.key(name, number)) in keys}
-    if keys == found.keys():
-        return _deletion(snapshot, group_id)
-    joined = joined_topics.add(snapshot, group_id, map(snapshot.topic, set(found.values())))
-    return _appends([*((key, None) for key in found), *joined])
+    """Return the appends that delete a group's offsets for these partitions.
+
+    The group still counts for `delete_finished` in their topics. If it consists only of these offsets, it is deleted.
+    """
+    group_keys = set(_group_keys(snapshot, group_id))
+    commits = OffsetCommits(group_id)
+    topic_names_by_key = {}
+    for name, number in topic_partitions:
+        key = commits.key(name, number)
+        if key in group_keys:
+            topic_names_by_key[key] = name
+    if group_keys == topic_names_by_key.keys():
+        return _group_deletion(snapshot, group_id)
+
+    topics = map(snapshot.topic, set(topic_names_by_key.values()))
+    join_records = joined_topics.add(snapshot, group_id, topics)
+    tombstones = [(key, None) for key in topic_names_by_key]
+    return _appends([*tombstones, *join_records])
+
+
+def _share_state_deletion(
+    snapshot: WritableSnapshot, group_id: str, topic_partitions: Iterable[TopicPartition]
+) -> list[Append]:
+    """Return the appends that delete a share group's delivery state for these partitions.
+
+    The group still counts for `delete_finished` in the topics where it had state.
+    """
+    topics = TopicLookup(snapshot)
+    partitions = [(existing_topic(topics, name).topic_id, number) for name, number in topic_partitions]
+
+    topic_ids = dict.fromkeys(topic_id for topic_id, _ in partitions)
+    topics_with_state = [
+        topics.identified(topic_id) for topic_id in topic_ids if group_id in snapshot.share_groups_of(topic_id)
+    ]
+    join_appends = _appends(joined_topics.add(snapshot, group_id, topics_with_state))
+    return share_groups.forget_partitions(snapshot, group_id, partitions) + join_appends
 
 
 def forget_topic(snapshot: WritableSnapshot, name: str, topic_id: bytes) -> list[Append]:
-    """Remove what groups of both kinds have recorded of a topic that is being deleted."""
-    return _appends([(key, None) for key in offsets_of(snapshot, name)]) + share_groups.forget_topic(snapshot, topic_id)
+    """Return the appends that remove what consumer groups and share groups have stored about a deleted topic."""
+    offset_deletion = _appends([(key, None) for key in offsets_of(snapshot, name)])
+    return offset_deletion + share_groups.forget_topic(snapshot, topic_id)
 
 
 # Helpers
@@ -316,99 +368,160 @@ def try_remove_dead(engine: Engine, *group_ids: str) -> None:
             heartbeat_service(engine).remove_dead_members(DESCRIBE_TIMEOUT, group_ids=group_ids)
 
 
-def _info(engine: Engine, group_id: str) -> GroupInfo:
-    is_queue = engine.read(lambda snapshot: is_share_group(snapshot, group_id))
-    return _share_info(engine, group_id) if is_queue else _consumer_info(engine, group_id)
+def _describe(engine: Engine, group_id: str) -> GroupInfo:
+    if engine.read(is_share_group, group_id):
+        return _describe_share_group(engine, group_id)
+    return _describe_consumer_group(engine, group_id)
 
 
-def _share_info(engine: Engine, group_id: str) -> GroupInfo:
+def _describe_share_group(engine: Engine, group_id: str) -> GroupInfo:
+    """Describe a share group, with its progress in each topic that it subscribes to or has state for."""
 
-    def describe(snapshot: Snapshot) -> tuple[list[ShareGroupMemberMetadata], set[TopicState | None], int]:
-        topics = TopicLookup(snapshot)
+    def read_group(snapshot: Snapshot) -> tuple[list[ShareGroupMemberMetadata], list[TopicState], int]:
+        lookup = TopicLookup(snapshot)
         members = live_members(snapshot, engine.member_files, group_id)
-        found = {topics.named(name) for member in members for name in member.subscribed_topic_names}
-        found |= {topics.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
-        return members, found, group_epoch(snapshot, group_id)
+        topics = {lookup.named(name) for member in members for name in member.subscribed_topic_names}
+        topics |= {lookup.identified(topic_id) for topic_id in share_groups.topic_ids(snapshot, group_id)}
+        existing_topics = sorted(filter(None, topics), key=lambda topic: topic.name)
+        return members, existing_topics, group_epoch(snapshot, group_id)
 
-    members, found, epoch = engine.read(describe)
-    states = sorted(filter(None, found), key=lambda topic: topic.name)
-    bounds = {topic: log_reader.bounds(engine, topic, range(topic.partition_count)) for topic in states}
-    partitions = [
-        GroupPartition(
-            key.topic.name, key.partition, None, one.start_offset, one.end, one.unfinished, one.in_flight,
-            bounds[key.topic].get(key.partition, (0, 0))[0], delayed=one.delayed,
-        )
-        for key, one in share_groups.progress(engine, group_id, states)
-    ]  # fmt: skip
-    described = []
-    for member in members:
-        names = member.subscribed_topic_names
-        topic_partitions = tuple(TopicPartition(one.topic, one.partition) for one in partitions if one.topic in names)
-        host = member.client_host or LOCAL_HOST
-        described.append(
-            GroupMember(member.member_id, member.client_id, host, None, epoch, topic_partitions, topic_partitions)
-        )
+    members, topics, epoch = engine.read(read_group)
+    partitions = _share_partitions(engine, group_id, topics)
+    member_infos = tuple(_describe_share_member(member, epoch, partitions) for member in members)
     state = "Stable" if members else "Empty"
-    return GroupInfo(group_id, state, epoch, "", tuple(described), tuple(partitions), "Share")
+    return GroupInfo(group_id, state, epoch, assignor="", members=member_infos, partitions=partitions, type="Share")
 
 
-def _consumer_info(engine: Engine, group_id: str) -> GroupInfo:
+def _share_partitions(engine: Engine, group_id: str, topics: list[TopicState]) -> tuple[GroupPartition, ...]:
+    """Describe a share group's progress in the partitions of these topics."""
+    bounds = {topic: log_reader.bounds(engine, topic, range(topic.partition_count)) for topic in topics}
 
-    def describe(snapshot: Snapshot) -> tuple[GroupInfo, dict[tuple[str, int], OffsetCommit], list[TopicState]]:
-        group, topics = load_live_group(engine, snapshot, group_id)
-        offsets = {(one.topic, one.partition): one for one in records_of_kind(snapshot, OffsetCommit, group_id)}
-        classic = classic_log.classic_group(snapshot, group_id)
-        info = _embedded(group, topics) if classic is None else _classic(engine, classic)
-        names = {name for name, _ in offsets} | {name for one in group.members.values() for name in one.topics}
-        names |= {topic_partition.topic for one in info.members for topic_partition in one.partitions}
-        states = [state for name in sorted(names) if (state := topics.named(name)) is not None]
-        return info, offsets, states
-
-    info, offsets, states = engine.read(describe)
-    owners = {one: member.member_id for member in info.members for one in member.partitions}
     partitions = []
-    for state in states:
-        bounds = log_reader.bounds(engine, state, range(state.partition_count))
+    for key, progress in share_groups.progress(engine, group_id, topics):
+        # A partition may have been added since the bounds were read.
+        log_start, _ = bounds[key.topic].get(key.partition, (0, 0))
+        partitions.append(
+            GroupPartition(
+                topic=key.topic.name,
+                partition=key.partition,
+                owner=None,
+                committed=progress.start_offset,
+                end=progress.end,
+                lag=progress.unfinished,
+                in_flight=progress.in_flight,
+                start=log_start,
+                delayed=progress.delayed,
+            )
+        )
+    return tuple(partitions)
+
+
+def _describe_share_member(
+    member: ShareGroupMemberMetadata, epoch: int, partitions: Iterable[GroupPartition]
+) -> GroupMember:
+    """Describe a member of a share group. It reads all partitions of the topics to which it subscribes."""
+    assignment = tuple(
+        TopicPartition(partition.topic, partition.partition)
+        for partition in partitions
+        if partition.topic in member.subscribed_topic_names
+    )
+    return GroupMember(
+        member_id=member.member_id,
+        client_id=member.client_id,
+        host=member.client_host or LOCAL_HOST,
+        instance_id=None,
+        epoch=epoch,
+        partitions=assignment,
+        target=assignment,
+    )
+
+
+def _describe_consumer_group(engine: Engine, group_id: str) -> GroupInfo:
+    """Describe a consumer or classic group, with its progress in each topic that it reads or has offsets for."""
+
+    def read_group(snapshot: Snapshot) -> tuple[GroupInfo, dict[tuple[str, int], OffsetCommit], list[TopicState]]:
+        group, lookup = load_live_group(engine, snapshot, group_id)
+        commits = {
+            (commit.topic, commit.partition): commit for commit in records_of_kind(snapshot, OffsetCommit, group_id)
+        }
+        classic = classic_log.classic_group(snapshot, group_id)
+        info = _outline_consumer_group(group, lookup) if classic is None else _outline_classic_group(engine, classic)
+
+        names = {name for name, _ in commits}
+        names |= {name for member in group.members.values() for name in member.topics}
+        names |= {partition.topic for member in info.members for partition in member.partitions}
+        existing_topics = filter(None, map(lookup.named, sorted(names)))
+        return info, commits, list(existing_topics)
+
+    info, commits, topics = engine.read(read_group)
+    owners = {partition: member.member_id for member in info.members for partition in member.partitions}
+
+    partitions = []
+    for topic in topics:
+        bounds = log_reader.bounds(engine, topic, range(topic.partition_count))
         for number, (start, end) in bounds.items():
-            found = offsets.get((state.name, number))
-            at = found.offset if found is not None and found.offset >= 0 and belongs_to(found, state) else None
-            lag = None if at is None else log_reader.lag(engine, state, number, at, end)
-            owner = owners.get(TopicPartition(state.name, number))
-            metadata = "" if found is None or at is None else found.metadata
-            partitions.append(GroupPartition(state.name, number, owner, at, end, lag, None, start, metadata))
+            commit = commits.get((topic.name, number))
+            # Kafka clients commit a negative offset to mean none.
+            if commit is not None and commit.offset >= 0 and belongs_to(commit, topic):
+                offset = commit.offset
+                lag = log_reader.lag(engine, topic, number, offset, end)
+                metadata = commit.metadata
+            else:
+                offset = None
+                lag = None
+                metadata = ""
+            owner = owners.get(TopicPartition(topic.name, number))
+            partitions.append(
+                GroupPartition(topic.name, number, owner, offset, end, lag, start=start, metadata=metadata)
+            )
     return info._replace(partitions=tuple(partitions))
 
 
-def _embedded(group: GroupStateMachine, topics: TopicLookup) -> GroupInfo:
+def _outline_consumer_group(group: GroupStateMachine, topics: TopicLookup) -> GroupInfo:
     """Describe a consumer group, without its partitions."""
-    members = tuple(_member(group, topics, member_id) for member_id in sorted(group.members))
-    return GroupInfo(group.group_id, str(group.state).capitalize(), group.epoch, group.assignor(""), members, ())
+    members = tuple(_describe_member(group, topics, member_id) for member_id in sorted(group.members))
+    state = str(group.state).capitalize()
+    return GroupInfo(group.group_id, state, group.epoch, group.assignor(default=""), members, partitions=())
 
 
-def _classic(engine: Engine, group: GroupMetadata) -> GroupInfo:
+def _outline_classic_group(engine: Engine, group: GroupMetadata) -> GroupInfo:
     """Describe a classic group, without its partitions. It has members only while a server is running."""
     members = []
-    for one in group.members if engine.is_served() else ():
-        topic_partitions = classic_log.assigned(group, one.assignment)
-        host, instance_id = one.client_host, one.group_instance_id
-        members.append(
-            GroupMember(
-                one.member_id, one.client_id, host, instance_id, group.generation, topic_partitions, topic_partitions
+    if engine.is_served():
+        for member in group.members:
+            assignment = classic_log.assigned(group, member.assignment)
+            members.append(
+                GroupMember(
+                    member_id=member.member_id,
+                    client_id=member.client_id,
+                    host=member.client_host,
+                    instance_id=member.group_instance_id,
+                    epoch=group.generation,
+                    partitions=assignment,
+                    target=assignment,
+                )
             )
-        )
+
     state = "Stable" if members else "Empty"
-    return GroupInfo(group.group_id, state, group.generation, group.protocol or "", tuple(members), (), "Classic")
+    assignor = group.protocol or ""
+    return GroupInfo(group.group_id, state, group.generation, assignor, tuple(members), partitions=(), type="Classic")
 
 
-def _member(group: GroupStateMachine, topics: TopicLookup, member_id: str) -> GroupMember:
-    one = group.members[member_id]
+def _describe_member(group: GroupStateMachine, topics: TopicLookup, member_id: str) -> GroupMember:
+    member = group.members[member_id]
     return GroupMember(
-        member_id, one.client_id, one.client_host, one.instance_id, one.epoch, topics.names(one.owned),
-        topics.names(group.target.get(member_id, frozenset())),
-    )  # fmt: skip
+        member_id=member_id,
+        client_id=member.client_id,
+        host=member.client_host,
+        instance_id=member.instance_id,
+        epoch=member.epoch,
+        partitions=topics.names(member.owned),
+        target=topics.names(group.target.get(member_id, frozenset())),
+    )
 
 
 def _exists(snapshot: Snapshot, group_id: str) -> bool:
+    """Return whether a group of any type has this id, even one that has only offsets."""
     if is_share_group(snapshot, group_id):
         return True
     prefixes = [group_prefix(kind, group_id) for kind in (ConsumerGroupMetadata, GroupMetadata, OffsetCommit)]
@@ -418,15 +531,17 @@ def _exists(snapshot: Snapshot, group_id: str) -> bool:
 def consumer_members(engine: Engine, snapshot: Snapshot, group_id: str) -> list[str]:
     """Return the member ids of a consumer group or share group."""
     group, _ = load_live_group(engine, snapshot, group_id)
-    return [*group.members, *(one.member_id for one in live_members(snapshot, engine.member_files, group_id))]
+    share_members = live_members(snapshot, engine.member_files, group_id)
+    return [*group.members, *(member.member_id for member in share_members)]
 
 
 def _all_members(engine: Engine, snapshot: Snapshot, group_id: str) -> list[str]:
-    classic = classic_log.served_members(engine, snapshot, group_id)
-    return consumer_members(engine, snapshot, group_id) + [one.member_id for one in classic]
+    """Return the member ids of a group of any type."""
+    classic_members = classic_log.served_members(engine, snapshot, group_id)
+    return consumer_members(engine, snapshot, group_id) + [member.member_id for member in classic_members]
 
 
-def _refuse_members(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
+def _require_no_members(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
     members = _all_members(engine, snapshot, group_id)
     if members:
         raise GroupNotEmptyError(
@@ -435,9 +550,14 @@ def _refuse_members(engine: Engine, snapshot: Snapshot, group_id: str) -> None:
 
 
 def _check_offsets(engine: Engine, offsets: Mapping[TopicPartition, int]) -> None:
-    numbers: dict[str, list[int]] = {}
+    """Raise `OffsetOutOfRangeError` if an offset is outside of its partition."""
+    numbers_by_topic: dict[str, list[int]] = {}
     for name, number in offsets:
-        numbers.setdefault(name, []).append(number)
-    bounds = {name: log_reader.bounds(engine, engine.topic(name), some) for name, some in numbers.items()}
+        numbers_by_topic.setdefault(name, []).append(number)
+    bounds = {
+        name: log_reader.bounds(engine, engine.topic(name), numbers) for name, numbers in numbers_by_topic.items()
+    }
+
     for (name, number), offset in offsets.items():
-        check_offset(TopicPartition(name, number), offset, *bounds[name][number])
+        start, end = bounds[name][number]
+        check_offset(TopicPartition(name, number), offset, start, end)

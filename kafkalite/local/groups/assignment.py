@@ -3,6 +3,9 @@
 Partitions take turns. A turn lasts for one lookup of the partition's batches (about a thousand batches or 1 MiB, see
 `LogReader`), because switching partitions discards the rest of the lookup. The reader keeps its batch until all its
 records are delivered (`has_rest`). A partition that was read to its end has no turn until it changes (`PendingLogs`).
+
+A partition is identified by its log id, and an `Owner` is its topic and partition number. Where a method takes `ends`,
+these are the offsets at which the read stops, by log id. None means that it follows the partitions forever.
 """
 
 from bisect import bisect_left
@@ -41,13 +44,14 @@ class OwnedPartitions:
         self._pending = PendingLogs(engine)
         self._turns = self._pending.turns
         self._interest: tuple[set[int], Interest] | None = None
-        """The partitions that the last wait excluded, and what it waited for."""
+        """The cache of `interest`: the partitions that it last excluded, and its result."""
 
     def _add(self, log_id: int, owner: Owner) -> None:
         """Add a partition; the caller sets its position."""
         topic, number = owner
         self._interest = None
-        reader = self.readers[log_id] = PartitionReader(self._engine, self._subscription.source(topic), number, 0)
+        reader = PartitionReader(self._engine, self._subscription.source(topic), number, start=0)
+        self.readers[log_id] = reader
         reader.log.reads_committed = self._settings["isolation_level"] == "read_committed"
 
     def begin(self, member: Membership, owners: Sequence[Owner]) -> None:
@@ -59,27 +63,37 @@ class OwnedPartitions:
         Raises `OffsetOutOfRangeError`, or `FencedMemberError` if another member has owned one of them in the meantime.
         In both cases none is started.
         """
-        starts: dict[int, int] = {}
         # With "error", only reading raises for removed records, so that the user can seek past them.
         resets_removed = self._settings["auto_offset_reset"] != "error"
         logs = frozenset(topic.log_ids[number] for topic, number in owners)
+        new_starts: dict[int, int] = {}
+
         try:
-            offsets, bounds = member.committed_offsets(owners), self._bounds_of(owners)
+            committed = member.committed_offsets(owners)
+            bounds = self._bounds_of(owners)
             for topic, number in owners:
                 log_id = topic.log_ids[number]
                 self._add(log_id, (topic, number))
-                offset, (first, end) = offsets.get(log_id), bounds[log_id]
+                offset = committed.get(log_id)
+                log_start, end = bounds[log_id]
                 if offset is None and member.is_new(topic, number):
-                    offset = starts[log_id] = first
-                elif offset is None or offset > end or (offset < first and resets_removed):
-                    offset = starts[log_id] = self._reset_offset(log_id, first)
+                    offset = log_start
+                    new_starts[log_id] = offset
+                elif offset is None or offset > end or (offset < log_start and resets_removed):
+                    offset = self._reset_offset(log_id, log_start)
+                    new_starts[log_id] = offset
                 self.go_to(log_id, offset)
-            for log_id in first_turns({log_id: offsets.get(log_id, 0) for log_id in sorted(logs)}):
+
+            # The new partitions go to the front of the queue. They are shuffled, because in a fixed order a job that
+            # takes only a few records each time would never get past the first one.
+            progress = {log_id: committed.get(log_id, 0) for log_id in sorted(logs)}
+            for log_id in first_turns(progress):
                 self._turns.move_to_end(log_id, last=False)
-            for log_id, offset in starts.items():
+
+            for log_id, offset in new_starts.items():
                 member.record_seek(log_id, offset)
-            if starts:
-                member.commit_starts(starts, offsets)
+            if new_starts:
+                member.commit_starts(new_starts, committed)
         except KafkaliteError:
             self.drop(logs)
             member.release(logs)
@@ -87,7 +101,8 @@ class OwnedPartitions:
 
     def reset(self, member: Membership, log_id: int) -> None:
         """Reset a partition according to `auto_offset_reset`, and commit the new offset immediately."""
-        offset = self._reset_offset(log_id, self.bounds(log_id)[0])
+        log_start, _ = self.bounds(log_id)
+        offset = self._reset_offset(log_id, log_start)
         self.go_to(log_id, offset)
         member.record_seek(log_id, offset)
         member.commit({log_id: offset})
@@ -108,6 +123,7 @@ class OwnedPartitions:
         self._pending.add((log_id,))
         reader.has_rest = False
         if offset > reader.log.offset:
+            # An open transaction may begin in the skipped offsets.
             reader.log.wait_for_stable_offset()
         reader.log.seek(offset)
 
@@ -118,16 +134,17 @@ class OwnedPartitions:
 
     def _bounds_of(self, owners: Iterable[Owner]) -> dict[int, tuple[int, int]]:
         """Return each partition's log start offset and high watermark, by log id."""
-        numbers: dict[TopicState, list[int]] = {}
+        numbers_by_topic: dict[TopicState, list[int]] = {}
         for topic, number in owners:
-            numbers.setdefault(topic, []).append(number)
-        return {
-            topic.log_ids[number]: bounds
-            for topic, wanted in numbers.items()
-            for number, bounds in log_reader.bounds(self._engine, topic, wanted).items()
-        }
+            numbers_by_topic.setdefault(topic, []).append(number)
 
-    def _reset_offset(self, log_id: int, first: int) -> int:
+        bounds_by_log = {}
+        for topic, numbers in numbers_by_topic.items():
+            for number, bounds in log_reader.bounds(self._engine, topic, numbers).items():
+                bounds_by_log[topic.log_ids[number]] = bounds
+        return bounds_by_log
+
+    def _reset_offset(self, log_id: int, log_start: int) -> int:
         """Return the start of a partition without a valid committed offset. May raise `OffsetOutOfRangeError`."""
         policy = self._settings["auto_offset_reset"]
         reader = self.readers[log_id]
@@ -137,9 +154,11 @@ class OwnedPartitions:
                 "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
             )
         if policy == "earliest":
-            return first
+            return log_start
+
         number = reader.log.partition
-        return self.visible_bounds(reader.source.topic, [number])[number][1]
+        _, end = self.visible_bounds(reader.source.topic, [number])[number]
+        return end
 
     def visible_bounds(self, topic: TopicState, numbers: Sequence[int]) -> dict[int, tuple[int, int]]:
         """Return each partition's log start offset, and its end according to `isolation_level`."""
@@ -147,15 +166,17 @@ class OwnedPartitions:
             return log_reader.stable_bounds(self._engine, topic, numbers)
         return log_reader.bounds(self._engine, topic, numbers)
 
-    def catch_up(self, member: Membership, kept: Iterable[int]) -> None:
+    def catch_up(self, member: Membership, log_ids: Iterable[int]) -> None:
         """Move to the committed offsets in partitions that other members have owned since the last sync.
 
-        The step that returned such a partition cleared its position in the member's file.
+        The step of the group that returned such a partition reset its position in the member's file to 0. Then the
+        committed offset applies even if it is lower, because the other member may have rewound the partition.
         """
-        owners = [member.owned[log_id] for log_id in kept if log_id in self.positions]
+        owners = [member.owned[log_id] for log_id in log_ids if log_id in self.positions]
         confirmed = member.file.confirmed()
         for log_id, offset in member.committed_offsets(owners).items():
-            if offset > self.positions[log_id] or confirmed.get(log_id) == 0:
+            was_cleared = confirmed.get(log_id) == 0
+            if offset > self.positions[log_id] or was_cleared:
                 self.go_to(log_id, offset)
 
     def is_at(self, ends: Mapping[int, int]) -> bool:
@@ -163,25 +184,33 @@ class OwnedPartitions:
 
         Call this only when `ready` finds nothing: it checks just the paused partitions.
         """
-        return all(self._is_at(log_id, ends) for log_id in self.paused)
+        return all(self._is_at_end(log_id, ends) for log_id in self.paused)
 
     @property
     def catalog(self) -> int:
-        """The version of the catalog when `ready` last checked for changes."""
+        """The version of the catalog when `ready` last checked for changes, or -1 before the first check."""
         since = self._pending.changes.since
         return -1 if since is None else since.catalog
 
     def interest(self, ends: Mapping[int, int] | None, group_slot: int) -> Interest:
         """Return what to wait for: the group, and the partitions that are neither paused nor at their end in `ends`."""
-        excluded = self.paused.union(() if ends is None else (one for one in self.positions if self._is_at(one, ends)))
-        if self._interest is None or self._interest[0] != excluded:
-            self._interest = excluded, Interest(self.positions.keys() - excluded, group_slot)
-        return self._interest[1]
+        excluded = self.paused.copy()
+        if ends is not None:
+            excluded.update(log_id for log_id in self.positions if self._is_at_end(log_id, ends))
 
-    def _is_wanted(self, log_id: int, ends: Mapping[int, int] | None) -> bool:
-        return log_id not in self.paused and (ends is None or not self._is_at(log_id, ends))
+        if self._interest is not None:
+            last_excluded, interest = self._interest
+            if last_excluded == excluded:
+                return interest
+        interest = Interest(self.positions.keys() - excluded, group_slot)
+        self._interest = excluded, interest
+        return interest
 
-    def _is_at(self, log_id: int, ends: Mapping[int, int]) -> bool:
+    def _may_read(self, log_id: int, ends: Mapping[int, int] | None) -> bool:
+        """Return whether a partition is neither paused nor at its end."""
+        return log_id not in self.paused and (ends is None or not self._is_at_end(log_id, ends))
+
+    def _is_at_end(self, log_id: int, ends: Mapping[int, int]) -> bool:
         return self.positions[log_id] >= ends.get(log_id, 0)
 
     def has_next(self, log_id: int) -> bool:
@@ -190,7 +219,8 @@ class OwnedPartitions:
         try:
             if reader.has_rest or reader.log.has_next():
                 return True
-        except UnknownTopicError:  # deleted just now: the group will notice
+        except UnknownTopicError:
+            # The topic was deleted just now. The member's next sync drops the partition.
             return False
 
         # The last offsets of the log may have lost their records. `next_columns` moves the position past them.
@@ -202,27 +232,31 @@ class OwnedPartitions:
         Skipped partitions move to the back of the queue, so that they are not checked again for each record.
         """
         turns = self._turns
-        if (log_id := next(iter(turns), None)) is not None and self._is_wanted(log_id, ends):
+        log_id = next(iter(turns), None)
+        if log_id is not None and self._may_read(log_id, ends):
             reader = self.readers[log_id]
-            if reader.has_rest or reader.log.has_looked_up():  # its turn continues
-                return log_id
+            if reader.has_rest or reader.log.has_looked_up():
+                return log_id  # the current turn continues, without reading the index
+
         self._engine.read(self._pending.update)
         for _ in range(len(turns)):
             log_id = next(iter(turns))
-            if not self._is_wanted(log_id, ends):
+            if not self._may_read(log_id, ends):
                 turns.move_to_end(log_id)
             elif self.has_next(log_id):
                 return log_id
             elif self.readers[log_id].log.is_undecided:
+                # The reader waits at an open transaction. Only further lookups notice if that was abandoned.
                 turns.move_to_end(log_id)
             else:
+                # `PendingLogs.update` gives the partition another turn when it changes.
                 del turns[log_id]
         return None
 
     def backlogs(self, ends: Mapping[int, int] | None, max_records: int) -> dict[int, Backlog]:
         """Return the backlog of each partition that has a record before its end in `ends`."""
         self._engine.read(self._pending.update)
-        ready = [log_id for log_id in self._turns if self._is_wanted(log_id, ends) and self.has_next(log_id)]
+        ready = [log_id for log_id in self._turns if self._may_read(log_id, ends) and self.has_next(log_id)]
         if ends is not None:  # all records before the ends are there already
             return {log_id: Backlog(ends[log_id] - self.positions[log_id], is_complete=True) for log_id in ready}
 
@@ -230,73 +264,83 @@ class OwnedPartitions:
         backlogs = {}
         for log_id, (_, end) in zip(ready, bounds, strict=True):
             size = max(1, end - self.positions[log_id])  # a topic that was deleted just now has no end
-            backlogs[log_id] = Backlog(size, size >= max_records)
+            is_complete = size >= max_records
+            backlogs[log_id] = Backlog(size, is_complete)
         return backlogs
 
-    def lost(self) -> list[int]:
+    def out_of_range(self) -> list[int]:
         """Return the partitions whose position is before the log start offset."""
-        found = []
+        log_ids = []
         for log_id in self._turns:
             try:
                 self.has_next(log_id)
             except OffsetOutOfRangeError:
-                found.append(log_id)
-        return found
+                log_ids.append(log_id)
+        return log_ids
 
     def next_columns(self, log_id: int, max_records: int | None, end: int | None) -> Columns | None:
-        """Return up to `max_records` records from a partition's next batch or run, or None if there are none.
+        """Return up to `max_records` of a partition's next records before the offset `end`, or None if there are none.
 
-        They stop at the offset `end`.
+        They come from one batch, or from consecutive small ones. The position moves only past offsets that have no
+        record to deliver. The caller moves it past the returned records when they are confirmed.
         """
-        reader, position = self.readers[log_id], self.positions[log_id]
+        reader = self.readers[log_id]
+        position = self.positions[log_id]
         if reader.has_rest and max_records is None:
             max_records = PART_RECORDS
         if end is not None and (max_records is None or position + max_records > end):
             max_records = max(1, end - position)
+
         if reader.has_rest:
             reader.has_rest = False
         else:
             try:
                 fetched = reader.log.next_records(max_records)
-            except (OffsetOutOfRangeError, UnknownTopicError):  # removed since the lookup; `ready` handles that
+            except (OffsetOutOfRangeError, UnknownTopicError):
+                # The records or the topic were removed since the lookup. The next call of `ready` handles that.
                 return None
             if fetched is None or fetched.envelope.is_control:
                 self.positions[log_id] = reader.log.offset
                 return None
             reader.fetched = fetched
+
         assert reader.fetched is not None
-        columns = self._part(reader, position, max_records)
-        if end is not None and columns.offsets and columns.offsets[-1] >= end:  # a batch with gaps spans the end
-            columns = self._part(reader, position, bisect_left(columns.offsets, end))
+        columns = self._take_part(reader, position, max_records)
+        if end is not None and columns.offsets and columns.offsets[-1] >= end:
+            # The batch has gaps in its offsets, so `max_records` did not stop it at the end.
+            columns = self._take_part(reader, position, bisect_left(columns.offsets, end))
             if not columns.values:
                 self.positions[log_id] = max(position, end)
                 return None
         if not columns.values:
             self.positions[log_id] = reader.log.offset
             return None
+
         if not reader.log.has_looked_up():
+            # The batches of the last lookup are used up, which ends this partition's turn.
             self._turns.move_to_end(log_id)
         return columns
 
-    def filled(self, log_id: int, first: Fetched, max_records: int, ends: Mapping[int, int] | None) -> Fetched:
+    def fill_batch(self, log_id: int, first: Fetched, max_records: int, ends: Mapping[int, int] | None) -> Fetched:
         """Return the records that were just taken together with the following ones, up to `max_records` in all."""
         parts = [first.columns]
-        room = max_records - len(first.columns.offsets)
+        capacity = max_records - len(first.columns.offsets)
         end = None if ends is None else ends[log_id]
 
         # `next_columns` reads from the position. That must move back afterward, because nothing is confirmed yet.
         confirmed = self.positions[log_id]
         try:
             self.positions[log_id] = first.columns.offsets[-1] + 1
-            with suppress(KafkaliteError):  # the next batch raises it, after these records were delivered
-                while room and self._is_wanted(log_id, ends) and self.has_next(log_id):
-                    columns = self.next_columns(log_id, room, end)
+            # The next read raises the same error again, after these records were delivered.
+            with suppress(KafkaliteError):
+                while capacity and self._may_read(log_id, ends) and self.has_next(log_id):
+                    columns = self.next_columns(log_id, capacity, end)
                     if columns is None:  # a transaction marker, for example
                         continue
                     if not first.is_joinable(self.readers[log_id].wrap(columns)):
                         break
                     parts.append(columns)
-                    room -= len(columns.offsets)
+                    capacity -= len(columns.offsets)
                     self.positions[log_id] = columns.offsets[-1] + 1
         finally:
             self.positions[log_id] = confirmed
@@ -308,16 +352,22 @@ class OwnedPartitions:
         """Have a partition's reader continue after these records, although it may have read further."""
         reader = self.readers[log_id]
         assert reader.fetched is not None
-        decoded = reader.fetched.columns.offsets
-        last = columns.offsets[-1]
-        reader.has_rest = bool(decoded) and decoded[0] <= last < decoded[-1]
-        reader.log.seek(decoded[-1] + 1 if reader.has_rest else last + 1)
+        decoded_offsets = reader.fetched.columns.offsets
+        last_offset = columns.offsets[-1]
+
+        reader.has_rest = bool(decoded_offsets) and decoded_offsets[0] <= last_offset < decoded_offsets[-1]
+        if reader.has_rest:
+            # The next records are in the batch that the reader keeps, so it needs the log only after that batch.
+            reader.log.seek(decoded_offsets[-1] + 1)
+        else:
+            reader.log.seek(last_offset + 1)
 
     @staticmethod
-    def _part(reader: PartitionReader, start: int, max_records: int | None) -> Columns:
+    def _take_part(reader: PartitionReader, start: int, max_records: int | None) -> Columns:
         """Return up to `max_records` records of the reader's batch from an offset on, and set `has_rest`."""
         assert reader.fetched is not None
         offsets = reader.fetched.columns.offsets
-        end = len(offsets) if max_records is None else bisect_left(offsets, start) + max_records
-        reader.has_rest = end < len(offsets)
-        return log_reader.between(reader.fetched.columns, start, offsets[end] if reader.has_rest else None)
+        end_index = len(offsets) if max_records is None else bisect_left(offsets, start) + max_records
+        reader.has_rest = end_index < len(offsets)
+        end_offset = offsets[end_index] if reader.has_rest else None
+        return log_reader.between(reader.fetched.columns, start, end_offset)

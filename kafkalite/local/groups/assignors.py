@@ -31,6 +31,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from heapq import heapify, heapreplace
+from itertools import chain
 from typing import Final
 
 from kafkalite.config import check_assignor
@@ -60,7 +61,9 @@ def range_assignor(subscriptions: Mapping[str, MemberSubscription], topics: Topi
         share, extra = divmod(len(topics[topic]), len(members))
         start = 0
         for number, member_id in enumerate(members):
-            end = start + share + (number < extra)
+            end = start + share
+            if number < extra:
+                end += 1
             assigned[member_id] += topics[topic][start:end]
             start = end
     return _frozen(assigned)
@@ -70,7 +73,8 @@ def round_robin_assignor(subscriptions: Mapping[str, MemberSubscription], topics
     """Assign like Kafka's RoundRobinAssignor. Members that do not subscribe to a topic are skipped."""
     assigned: dict[str, list[int]] = {member_id: [] for member_id in subscriptions}
     subscribers = {topic: frozenset(members) for topic, members in _subscribers(subscriptions, topics).items()}
-    members = _in_order(subscriptions)
+    members = _ordered_members(subscriptions)
+
     turn = 0
     for topic in sorted(subscribers):
         for partition in topics[topic]:
@@ -83,9 +87,9 @@ def round_robin_assignor(subscriptions: Mapping[str, MemberSubscription], topics
 
 def sticky_assignor(subscriptions: Mapping[str, MemberSubscription], topics: Topics) -> Assignments:
     """Assign like Kafka's StickyAssignor: balanced, with as few moves as possible."""
-    balance = _Balance(_in_order(subscriptions), subscriptions)
+    balance = _Balance(_ordered_members(subscriptions), subscriptions)
     for subscribers, partitions in _pools(subscriptions, topics).items():
-        balance.keep(subscribers, partitions)
+        balance.add_pool(subscribers, partitions)
     balance.assign_unassigned()
     balance.rebalance()
     return balance.assignment()
@@ -105,12 +109,15 @@ def resolve_assignor(strategy: "str | Assignor") -> tuple[str, Assignor]:
 
     Raises `ConfigError` for an unknown name.
     """
-    if not isinstance(strategy, str):
-        if not callable(strategy):
-            raise ConfigError(f"partition_assignment_strategy={strategy!r} is not valid: pass a name or a function")
-        return f"{strategy.__module__}.{getattr(strategy, '__qualname__', type(strategy).__qualname__)}", strategy
-    check_assignor(strategy)
-    return strategy, ASSIGNORS[strategy]
+    if isinstance(strategy, str):
+        check_assignor(strategy)
+        return strategy, ASSIGNORS[strategy]
+
+    if not callable(strategy):
+        raise ConfigError(f"partition_assignment_strategy={strategy!r} is not valid: pass a name or a function")
+    # A callable object, such as a `functools.partial`, has no name of its own.
+    qualified_name = getattr(strategy, "__qualname__", type(strategy).__qualname__)
+    return f"{strategy.__module__}.{qualified_name}", strategy
 
 
 def assign(strategy: "str | Assignor", subscriptions: Mapping[str, MemberSubscription], topics: Topics) -> Assignments:
@@ -123,6 +130,7 @@ def assign(strategy: "str | Assignor", subscriptions: Mapping[str, MemberSubscri
     result = assignor(subscriptions, topics)
     if not isinstance(result, Mapping):
         raise ConfigError(f"assignor {name} returned {type(result).__name__}: return a dict, member id to log ids")
+
     assignment = {member_id: frozenset(result.get(member_id, ())) for member_id in subscriptions}
     problem = next(iter(_problems(result, assignment, subscriptions, topics)), None)
     if problem is not None:
@@ -136,15 +144,17 @@ def _problems(
     subscriptions: Mapping[str, MemberSubscription],
     topics: Topics,
 ) -> Iterable[str]:
-    """Yield a message for each problem of an assignment."""
+    """Yield a message for each problem of an assignor's `result`. `assignment` has its entries for actual members."""
     for member_id in result.keys() - subscriptions.keys():
         yield f"gave partitions to {member_id}, which is not a member: assign them to one of {', '.join(subscriptions)}"
+
     owners: dict[int, str] = {}
     for member_id, partitions in assignment.items():
         for partition in partitions:
             if partition in owners:
                 yield f"gave log {partition} to {owners[partition]} and to {member_id}: assign it to one of them"
             owners[partition] = member_id
+
     for topic, members in _subscribers(subscriptions, topics).items():
         for number, partition in enumerate(topics[topic]):
             owner = owners.pop(partition, None)
@@ -152,6 +162,8 @@ def _problems(
                 yield f"gave {topic}-{number} (log {partition}) to no member: assign it to one of {', '.join(members)}"
             elif owner not in members:
                 yield f"gave {topic}-{number} to {owner}, which is not a subscriber: use one of {', '.join(members)}"
+
+    # The loop above has removed all subscribed partitions from `owners`.
     for partition, owner in owners.items():
         yield f"gave log {partition} to {owner}, but no member subscribes to its topic: omit it"
 
@@ -160,45 +172,56 @@ def _problems(
 
 
 Pool = int
-"""The index of a set of topics with the same subscribers. Tuples as keys would be hashed at each step."""
+"""The index of a set of topics with the same subscribers. A tuple of them as a key would be hashed at each access."""
 
 
 @dataclass(slots=True)
 class _Balance:
-    """An assignment in progress. `held` lists a member's partitions by pool, with previously owned ones first."""
+    """An assignment in progress."""
 
     members: list[str]
     subscriptions: Mapping[str, MemberSubscription]
     load: dict[str, int] = field(default_factory=dict)
+    """The number of partitions that each member has."""
     rank: dict[str, int] = field(default_factory=dict)
-    held: dict[str, dict[Pool, list[int]]] = field(default_factory=dict)
+    """Each member's index in `members`. It breaks ties, so that the result is deterministic."""
+    partitions: dict[str, dict[Pool, list[int]]] = field(default_factory=dict)
+    """Each member's partitions by pool, with previously owned ones first."""
     pools: list[tuple[str, ...]] = field(default_factory=list)
+    """The subscribers of each pool."""
     unassigned: list[list[int]] = field(default_factory=list)
+    """The partitions of each pool that have no previous owner."""
 
     def __post_init__(self) -> None:
         self.load = dict.fromkeys(self.members, 0)
         self.rank = {member_id: number for number, member_id in enumerate(self.members)}
-        self.held = {member_id: defaultdict(list) for member_id in self.members}
+        self.partitions = {member_id: defaultdict(list) for member_id in self.members}
 
-    def keep(self, subscribers: tuple[str, ...], partitions: Sequence[tuple[int, int]]) -> None:
-        """Add a pool. Each partition stays with its first previous owner, and the others are unassigned.
+    def add_pool(self, subscribers: tuple[str, ...], partitions: Sequence[tuple[int, int]]) -> None:
+        """Add a pool of partitions, as (number, log id). Each stays with its first previous owner, or is unassigned.
 
         Partitions are kept in order of partition number, not topic by topic, and are moved from the end. So a member
         loses partitions of all its topics evenly.
         """
         pool = len(self.pools)
         self.pools.append(subscribers)
-        left = {log_id: number for number, log_id in partitions}
+
+        free_numbers = {log_id: number for number, log_id in partitions}
         for member_id in subscribers:
-            kept = self.subscriptions[member_id].owned & left.keys()
-            for log_id in sorted((one for one in left if one in kept), key=left.__getitem__) if kept else ():
-                self.held[member_id][pool].append(log_id)
+            retained = self.subscriptions[member_id].owned & free_numbers.keys()
+            if not retained:
+                continue
+            # The sort is stable, so partitions with the same number stay in the order of their topics.
+            in_topic_order = [log_id for log_id in free_numbers if log_id in retained]
+            for log_id in sorted(in_topic_order, key=free_numbers.__getitem__):
+                self.partitions[member_id][pool].append(log_id)
                 self.load[member_id] += 1
-                del left[log_id]
-        self.unassigned.append(list(left))
+                del free_numbers[log_id]
+        self.unassigned.append(list(free_numbers))
 
     def assign_unassigned(self) -> None:
         """Assign each unassigned partition to the subscriber that has the fewest."""
+        # Pools with few subscribers come first, because they leave less choice.
         for pool in sorted(range(len(self.pools)), key=lambda pool: len(self.pools[pool])):
             heap = [(self.load[member_id], self.rank[member_id], member_id) for member_id in self.pools[pool]]
             heapify(heap)
@@ -213,72 +236,92 @@ class _Balance:
         A member is finished when no path leads from it to a member with two fewer partitions. Later moves, all between
         members that have no more than it had, never open such a path.
         """
-        left = set(self.members)
-        while left:
-            fullest = max(left, key=lambda member_id: (self.load[member_id], -self.rank[member_id]))
+        unfinished = set(self.members)
+        while unfinished:
+            fullest = max(unfinished, key=lambda member_id: (self.load[member_id], -self.rank[member_id]))
             if not self._move_from(fullest):
-                left.remove(fullest)
+                unfinished.remove(fullest)
 
     def assignment(self) -> Assignments:
         return {
-            member_id: frozenset(one for partitions in self.held[member_id].values() for one in partitions)
+            member_id: frozenset(chain.from_iterable(self.partitions[member_id].values()))
             for member_id in self.subscriptions
         }
 
     def _move_from(self, fullest: str) -> bool:
-        """Move a partition away from `fullest`; return False if that is impossible."""
+        """Move partitions from `fullest` toward the nearest emptier member. Return False if there is none."""
         predecessors = self._reachable(fullest)
-        emptier = [one for one in predecessors if self.load[one] <= self.load[fullest] - 2]
+        # With a difference of one partition, a move would only swap the two members' loads.
+        emptier = [member_id for member_id in predecessors if self.load[member_id] <= self.load[fullest] - 2]
         if not emptier:
             return False
-        paths = {one: _path(one, fullest, predecessors) for one in emptier}
-        chosen = min(emptier, key=lambda one: (len(paths[one]), self.load[one], self.rank[one]))
-        path = paths[chosen]
-        for _ in range(self._move_count(fullest, chosen, predecessors) if len(path) == 1 else 1):
+
+        paths = {member_id: _path(member_id, fullest, predecessors) for member_id in emptier}
+        receiver = min(
+            emptier, key=lambda member_id: (len(paths[member_id]), self.load[member_id], self.rank[member_id])
+        )
+        path = paths[receiver]
+
+        is_direct = len(path) == 1
+        count = self._move_count(fullest, receiver, predecessors) if is_direct else 1
+        for _ in range(count):
             for source, pool, target in path:
                 self._move(source, pool, target)
         return True
 
-    def _move_count(self, source: str, target: str, predecessors: Iterable[str]) -> int:
-        """Return how many partitions to move together. Neither member crosses the mean, so none moves twice."""
-        share = [self.load[source], *(self.load[one] for one in predecessors)]
-        mean, rest = divmod(sum(share), len(share))
-        return max(1, min(self.load[source] - mean - bool(rest), mean - self.load[target]))
+    def _move_count(self, source: str, target: str, reachable: Iterable[str]) -> int:
+        """Return how many partitions to move together. Neither member crosses the mean load, so none moves twice."""
+        loads = [self.load[member_id] for member_id in (source, *reachable)]
+        mean_floor, remainder = divmod(sum(loads), len(loads))
+        mean_ceiling = mean_floor + 1 if remainder else mean_floor
+        surplus = self.load[source] - mean_ceiling
+        deficit = mean_floor - self.load[target]
+        return max(1, min(surplus, deficit))
 
     def _reachable(self, start: str) -> dict[str, tuple[str, Pool]]:
-        """Return the members reachable from `start`, nearest first, each with its predecessor and pool."""
+        """Return the members reachable from `start`, nearest first, each with its predecessor and pool.
+
+        This is a breadth-first search. A member reaches all subscribers of each pool in which it has a partition.
+        """
         predecessors: dict[str, tuple[str, Pool]] = {}
-        queue, seen_pools = [start], set[Pool]()
+        queue = [start]
+        seen_pools: set[Pool] = set()
+
         for source in queue:
-            for pool in self.held[source]:
+            for pool in self.partitions[source]:
                 if len(predecessors) == len(self.members) - 1:
-                    return predecessors
+                    return predecessors  # all other members were reached
                 if pool in seen_pools:
                     continue
                 seen_pools.add(pool)
-                unvisited = [one for one in self.pools[pool] if one != start and one not in predecessors]
+                unvisited = [peer for peer in self.pools[pool] if peer != start and peer not in predecessors]
                 predecessors.update(dict.fromkeys(unvisited, (source, pool)))
                 queue += unvisited
         return predecessors
 
     def _move(self, source: str, pool: Pool, target: str) -> None:
-        partitions = self.held[source].get(pool)
-        if not partitions:  # moving several may empty a pool: the next round finds another
+        """Move the last partition that `source` has in a pool to `target`."""
+        partitions = self.partitions[source].get(pool)
+        if not partitions:
+            # A series of moves has used up this pool. `rebalance` then searches for another path.
             return
         self.load[source] -= 1
         self._put(target, pool, partitions.pop())
         if not partitions:
-            del self.held[source][pool]
+            del self.partitions[source][pool]
 
     def _put(self, member_id: str, pool: Pool, partition: int) -> None:
         """Insert a partition. Previously owned ones come first, because partitions are moved from the end."""
-        held = self.held[member_id][pool]
-        held.insert(0 if partition in self.subscriptions[member_id].owned else len(held), partition)
+        partitions = self.partitions[member_id][pool]
+        if partition in self.subscriptions[member_id].owned:
+            partitions.insert(0, partition)
+        else:
+            partitions.append(partition)
         self.load[member_id] += 1
 
 
 def _path(end: str, start: str, predecessors: Mapping[str, tuple[str, Pool]]) -> list[tuple[str, Pool, str]]:
-    """Return the moves that take one partition from `start` and add one to `end`."""
+    """Return the moves, as (source, pool, target), that take one partition from `start` and add one to `end`."""
     moves: list[tuple[str, Pool, str]] = []
     while end != start:
         source, pool = predecessors[end]
@@ -300,18 +343,20 @@ def _pools(
 # Shared helpers
 
 
-def _in_order(subscriptions: Mapping[str, MemberSubscription]) -> list[str]:
-    """Return the members in Kafka's order."""
-    return sorted(
-        subscriptions,
-        key=lambda one: (subscriptions[one].instance_id is None, subscriptions[one].instance_id or "", one),
-    )
+def _ordered_members(subscriptions: Mapping[str, MemberSubscription]) -> list[str]:
+    """Return the member ids in Kafka's order: static members by instance id, and then the others by member id."""
+
+    def sort_key(member_id: str) -> tuple[bool, str, str]:
+        instance_id = subscriptions[member_id].instance_id
+        return instance_id is None, instance_id or "", member_id
+
+    return sorted(subscriptions, key=sort_key)
 
 
 def _subscribers(subscriptions: Mapping[str, MemberSubscription], topics: Topics) -> dict[str, list[str]]:
     """Return the sorted subscribers of each topic that has both subscribers and partitions."""
     subscribers: dict[str, list[str]] = defaultdict(list)
-    for member_id in _in_order(subscriptions):
+    for member_id in _ordered_members(subscriptions):
         for topic in dict.fromkeys(subscriptions[member_id].topics):
             if topics.get(topic):
                 subscribers[topic].append(member_id)

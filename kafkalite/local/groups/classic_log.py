@@ -1,8 +1,8 @@
 """Classic groups in the index, and the rule that a group id has one type at a time.
 
-A classic group is one record, Kafka's `GroupMetadata`. Its members talk to a server: they do not count while no process
-holds SERVER. A consumer group is several records (`group_log`), and each of its members has a file. A group may
-change its type:
+A classic group is one record, Kafka's `GroupMetadata`. Its members talk to a server, so they do not count while no
+process serves the store. A consumer group is several records (`group_log`), and each of its members has a file. A group
+may change its type:
 
 - Recording a classic group removes the records of the consumer group with that id. It is refused while that group has
   members (`groups.admin`), unless the server moves them all to the classic group.
@@ -60,16 +60,19 @@ def classic_groups(snapshot: Snapshot) -> list[GroupMetadata]:
 
 def records_of(snapshot: Snapshot, group: GroupMetadata) -> list[KeyedRecord]:
     """Return the records that write a classic group, and delete the consumer group with the same id."""
-    former = [
-        (key, None) for kind in KINDS for key, _ in snapshot.states(OFFSETS_LOG, group_prefix(kind, group.group_id))
-    ]
-    return [*former, (group.key(), group.value())]
+    tombstones: list[KeyedRecord] = []
+    for kind in KINDS:
+        prefix = group_prefix(kind, group.group_id)
+        tombstones += [(key, None) for key, _ in snapshot.states(OFFSETS_LOG, prefix)]
+    return [*tombstones, (group.key(), group.value())]
 
 
 def served_members(engine: Engine, snapshot: Snapshot, group_id: str) -> Sequence[ClassicMember]:
     """Return the recorded members of a classic group, or none if no server is running."""
     group = last_record(snapshot, group_id)
-    return group.members if group is not None and group.members and engine.is_served() else ()
+    if group is None or not group.members or not engine.is_served():
+        return ()
+    return group.members
 
 
 def refuse_other_type(engine: Engine, snapshot: Snapshot, group_id: str, *, may_upgrade: bool = False) -> None:
@@ -81,6 +84,7 @@ def refuse_other_type(engine: Engine, snapshot: Snapshot, group_id: str, *, may_
         raise ConfigError(
             f"the group {group_id!r} is a share group: a group has one type, so use another id for this one"
         )
+
     group = classic_group(snapshot, group_id)
     if group is None or not group.members or not engine.is_served():
         return
@@ -99,7 +103,7 @@ def check_upgrade(group: GroupMetadata) -> None:
             raise ValueError(f"their protocol type is {group.protocol_type!r}")
         for member in group.members:
             if member.subscription:
-                SubscribedTopics.read(member.subscription)
+                SubscribedTopics.read(member.subscription)  # raises ValueError if the subscription is unreadable
             if member.assignment and has_user_data(member.assignment) and group.protocol != COOPERATIVE_STICKY:
                 raise ValueError(f"their assignor {group.protocol!r} sends them data of its own")
     except ValueError as error:
@@ -114,7 +118,8 @@ def assigned(group: GroupMetadata, assignment: bytes) -> tuple[TopicPartition, .
     if group.protocol_type != CONSUMER_TYPE or not assignment:
         return ()
     try:
-        found = ConsumerProtocolAssignment.read(assignment).partitions
+        by_topic = ConsumerProtocolAssignment.read(assignment).partitions
     except ValueError:
         return ()
-    return tuple(sorted(TopicPartition(topic, number) for topic, numbers in found.items() for number in numbers))
+    partitions = [TopicPartition(topic, number) for topic, numbers in by_topic.items() for number in numbers]
+    return tuple(sorted(partitions))

@@ -1,7 +1,7 @@
 """`LocalMember`: a member of a consumer group in a process that has the store open.
 
 It combines the `Membership`, which runs the group protocol, with `OwnedPartitions`, which reads the partitions. The key
-of a partition is its log id.
+of a partition is its log id. `kafkalite.backend.Member` documents the public methods.
 
 The member's file has a position for each partition: all records before it are confirmed. In the partition that is being
 delivered, that is the offset of the in-flight record. These positions are committed
@@ -52,6 +52,7 @@ class LocalMember:
         self.has_forfeited = False
         self.busy: set[int] = set()
         self._postponed: frozenset[int] = frozenset()
+        """The revoked partitions that the member keeps for as long as they are `busy`."""
         self._engine = engine
         self._config = config
         self._listener = config.listener
@@ -62,32 +63,43 @@ class LocalMember:
 
     def _reset_assignment(self) -> None:
         self._assignment = OwnedPartitions(self._engine, self._config.subscription, self._config.settings)
-        self.positions, self.paused = self._assignment.positions, self._assignment.paused
+        self.positions = self._assignment.positions
+        self.paused = self._assignment.paused
 
     def _join(self) -> None:
+        """Join the group with a new member id."""
         subscription = self._config.subscription
+        # A passive member has nothing to do before it loses a partition, so others may take one without waiting for it.
         is_passive = self._auto_commits and not self._listener.has_callbacks
+        # Dead members are removed first, so that this one can take over their partitions immediately.
         heartbeat_service(self._engine).remove_dead_members(group_ids=[self.group_id])
+
         membership = Membership(self._engine, self.group_id, self._config.settings, is_passive=is_passive)
         try:
             membership.join(tuple(sorted(subscription.serdes)), subscription.patterns)
         except BaseException:
             membership.end()
             raise
+
         membership.set_interrupt(self._listener.interrupt)
         heartbeat_service(self._engine).add(membership)
         self.membership = membership
-        self._reset_limit()
-        self.member_id, self.owned, self.seek_offsets = membership.member_id, membership.owned, membership.seek_offsets
+        self._reset_commit_limit()
+        self.member_id = membership.member_id
+        self.owned = membership.owned
+        self.seek_offsets = membership.seek_offsets
         self._is_synced = False
 
-    def _reset_limit(self) -> None:
-        """Limit the commits from the member's file, which is new or has positions that may have moved back."""
+    def _reset_commit_limit(self) -> None:
+        """Keep commits from the member's file from passing unstored sends.
+
+        Call this when the file is new, or when its positions may have moved back.
+        """
         if self._auto_commits:  # otherwise the file has no positions
             self._sends.limit_file(self.membership.file)
 
     def _flush_sends(self) -> None:
-        """Lift that limit if possible, so that the next owner of a partition repeats no records."""
+        """Try to store the sends that hold back commits, so that the next owner of a partition repeats no records."""
         if self._auto_commits and self.membership.file.is_limited() and self.uncommitted(self.positions):
             self._sends.try_flush()
 
@@ -106,41 +118,56 @@ class LocalMember:
         if self._is_synced and not membership.has_changed() and self._postponed <= self.busy:
             return
         try:
-            self._apply(membership)
-        except BaseException:  # it may be applied in part, so the next call starts over
+            self._apply_assignment(membership)
+        except BaseException:
+            # The new assignment may be applied in part, so the next call must start over.
             self._is_synced = False
             raise
 
-    def _apply(self, membership: Membership) -> None:
+    def _apply_assignment(self, membership: Membership) -> None:
+        """Release and take partitions until the member has those that the group assigns to it."""
         self._flush_sends()
-        epochs = dict.fromkeys(membership.owned, membership.applied_epoch)  # at which each position was current
+        # For each partition, this is the member epoch at which its position was last known to be current.
+        position_epochs = dict.fromkeys(membership.owned, membership.applied_epoch)
+
         while True:
             try:
                 assigned, revoked = membership.sync()
             except FencedMemberError:
                 self._rejoin()
                 return
-            existing = self._engine.read(membership.recorded_partitions) if self.busy else None  # not deleted ones
-            self._postponed = revoked.intersection(self.busy, existing or ())
-            if revoked := revoked - self._postponed:
-                self._release(membership, revoked)
+
+            # A busy partition is released later, unless the group no longer records it: its topic was deleted.
+            recorded = self._engine.read(membership.recorded_partitions) if self.busy else None
+            self._postponed = revoked.intersection(self.busy, recorded or ())
+            releasable = revoked - self._postponed
+            if releasable:
+                self._release(membership, releasable)
                 continue
+
             gained = assigned - membership.owned.keys()
             if not gained:
                 break
-            epochs |= dict.fromkeys(gained, membership.epoch)
-            with contextlib.suppress(FencedMemberError):  # some were taken away already: the next round notices
+            position_epochs |= dict.fromkeys(gained, membership.epoch)
+            # If the group has already taken some of these partitions back, the next iteration notices.
+            with contextlib.suppress(FencedMemberError):
                 self._assignment.begin(membership, membership.take(gained))
             self._listener.on_assigned(self._names(gained))
-        if self._auto_commits:  # only then can a partition move to another member and back unnoticed
-            if kept := [log_id for log_id, epoch in epochs.items() if epoch != membership.epoch]:
-                self._assignment.catch_up(membership, kept)
+
+        # Only with auto-commit can a partition move to another member and back unnoticed.
+        if self._auto_commits:
+            possibly_stale = [log_id for log_id, epoch in position_epochs.items() if epoch != membership.epoch]
+            if possibly_stale:
+                self._assignment.catch_up(membership, possibly_stale)
             membership.file.keep(self._assignment.positions)
-            self._reset_limit()
+            self._reset_commit_limit()
+
+        # This comes after the file is up to date, because it lets the heartbeat thread commit from there again.
         membership.mark_applied()
         self._is_synced = True
 
     def _release(self, membership: Membership, revoked: frozenset[int]) -> None:
+        """Give up partitions. With auto-commit, their positions are committed before an `on_revoked` callback runs."""
         names = self._names(revoked)
         if self._listener.has_on_revoked and names:
             if self._auto_commits and self._sends.try_flush():
@@ -148,19 +175,24 @@ class LocalMember:
                 with contextlib.suppress(FencedMemberError):
                     membership.commit({log_id: offset for log_id, offset in offsets.items() if log_id in revoked})
             self._listener.on_revoked(names)
-        self.has_forfeited |= not revoked.isdisjoint(self.uncommitted(self.positions))
+
+        if not revoked.isdisjoint(self.uncommitted(self.positions)):
+            self.has_forfeited = True
         self._assignment.drop(revoked)
         membership.release(revoked)
 
     def _rejoin(self) -> None:
         """Join again after the group has removed this member."""
         lost = self._names(self.positions)
-        self.has_forfeited |= self.membership.is_held
+        if self.membership.is_held:
+            self.has_forfeited = True
         rarely.warning(
             "group %r has removed this member, which is rejoining; its unconfirmed records are redelivered. If one "
             "record takes longer than max_poll_interval_ms=%d, raise that setting",
-            self.group_id, self._config.settings["max_poll_interval_ms"],
-        )  # fmt: skip
+            self.group_id,
+            self._config.settings["max_poll_interval_ms"],
+        )
+
         heartbeat_service(self._engine).remove(self.membership)
         self._reset_assignment()
         self.membership.end()
@@ -169,8 +201,9 @@ class LocalMember:
         self.sync()
 
     def _names(self, log_ids: Iterable[int]) -> list[TopicPartition]:
-        found = [self.owned[log_id] for log_id in log_ids if log_id in self.owned]
-        return sorted(TopicPartition(topic.name, number) for topic, number in found)
+        """Return the sorted names of those of these partitions that the member owns."""
+        owners = [self.owned[log_id] for log_id in log_ids if log_id in self.owned]
+        return sorted(TopicPartition(topic.name, number) for topic, number in owners)
 
     # Reading
 
@@ -178,43 +211,54 @@ class LocalMember:
         self._engine.check_open()
         if self._engine.positions().catalog != self.membership.catalog:
             self._is_synced = False  # topics were created or deleted: apply that before the next read
+
+        subscription = self._config.subscription
+        names = subscription.names(lambda: self._engine.read(self.membership.matching_topics, subscription.patterns))
         ends: dict[int, int] = {}
-        wanted = self._config.subscription
-        for name in wanted.names(lambda: self._engine.read(self.membership.matching_topics, wanted.patterns)):
+        for name in names:
             topic = self._engine.topic(name)
-            found = self._assignment.visible_bounds(topic, range(topic.partition_count))
-            ends.update((topic.log_ids[number], end) for number, (_, end) in found.items())
+            bounds = self._assignment.visible_bounds(topic, range(topic.partition_count))
+            for number, (_, end) in bounds.items():
+                ends[topic.log_ids[number]] = end
         return ends
 
     def ready(self, ends: Mapping[int, int] | None) -> int | None:
-        self.membership.stop_waiting()  # the next record may have the last one's offset, and so show no progress
+        # Restart the poll interval explicitly. The heartbeat thread sees progress only when the offset in the member's
+        # file changes, and the next record may have the same offset as the last one.
+        self.membership.stop_waiting()
         while True:
             try:
                 return self._assignment.ready(ends)
             except OffsetOutOfRangeError:
-                self._reset_lost()
+                self._reset_out_of_range()
 
     def backlogs(self, ends: Mapping[int, int] | None, max_records: int) -> dict[int, Backlog]:
         while True:
             try:
                 return self._assignment.backlogs(ends, max_records)
             except OffsetOutOfRangeError:
-                self._reset_lost()
+                self._reset_out_of_range()
 
-    def _reset_lost(self) -> None:
+    def _reset_out_of_range(self) -> None:
         """Apply `auto_offset_reset` to the partitions whose next records were removed."""
-        for lost in self._assignment.lost():
+        for log_id in self._assignment.out_of_range():
             with contextlib.suppress(FencedMemberError):
-                self._assignment.reset(self.membership, lost)
+                self._assignment.reset(self.membership, log_id)
 
     def wait(self, ends: Mapping[int, int] | None, deadline: Deadline) -> bool:
         membership = self.membership
-        has_partitions = bool(membership.owned) or membership.is_reconciled
-        is_at_end = ends is not None and has_partitions and self._assignment.is_at(ends)
+        # A member that still waits for its first partitions is not at the end.
+        has_assignment = bool(membership.owned) or membership.is_reconciled
+        is_at_end = ends is not None and has_assignment and self._assignment.is_at(ends)
         if is_at_end:
             self._flush_sends()
         if is_at_end or deadline.passed():
-            return not self.commit_confirmed() and membership.has_changed()  # no change: a callback is polling
+            if self.commit_confirmed():
+                return False
+            # The commit needs the group's latest change to be applied, so the caller must sync and try again. If there
+            # is no new change, a rebalance callback is polling within `sync`, and trying again would never end.
+            return membership.has_changed()
+
         interest = self._assignment.interest(ends, membership.slot)
 
         def is_ready() -> bool:
@@ -223,13 +267,15 @@ class LocalMember:
                     return True
                 if membership.has_changed() or self._assignment.ready(ends) is not None:
                     return True
+                # `ready` may have seen a newer catalog of topics than the heartbeat thread has announced.
                 membership.announced_catalog = max(membership.announced_catalog, self._assignment.catalog)
                 return membership.has_changed()
-            except OffsetOutOfRangeError:  # `ready` handles it
-                return True
+            except OffsetOutOfRangeError:
+                return True  # `LocalMember.ready` resets the partition
 
-        membership.start_waiting()  # if `wait` raises, its caller sleeps, so the member stays waiting
+        membership.start_waiting()
         if self._config.wait is not None:
+            # This function may raise to have its caller sleep instead, so the member stays waiting until `ready`.
             self._config.wait(interest, is_ready, deadline)
             return True
         try:
@@ -242,11 +288,17 @@ class LocalMember:
         self._engine.wakeup.notify_groups([self.membership.slot])
 
     def take(self, partition: int, max_records: int | None, ends: Mapping[int, int] | None) -> Fetched | None:
-        membership, assignment = self.membership, self._assignment
-        columns = assignment.next_columns(partition, max_records, None if ends is None else ends.get(partition))
+        membership = self.membership
+        assignment = self._assignment
+        end = None if ends is None else ends.get(partition)
+        columns = assignment.next_columns(partition, max_records, end)
         if columns is None:
-            membership.file.move(partition, assignment.positions[partition])  # past control batches
+            # The position may have moved past offsets without records, such as transaction markers.
+            membership.file.move(partition, assignment.positions[partition])
             return None
+
+        # Mark the partition as in flight first, and then check for changes. A step of the group does the reverse. So
+        # either that step leaves the partition with this member, or this member sees the change and delivers nothing.
         membership.file.begin(partition, columns.offsets[0])
         memory_barrier()
         if membership.has_changed() or self._listener.is_stopping():
@@ -259,7 +311,7 @@ class LocalMember:
         first = self.take(partition, max_records, ends)
         if first is None or len(first.columns.offsets) == max_records:
             return first
-        return self._assignment.filled(partition, first, max_records, ends)
+        return self._assignment.fill_batch(partition, first, max_records, ends)
 
     def shorten(self, partition: int, fetched: Fetched, count: int) -> Fetched:
         shortened = fetched.part(0, count)
@@ -267,7 +319,9 @@ class LocalMember:
         return shortened
 
     def tracker(self, partition: int) -> Callable[[int], None]:
-        file = self.membership.file  # a memory map, so the offset outlives this process
+        # The file is a memory map, so the offset outlives this process. The tracker is called for each record, and in
+        # this form it runs no Python code.
+        file = self.membership.file
         return partial(setitem, file.words, file.at)
 
     def confirm_up_to(self, partition: int, position: int, *, is_consumed: bool) -> None:
@@ -281,9 +335,11 @@ class LocalMember:
     def seek(self, partition: int, offset: int) -> None:
         self._assignment.go_to(partition, offset)
         self.membership.record_seek(partition, offset)
-        self._reset_limit()
-        if self._auto_commits:  # immediately: `catch_up` would take the group's offset if that is ahead
-            with contextlib.suppress(FencedMemberError):  # it was reassigned: the next `sync` notices
+        self._reset_commit_limit()
+        if self._auto_commits:
+            # Commit immediately: after a rebalance, `OwnedPartitions.catch_up` would undo a seek to before the group's
+            # offset. If the partition was reassigned, the next `sync` notices.
+            with contextlib.suppress(FencedMemberError):
                 self.membership.commit({partition: offset})
 
     # Offsets
@@ -295,7 +351,9 @@ class LocalMember:
         self.membership.commit(offsets, metadata, is_delivered=not is_explicit, is_explicit=is_explicit)
 
     def commit_confirmed(self) -> bool:
-        return not self._auto_commits or self.membership.commit_confirmed()
+        if not self._auto_commits:
+            return True
+        return self.membership.commit_confirmed()
 
     def offset_records(self, snapshot: Snapshot, offsets: Mapping[int, int]) -> list[KeyedRecord]:
         """Return the records that commit offsets together with other records. Raises `FencedMemberError`."""
@@ -325,8 +383,11 @@ class LocalMember:
 
     def committed_metadata(self, partition: int) -> tuple[int, str]:
         topic, number = self.owned[partition]
-        found = read_offsets(self._engine, self.group_id, [TopicPartition(topic.name, number)])
-        return next(((one.offset, one.metadata) for one in found.values()), (-1, ""))
+        name = TopicPartition(topic.name, number)
+        commit = read_offsets(self._engine, self.group_id, [name]).get(name)
+        if commit is None:
+            return -1, ""
+        return commit.offset, commit.metadata
 
     def bounds(self, partition: int) -> tuple[int, int]:
         return self._assignment.bounds(partition)

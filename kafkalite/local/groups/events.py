@@ -2,6 +2,9 @@
 
 `state_machine` follows this table. An event concerns either one member (it has a `member_id`) or the group. Both kinds
 may change a member's phase, and so may an event about another member.
+
+A *static* member has an instance id (KIP-345), and all others are *dynamic*. A static member is *away* after its
+process has exited, until it returns or its session expires. The *target* is the assignment toward which members move.
 """
 
 from collections.abc import Mapping
@@ -12,9 +15,12 @@ from typing import Final
 from kafkalite.formats.codec.group_records import LOCAL_HOST, ClassicMemberMetadata
 
 Partitions = frozenset[int]
+"""A set of partitions, each identified by the id of its log."""
 NONE: Final[Partitions] = frozenset()
 LEAVE_EPOCH: Final = -1
+"""Kafka's member epoch for a member that leaves the group."""
 STATIC_LEAVE_EPOCH: Final = -2
+"""Kafka's member epoch for a static member that leaves and intends to return."""
 
 
 class MemberState(StrEnum):
@@ -26,7 +32,7 @@ class MemberState(StrEnum):
 
 
 class MemberPhase(StrEnum):
-    """A member's phase: its state, or why it has none. These are the states of the table."""
+    """A member's phase: its state, or why it has none. These are the states of `TRANSITIONS`."""
 
     ABSENT = "absent"
     STABLE = "stable"
@@ -148,45 +154,56 @@ class Tick:
 Event = Join | Leave | Gone | Fence | Owns | Install | TopicsChanged | Tick
 
 
-# The table
+# The transition table
 
-_X, _S, _V, _L, _W = MemberPhase  # absent, stable, unrevoked, unreleased, away
-_LIVE: Final = (_S, _V, _L)
+_ABSENT = MemberPhase.ABSENT
+_STABLE = MemberPhase.STABLE
+_UNREVOKED = MemberPhase.UNREVOKED
+_UNRELEASED = MemberPhase.UNRELEASED
+_AWAY = MemberPhase.AWAY
 
 Row = tuple[MemberPhase, type[Event] | None]
 
 TRANSITIONS: Final[Mapping[Row, set[MemberPhase]]] = {
     # Events about the member itself.
-    (_X, Join): {_S, _L},
-    (_S, Join): {_S},
-    (_V, Join): {_V},
-    (_L, Join): {_L},
-    (_W, Join): {_S, _L},
-    **{(phase, event): {_X, _W} for phase in _LIVE for event in (Leave, Gone)},
-    (_W, Leave): {_X, _W},
-    (_W, Gone): {_W},
-    **{(phase, Fence): {_X} for phase in (*_LIVE, _W)},
-    (_S, Owns): {_S},
-    (_V, Owns): {_V, _S, _L},
-    (_L, Owns): {_L},
+    (_ABSENT, Join): {_STABLE, _UNRELEASED},
+    (_STABLE, Join): {_STABLE},
+    (_UNREVOKED, Join): {_UNREVOKED},
+    (_UNRELEASED, Join): {_UNRELEASED},
+    (_AWAY, Join): {_STABLE, _UNRELEASED},
+    (_STABLE, Leave): {_ABSENT, _AWAY},
+    (_UNREVOKED, Leave): {_ABSENT, _AWAY},
+    (_UNRELEASED, Leave): {_ABSENT, _AWAY},
+    (_AWAY, Leave): {_ABSENT, _AWAY},
+    (_STABLE, Gone): {_ABSENT, _AWAY},
+    (_UNREVOKED, Gone): {_ABSENT, _AWAY},
+    (_UNRELEASED, Gone): {_ABSENT, _AWAY},
+    (_AWAY, Gone): {_AWAY},
+    (_STABLE, Fence): {_ABSENT},
+    (_UNREVOKED, Fence): {_ABSENT},
+    (_UNRELEASED, Fence): {_ABSENT},
+    (_AWAY, Fence): {_ABSENT},
+    (_STABLE, Owns): {_STABLE},
+    (_UNREVOKED, Owns): {_UNREVOKED, _STABLE, _UNRELEASED},
+    (_UNRELEASED, Owns): {_UNRELEASED},
     # Events about the group.
-    (_S, Install): {_S, _V, _L},
-    (_V, Install): {_V},
-    (_L, Install): {_S, _V, _L},
-    (_W, Install): {_W},
-    (_S, TopicsChanged): {_S},
-    (_V, TopicsChanged): {_V, _S, _L},
-    (_L, TopicsChanged): {_L, _S},
-    (_W, TopicsChanged): {_W},
-    (_S, Tick): {_S},
-    (_V, Tick): {_V, _X},
-    (_L, Tick): {_L, _S},
-    (_W, Tick): {_W, _X},
+    (_STABLE, Install): {_STABLE, _UNREVOKED, _UNRELEASED},
+    (_UNREVOKED, Install): {_UNREVOKED},
+    (_UNRELEASED, Install): {_STABLE, _UNREVOKED, _UNRELEASED},
+    (_AWAY, Install): {_AWAY},
+    (_STABLE, TopicsChanged): {_STABLE},
+    (_UNREVOKED, TopicsChanged): {_UNREVOKED, _STABLE, _UNRELEASED},
+    (_UNRELEASED, TopicsChanged): {_UNRELEASED, _STABLE},
+    (_AWAY, TopicsChanged): {_AWAY},
+    (_STABLE, Tick): {_STABLE},
+    (_UNREVOKED, Tick): {_UNREVOKED, _ABSENT},
+    (_UNRELEASED, Tick): {_UNRELEASED, _STABLE},
+    (_AWAY, Tick): {_AWAY, _ABSENT},
     # Events about another member: it may free partitions that this one waits for, or replace a static one that is away.
-    (_S, None): {_S},
-    (_V, None): {_V},
-    (_L, None): {_L, _S},
-    (_W, None): {_W, _X},
+    (_STABLE, None): {_STABLE},
+    (_UNREVOKED, None): {_UNREVOKED},
+    (_UNRELEASED, None): {_UNRELEASED, _STABLE},
+    (_AWAY, None): {_AWAY, _ABSENT},
 }
 """The transition table: maps (phase, event) to the possible next phases. None is any event about another member.
 
@@ -196,7 +213,7 @@ An event without a row is refused: one from a non-member, or a heartbeat from a 
 
 @dataclass(slots=True)
 class ConsumerGroupMember:
-    """A member of the group. It owns `assigned` and `revoking`; `epoch` is -2 while a static member is away."""
+    """A member of the group. It owns `assigned` and `revoking`. While it is away, `epoch` is `STATIC_LEAVE_EPOCH`."""
 
     member_id: str
     topics: tuple[str, ...]
@@ -210,7 +227,7 @@ class ConsumerGroupMember:
     rack_id: str | None = None
     epoch: int = 0
     previous_epoch: int = 0
-    """The last epoch that the member itself has sent: it may be behind."""
+    """The last epoch that the member itself has sent. It may be older than `epoch`."""
     state: MemberState = MemberState.STABLE
     assigned: Partitions = NONE
     revoking: Partitions = NONE
@@ -226,27 +243,27 @@ class ConsumerGroupMember:
 
     @property
     def subscribed_topics(self) -> frozenset[str]:
-        """The names of its subscribed topics."""
+        """The names of the member's subscribed topics."""
         return frozenset(self.topics)
 
     @property
     def is_away(self) -> bool:
-        """Whether it is a static member whose process has exited."""
+        """Whether this is a static member whose process has exited."""
         return self.epoch == STATIC_LEAVE_EPOCH
 
     @property
     def is_client(self) -> bool:
-        """Whether it is a Kafka client, on whose behalf a server acts."""
+        """Whether the member is a Kafka client, on whose behalf a server acts."""
         return self.client_host != LOCAL_HOST
 
     @property
     def phase(self) -> MemberPhase:
-        """Its phase in the table."""
+        """The member's phase in `TRANSITIONS`."""
         return MemberPhase.AWAY if self.is_away else _PHASES[self.state]
 
     @property
     def allowed_ms(self) -> int | None:
-        """The time allowed for revoking partitions or for returning, or None if it has to do neither."""
+        """The time allowed for revoking partitions or for returning, or None if the member has to do neither."""
         if self.is_away:
             return self.session_timeout_ms
         return self.rebalance_timeout_ms if self.revoking else None

@@ -1,4 +1,4 @@
-"""The records that all groups of a topic have finished, for `delete_finished`.
+"""Finds the records that all groups of a topic have finished, for the topic setting `delete_finished`.
 
 A group counts from the time it joins, not from its first commit: another group may finish every record before that.
 The groups that the setting names count even earlier.
@@ -20,21 +20,36 @@ from kafkalite.storage.snapshot import Snapshot
 
 def finished(engine: Engine, topic: TopicState, partitions: Iterable[int]) -> dict[int, int]:
     """Return the offset before which all groups have finished, for the partitions that have such records."""
-    names = topic.settings["delete_finished"]
-    groups = engine.read(_groups, topic).union(config.items(names) if isinstance(names, str) else ())
-    consumers = {one: OffsetCommits(one) for one in groups if not engine.read(is_share_group, one)}
+    setting = topic.settings["delete_finished"]
+    group_ids = engine.read(_groups_of_topic, topic)
+    if isinstance(setting, str):
+        group_ids.update(config.items(setting))
+    consumer_groups = {
+        group_id: OffsetCommits(group_id) for group_id in group_ids if not engine.read(is_share_group, group_id)
+    }
 
-    def end(snapshot: Snapshot, number: int) -> int:
-        queues = {*snapshot.share_groups_of(topic.topic_id), *(groups - consumers.keys())}
-        offsets = [first_unfinished(snapshot, SharePartitionKey(one, topic, number)) for one in queues]
-        offsets += [committed_offset(snapshot, one, topic, number) or 0 for one in consumers.values()]
+    def finished_end(snapshot: Snapshot, number: int) -> int:
+        """Return the slowest group's offset in a partition, or 0 if no record before it is left."""
+        share_groups = set(snapshot.share_groups_of(topic.topic_id))
+        share_groups |= group_ids - consumer_groups.keys()
+        offsets = [first_unfinished(snapshot, SharePartitionKey(group_id, topic, number)) for group_id in share_groups]
+        offsets += [committed_offset(snapshot, commits, topic, number) or 0 for commits in consumer_groups.values()]
+        slowest_offset = min(offsets, default=0)
+
+        # Kafka clients may commit any offset, even one after the end of the log.
         log_id = topic.log_id(number)
-        offset = min(min(offsets, default=0), snapshot.high_watermark(log_id))  # Kafka clients may commit any offset
-        return offset if offset > snapshot.log_start_offset(log_id) else 0
+        end = min(slowest_offset, snapshot.high_watermark(log_id))
+        return end if end > snapshot.log_start_offset(log_id) else 0
 
-    return {number: offset for number in partitions if (offset := engine.read(end, number))}
+    ends = {}
+    for number in partitions:
+        end = engine.read(finished_end, number)
+        if end:
+            ends[number] = end
+    return ends
 
 
-def _groups(snapshot: Snapshot, topic: TopicState) -> set[str]:
-    joined = (one for one in joined_topics.groups_of(snapshot, topic) if group_type(snapshot, one))
+def _groups_of_topic(snapshot: Snapshot, topic: TopicState) -> set[str]:
+    """Return the existing groups that have offsets in a topic, or have joined to read it."""
+    joined = (group_id for group_id in joined_topics.groups_of(snapshot, topic) if group_type(snapshot, group_id))
     return {*snapshot.groups_with_offsets(topic.name), *joined}

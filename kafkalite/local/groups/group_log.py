@@ -39,7 +39,7 @@ from kafkalite.formats.codec.internal_records import (
 from kafkalite.formats.codec.record import GroupKey, InternalRecord
 from kafkalite.local.groups import joined_topics
 from kafkalite.local.groups.events import NONE, ConsumerGroupMember, MemberState, Partitions
-from kafkalite.local.groups.state_machine import GroupStateMachine
+from kafkalite.local.groups.state_machine import GROUP_ITSELF, GroupStateMachine
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
@@ -53,16 +53,18 @@ MEMBER_KINDS = (
     ConsumerGroupTargetAssignmentMember,
     ConsumerGroupCurrentMemberAssignment,
 )
+"""The records that each member has."""
 KINDS = (
     ConsumerGroupMetadata,
     ConsumerGroupPartitionMetadata,
     ConsumerGroupTargetAssignmentMetadata,
     *MEMBER_KINDS,
 )
+"""All records of a consumer group. `load` needs a member's metadata before its current assignment."""
 DEFAULT_SESSION_MS: Final[int] = config.defaults("group")["session_timeout_ms"]
-"""For a static member that is away, and whose file was deleted when the store was last closed."""
+"""The session timeout of a static member that is away, and whose file was deleted when the store was last closed."""
 STATES = (MemberState.STABLE, MemberState.UNREVOKED_PARTITIONS, MemberState.UNRELEASED_PARTITIONS)
-"""The states by Kafka's number."""
+"""The member states, indexed by their number in Kafka's records."""
 
 Owner = tuple[TopicState, int]
 """A log id's topic, and its partition there."""
@@ -83,11 +85,12 @@ class TopicLookup:
         """Return a topic by name, or None if it does not exist."""
         if name not in self._by_name:
             self._add(self._snapshot.topic(name))
-        return self._by_name.setdefault(name)
+        return self._by_name.setdefault(name)  # this caches None for a missing topic
 
     def _add(self, topic: TopicState | None) -> None:
         if topic is not None:
-            self._by_name[topic.name] = self._by_id[topic.topic_id] = topic
+            self._by_name[topic.name] = topic
+            self._by_id[topic.topic_id] = topic
             self._unindexed.append(topic)
 
     def identified(self, topic_id: bytes) -> TopicState | None:
@@ -106,28 +109,32 @@ class TopicLookup:
         return self._owners.get(log_id)
 
     def _index_owners(self) -> None:
+        """Add the logs of all loaded topics to `_owners`."""
         while self._unindexed:
             topic = self._unindexed.pop()
-            self._owners.update(zip(topic.log_ids, zip(repeat(topic), count()), strict=False))
+            owners = zip(repeat(topic), count())  # (topic, 0), (topic, 1), ..., without a loop in Python
+            self._owners.update(zip(topic.log_ids, owners, strict=False))
 
     def logs(self, assignment: Mapping[bytes, Iterable[int]]) -> Partitions:
-        """Convert partitions in Kafka's form to log ids, omitting deleted ones."""
-        found: set[int] = set()
+        """Convert partition numbers by topic id, which is Kafka's form, to log ids. Deleted partitions are omitted."""
+        logs: set[int] = set()
         for topic_id, numbers in assignment.items():
             topic = self.identified(topic_id)
             if topic is not None:
-                log_ids, count = topic.log_ids, topic.partition_count
-                found.update(log_ids[number] for number in numbers if number < count)
-        return frozenset(found)
+                log_ids = topic.log_ids
+                partition_count = topic.partition_count
+                logs.update(log_ids[number] for number in numbers if number < partition_count)
+        return frozenset(logs)
 
     def partitions(self, logs: Partitions) -> dict[bytes, tuple[int, ...]]:
-        """Convert log ids to partitions in Kafka's form."""
-        found: dict[bytes, list[int]] = {}
+        """Convert log ids to partition numbers by topic id, which is Kafka's form. Deleted partitions are omitted."""
+        numbers_by_topic: dict[bytes, list[int]] = {}
         for log_id in sorted(logs):
             owner = self.owner(log_id)
             if owner is not None:
-                found.setdefault(owner[0].topic_id, []).append(owner[1])
-        return {topic_id: tuple(numbers) for topic_id, numbers in sorted(found.items())}
+                topic, number = owner
+                numbers_by_topic.setdefault(topic.topic_id, []).append(number)
+        return {topic_id: tuple(numbers) for topic_id, numbers in sorted(numbers_by_topic.items())}
 
     def names(self, logs: Iterable[int]) -> tuple[TopicPartition, ...]:
         """Return the partitions of these logs, sorted, without those that no longer exist."""
@@ -143,40 +150,38 @@ class LoadedGroup:
     topics: TopicLookup
     snapshot: Snapshot
     raw: dict[bytes, bytes] = field(default_factory=dict)
+    """The encoded values of the group's stored records, by key."""
     initial_topics: dict[bytes, TopicMetadata] = field(default_factory=dict)
     """The partition count of each topic, by id, when the group first subscribed to it."""
 
     def changes(self) -> list[KeyedRecord]:
-        """Return the records that have changed since the group was loaded."""
+        """Return the records that have changed since the group was loaded, with tombstones for removed members."""
         group = self.group
         records: list[InternalRecord] = []
-        deleted: list[bytes] = []
-        if "" in group.changed:
-            records.append(ConsumerGroupMetadata(group_id=group.group_id, epoch=group.epoch))
-            records.append(
-                ConsumerGroupTargetAssignmentMetadata(
-                    group_id=group.group_id, assignment_epoch=group.target_epoch, assignment_timestamp_ms=clock.now_ms()
-                )
-            )
+        deleted_keys: list[bytes] = []
+        if GROUP_ITSELF in group.changed:
             self._record_new_topics()
-            records.append(
-                ConsumerGroupPartitionMetadata(group_id=group.group_id, topics=tuple(self.initial_topics.values()))
-            )
-        for member_id in sorted(group.changed - {""}):
+            records += self._group_records()
+        for member_id in sorted(group.changed - {GROUP_ITSELF}):
             member = group.members.get(member_id)
             if member is not None:
-                records += self._records_of(member)
+                records += self._member_records(member)
             else:
-                deleted += [kind.key_of(group_id=group.group_id, member_id=member_id) for kind in MEMBER_KINDS]
-        written: list[KeyedRecord] = [(key, None) for key in deleted if key in self.raw]
+                deleted_keys += [kind.key_of(group_id=group.group_id, member_id=member_id) for kind in MEMBER_KINDS]
+
+        changes: list[KeyedRecord] = [(key, None) for key in deleted_keys if key in self.raw]
         for record in records:
-            key, value = record.key(), record.value()
+            key = record.key()
+            value = record.value()
             if self.raw.get(key) != value:
-                written.append((key, value))
-        if "" in group.changed:  # for a client, the server does this after checking its rights
-            names = {name for one in group.members.values() if not one.is_client for name in one.topics}
-            written += joined_topics.add(self.snapshot, group.group_id, map(self.topics.named, names))
-        return written
+                changes.append((key, value))
+
+        if GROUP_ITSELF in group.changed:
+            # The server records the topics of Kafka clients itself, after it has checked their right to read them.
+            local_members = [member for member in group.members.values() if not member.is_client]
+            names = {name for member in local_members for name in member.topics}
+            changes += joined_topics.add(self.snapshot, group.group_id, map(self.topics.named, names))
+        return changes
 
     def _record_new_topics(self) -> None:
         """Record the subscribed topics that are new to the group, and forget deleted ones."""
@@ -186,11 +191,24 @@ class LoadedGroup:
                 topic.topic_id,
                 TopicMetadata(topic_id=topic.topic_id, topic=topic.name, partition_count=topic.partition_count),
             )
-        for topic_id in [topic_id for topic_id in self.initial_topics if self.topics.identified(topic_id) is None]:
+
+        deleted_ids = [topic_id for topic_id in self.initial_topics if self.topics.identified(topic_id) is None]
+        for topic_id in deleted_ids:
             del self.initial_topics[topic_id]
 
-    def _records_of(self, member: ConsumerGroupMember) -> list[InternalRecord]:
-        group_id, topics = self.group.group_id, self.topics
+    def _group_records(self) -> list[InternalRecord]:
+        group = self.group
+        return [
+            ConsumerGroupMetadata(group_id=group.group_id, epoch=group.epoch),
+            ConsumerGroupTargetAssignmentMetadata(
+                group_id=group.group_id, assignment_epoch=group.target_epoch, assignment_timestamp_ms=clock.now_ms()
+            ),
+            ConsumerGroupPartitionMetadata(group_id=group.group_id, topics=tuple(self.initial_topics.values())),
+        ]
+
+    def _member_records(self, member: ConsumerGroupMember) -> list[InternalRecord]:
+        group_id = self.group.group_id
+        topics = self.topics
         return [
             ConsumerGroupMemberMetadata(
                 group_id=group_id,
@@ -224,15 +242,19 @@ class LoadedGroup:
 
 def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> LoadedGroup:
     """Load a group as of a snapshot. An unknown group is empty, at epoch 0."""
-    topics, raw = TopicLookup(snapshot), {}
-    epoch = target_epoch = 0
+    topics = TopicLookup(snapshot)
+    raw: dict[bytes, bytes] = {}
+    epoch = 0
+    target_epoch = 0
     members: dict[str, ConsumerGroupMember] = {}
     initial_topics: dict[bytes, TopicMetadata] = {}
     target: dict[str, Partitions] = {}
+
     for kind in KINDS:
         for key, value in snapshot.states(OFFSETS_LOG, group_prefix(kind, group_id)):
             raw[key] = value
-            match record := decode(OFFSETS_LOG, key, value):
+            record = decode(OFFSETS_LOG, key, value)
+            match record:
                 case ConsumerGroupMetadata():
                     epoch = record.epoch
                 case ConsumerGroupPartitionMetadata():
@@ -240,14 +262,17 @@ def load(snapshot: Snapshot, group_id: str, files: MemberFiles) -> LoadedGroup:
                 case ConsumerGroupTargetAssignmentMetadata():
                     target_epoch = record.assignment_epoch
                 case ConsumerGroupMemberMetadata():
-                    members[record.member_id] = _member(record)
+                    members[record.member_id] = _member_from_record(record)
                 case ConsumerGroupTargetAssignmentMember():
                     target[record.member_id] = topics.logs(record.topic_partitions)
                 case ConsumerGroupCurrentMemberAssignment(member_id=member_id) if member_id in members:
                     _set_partitions(members[member_id], record, topics)
+
+    # The records have no session timeouts or deadlines. Only static and revoking members need them here.
     for member in members.values():
         if member.instance_id is not None or member.revoking:
             _read_times(member, files)
+
     group = GroupStateMachine.load(group_id, epoch, target_epoch, members.values(), target, clock.awake_ms())
     return LoadedGroup(group, topics, snapshot, raw, initial_topics)
 
@@ -256,27 +281,31 @@ def _set_partitions(
     member: ConsumerGroupMember, record: ConsumerGroupCurrentMemberAssignment, topics: TopicLookup
 ) -> None:
     """Set a member's partitions from its record, without those that were deleted since."""
-    member.epoch, member.previous_epoch = record.member_epoch, record.previous_member_epoch
+    member.epoch = record.member_epoch
+    member.previous_epoch = record.previous_member_epoch
     member.assigned = topics.logs(record.assigned_partitions)
     member.revoking = topics.logs(record.partitions_pending_revocation)
+
     member.state = STATES[record.state] if record.state < len(STATES) else MemberState.STABLE
     if member.state is MemberState.UNREVOKED_PARTITIONS and not member.revoking:
+        # All partitions that the member had to revoke were deleted.
         member.state = MemberState.STABLE
 
 
-def _member(record: ConsumerGroupMemberMetadata) -> ConsumerGroupMember:
-    regex, assignor = record.subscribed_topic_regex, record.server_assignor
+def _member_from_record(record: ConsumerGroupMemberMetadata) -> ConsumerGroupMember:
+    regex = record.subscribed_topic_regex
+    assignor = record.server_assignor
     return ConsumerGroupMember(
-        record.member_id,
-        tuple(record.subscribed_topic_names),
-        (regex,) if regex else (),
-        record.instance_id,
-        (assignor,) if assignor else (),
-        DEFAULT_SESSION_MS,
-        record.rebalance_timeout_ms,
-        record.client_id,
-        record.client_host,
-        record.rack_id,
+        member_id=record.member_id,
+        topics=tuple(record.subscribed_topic_names),
+        patterns=(regex,) if regex else (),
+        instance_id=record.instance_id,
+        assignors=(assignor,) if assignor else (),
+        session_timeout_ms=DEFAULT_SESSION_MS,
+        rebalance_timeout_ms=record.rebalance_timeout_ms,
+        client_id=record.client_id,
+        client_host=record.client_host,
+        rack_id=record.rack_id,
         classic=record.classic_member_metadata,
     )
 
@@ -287,11 +316,11 @@ def _read_times(member: ConsumerGroupMember, files: MemberFiles) -> None:
     if file is not None:
         member.session_timeout_ms = file.words[TIMEOUT]
         if member.allowed_ms is not None:
-            member.deadline_ms = file.words[DEADLINE] or None
+            member.deadline_ms = file.words[DEADLINE] or None  # the file has 0 for no deadline
 
 
 def store_deadlines(group: GroupStateMachine, files: MemberFiles) -> None:
-    """Write the members' deadlines into their files, under WRITE."""
+    """Write the members' deadlines into their files. The caller must hold the write lock."""
     for member in group.members.values():
         if member.deadline_ms is not None:
             files.find_or_make(member.member_id, member.session_timeout_ms).words[DEADLINE] = member.deadline_ms
@@ -300,21 +329,21 @@ def store_deadlines(group: GroupStateMachine, files: MemberFiles) -> None:
 def groups(snapshot: Snapshot) -> list[str]:
     """Return the names of all groups that have or had members, or have offsets."""
     kinds: list[type[GroupKey | OffsetCommit]] = [ConsumerGroupMetadata, GroupMetadata, OffsetCommit]
-    return sorted({one.group_id for kind in kinds for one in records_of_kind(snapshot, kind)})
+    return sorted({record.group_id for kind in kinds for record in records_of_kind(snapshot, kind)})
 
 
 def members_of(snapshot: Snapshot, names: Container[str]) -> dict[str, list[str]]:
     """Return the ids of the members whose files have these names, by group."""
-    found: dict[str, list[str]] = {}
+    members_by_group: dict[str, list[str]] = {}
     for record in records_of_kind(snapshot, ConsumerGroupMemberMetadata):
         if file_name(record.member_id) in names:
-            found.setdefault(record.group_id, []).append(record.member_id)
-    return found
+            members_by_group.setdefault(record.group_id, []).append(record.member_id)
+    return members_by_group
 
 
 def member_names(snapshot: Snapshot, group_id: str) -> set[str]:
     """Return the names of the files of a group's members."""
-    return {file_name(one.member_id) for one in records_of_kind(snapshot, ConsumerGroupMemberMetadata, group_id)}
+    return {file_name(record.member_id) for record in records_of_kind(snapshot, ConsumerGroupMemberMetadata, group_id)}
 
 
 def groups_with_clients(snapshot: Snapshot) -> list[str]:
@@ -325,30 +354,42 @@ def groups_with_clients(snapshot: Snapshot) -> list[str]:
 
 def offsets_of(snapshot: Snapshot, topic: str) -> list[bytes]:
     """Return the keys of all groups' committed offsets for a topic."""
-    first_keys = (OffsetCommits(group_id).key(topic, 0) for group_id in snapshot.groups_with_offsets(topic))
-    prefixes = (key[: -OffsetCommits.PARTITION.size] for key in first_keys)
-    return [key for prefix in prefixes for key in snapshot.state_keys(OFFSETS_LOG, prefix)]
+    keys: list[bytes] = []
+    for group_id in snapshot.groups_with_offsets(topic):
+        # A key ends with the partition number. The rest is the same for all partitions of the topic.
+        first_key = OffsetCommits(group_id).key(topic, 0)
+        prefix = first_key[: -OffsetCommits.PARTITION.size]
+        keys += snapshot.state_keys(OFFSETS_LOG, prefix)
+    return keys
 
 
 def committed(snapshot: Snapshot, group_id: str, topic: str, partition: int) -> OffsetCommit | None:
-    """Return a group's committed offset for a partition, whether or not it is published."""
+    """Return a group's committed offset for a partition, even if that commit is not yet visible to readers."""
     return find_record(snapshot, OffsetCommit, group_id=group_id, topic=topic, partition=partition)
 
 
 def committed_offset(snapshot: Snapshot, commits: OffsetCommits, topic: TopicState, number: int) -> int | None:
     """Return a group's offset for a partition, or None if it has none for this incarnation of the topic.
 
-    Kafka clients commit a negative offset to mean none.
+    An offset of a deleted topic with the same name does not count. Kafka clients commit a negative offset to mean none.
     """
     key = commits.key(topic.name, number)
     value = snapshot.state(OFFSETS_LOG, key)
-    offset, topic_id = (commits.offset(key, value) if value is not None else None) or (None, NO_TOPIC_ID)
-    return offset if offset is not None and offset >= 0 and topic_id in (NO_TOPIC_ID, topic.topic_id) else None
+    if value is None:
+        return None
+    commit = commits.offset(key, value)
+    if commit is None:
+        return None
+
+    offset, topic_id = commit
+    if offset >= 0 and topic_id in (NO_TOPIC_ID, topic.topic_id):
+        return offset
+    return None
 
 
-def belongs_to(found: OffsetCommit, topic: TopicState) -> bool:
-    """Return whether an offset belongs to this incarnation of the topic. Old records have no topic id."""
-    return found.topic_id in (NO_TOPIC_ID, topic.topic_id)
+def belongs_to(commit: OffsetCommit, topic: TopicState) -> bool:
+    """Return whether an offset is for this topic, and not a deleted one of that name. Old records have no topic id."""
+    return commit.topic_id in (NO_TOPIC_ID, topic.topic_id)
 
 
 class Committed(NamedTuple):
@@ -361,13 +402,15 @@ class Committed(NamedTuple):
 
 def offset_records(snapshot: Snapshot, group_id: str, offsets: Mapping[TopicPartition, Committed]) -> list[KeyedRecord]:
     """Return the records that commit these offsets. Raises `UnknownTopicError`, `UnknownPartitionError`."""
-    encoder, topics = OffsetCommits(group_id), TopicLookup(snapshot)
-    stamp = clock.now_ms()
+    encoder = OffsetCommits(group_id)
+    topics = TopicLookup(snapshot)
+    timestamp_ms = clock.now_ms()
+
     records: list[KeyedRecord] = []
     for (name, number), (offset, metadata, leader_epoch) in offsets.items():
         topic = existing_topic(topics, name)
         topic.log_id(number)  # raises UnknownPartitionError
-        value = encoder.value(offset, stamp, metadata, leader_epoch, topic.topic_id)
+        value = encoder.value(offset, timestamp_ms, metadata, leader_epoch, topic.topic_id)
         records.append((encoder.key(name, number), value))
     return records
 

@@ -9,6 +9,17 @@ process that holds WRITE (`_is_unchanged`). The heartbeat thread computes its ta
 
 A commit of offsets reads in its transaction what the member owns, and refuses partitions that now belong to another
 member. It does not wait for a flush: a lost commit only means that records are read again.
+
+Terms:
+
+- WRITE is the store's write lock.
+- The *page epoch* is a number in shared memory that grows with each change of the group, so that members notice changes
+  without reading the index. It is distinct from the group epoch and the member epoch of KIP-848.
+- The *catalog* lists the store's topics. Its version grows with each change.
+- The member's *file* is mapped by all processes. It has a *confirmed position* for each partition: the member has
+  processed all records before that offset.
+- A *passive* member commits automatically and has no callbacks. Any step may take its idle partitions.
+- A partition is identified by its log id. An `Owner` is its topic and partition number.
 """
 
 import contextlib
@@ -53,6 +64,7 @@ from kafkalite.system.member_file import HEARTBEAT, PASSIVE, file_name, new_name
 from kafkalite.system.shared_page import SharedPage, epoch_slot
 
 MAX_ROUNDS: Final = 100
+"""The maximum number of heartbeats in one `sync`, for a group that keeps changing."""
 MAX_CLIENT_ID_BYTES: Final = 100
 
 Offsets = Mapping[int, int]
@@ -60,7 +72,7 @@ Offsets = Mapping[int, int]
 
 
 class Membership:
-    """One member of one group, from `join` to `leave`. For one thread and the heartbeat thread."""
+    """One member of one group, from `join` to `leave`. Only the member's own thread and the heartbeat thread use it."""
 
     def __init__(  # noqa: PLR0915  (only attributes)
         self,
@@ -81,12 +93,15 @@ class Membership:
         """Called when there may be work for the heartbeat thread."""
         self._host = host
         self.rack_id: str | None = None
+
         self.epoch = 0
         self.applied_epoch = 0
         """The member's epoch when it last brought its positions up to date."""
         self.owned: dict[int, Owner] = {}
         """The partitions that this member may deliver, by log id."""
+
         self.deadline_ms: int | None = None
+        """When the heartbeat thread must call `tick`, or None if the group has no deadline."""
         self.deadline_version = 0
         """The version of the newest snapshot from which a deadline was read."""
         self.is_waiting = False
@@ -95,7 +110,8 @@ class Membership:
         self.progress = (0, 0)
         """`MemberFile.progress` at the heartbeat thread's last check."""
         self.commits_at_ms = 0
-        """When the heartbeat thread commits confirmed positions next."""
+        """When the heartbeat thread commits confirmed positions next. 0 means in its next round."""
+
         self.is_held = False
         """Whether a transaction holds this member's offsets.
 
@@ -104,32 +120,42 @@ class Membership:
         self.needs_refresh = False
         """Whether the group changed without changing this member's partitions, so that `refresh` must follow."""
         self.is_reconciled = False
-        """Whether it had its whole target assignment at the last `sync`."""
+        """Whether the member had its whole target assignment at the last `sync`."""
+
         self._interrupt: Callable[[], Callable[[], None] | None] = do_nothing
+        """A weak reference to the method that interrupts the current delivery."""
         self._engine = engine
         self.slot = epoch_slot(group_id)
         """The slot of the group's epoch in the shared page."""
         self._encoder = OffsetCommits(group_id)
-        self._read_page_epoch = self._applied_page_epoch = -1
-        """The group's epoch in the shared page when it was last read, and when it was last applied."""
-        self._key = ConsumerGroupCurrentMemberAssignment.key_of(group_id=group_id, member_id=self.member_id)
+        self._read_page_epoch = -1
+        """The page epoch at the last `sync`."""
+        self._applied_page_epoch = -1
+        """The page epoch up to which the member has adjusted its partitions and positions."""
+
+        self._assignment_key = ConsumerGroupCurrentMemberAssignment.key_of(group_id=group_id, member_id=self.member_id)
         """The key of the record that lists the member's partitions."""
         self._cached_record = b""
         self._cached_partitions: Partitions = NONE
-        """The partitions that it owns as long as that record is still `_cached_record`."""
+        """The partitions that the member owns as long as its record is still `_cached_record`."""
         self._cached_catalog = -1
-        """The catalog version for which that holds: a topic may have been deleted since."""
+        """The catalog version for which `_cached_partitions` is valid: a topic may have been deleted since."""
+
         self.catalog = -1
         """The catalog version that the group's topics were last compared with."""
         self.announced_catalog = -1
         """The newest catalog version that the heartbeat thread has announced to this member."""
+
         self._committed: dict[int, int] = {}
+        """The offsets that are known to be committed, by log id."""
         self.seek_offsets: dict[int, int] = {}
         """The targets of seeks since the last commit. An aborted transaction restarts there."""
+
         self._initial_topics: Mapping[bytes, TopicMetadata] = {}
-        self._subscription: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
+        self._patterns: tuple[str, ...] = ()
         self._matches: dict[tuple[str, ...], tuple[int, tuple[str, ...]]] = {}
-        """For the patterns of the group's members: where to look for new topics, and the names that have matched."""
+        """For each member's patterns: the log id from which to search for new topics, and the names that matched."""
+
         self.file = engine.member_files.create(
             file_name(self.member_id), settings["session_timeout_ms"], is_passive=is_passive
         )
@@ -153,9 +179,12 @@ class Membership:
 
     def has_changed(self) -> bool:
         """Return whether the catalog, the group, or another group in the same slot has changed since `sync`."""
+        # A transaction postpones all changes, unless the group has removed the member, which clears its heartbeat.
         if self.is_held and self.owned and self.file.words[HEARTBEAT]:
             return False
-        has_new_topics = self.announced_catalog > self.catalog and self.epoch > 0  # they need a target to compare with
+
+        # New topics are found by comparing them with the target assignment, and a member at epoch 0 has none yet.
+        has_new_topics = self.announced_catalog > self.catalog and self.epoch > 0
         try:
             return bool(self.page.epochs[self.slot] != self._read_page_epoch) or has_new_topics
         except ValueError as error:  # the page was closed with the store
@@ -166,148 +195,193 @@ class Membership:
 
         The patterns of a Kafka client are only recorded: its server resolves them (`server.groups.patterns`).
         """
-        self._subscription = topics, patterns
+        self._patterns = patterns
         matched = self._engine.read(self.matching_topics, patterns) if self._host == LOCAL_HOST else ()
-        joining = self._join_event(tuple(sorted({*topics, *matched})))
-        group = self._step(lambda group: [*self._replacement_events(group), *self._expiry_events(group), joining])
-        if self.owned:  # it changes its subscription, and `sync` would find its partitions unchanged
+        join_event = self._join_event(tuple(sorted({*topics, *matched})))
+        group = self._step(lambda group: [*self._replacement_events(group), *self._expiry_events(group), join_event])
+
+        if self.owned:
+            # The member only changed its subscription. `sync` would find its partitions unchanged, and return early.
             self._ensure_target(group)
 
     def _replacement_events(self, group: GroupStateMachine) -> list[Event]:
         """Return the events that let this member replace a static member whose process has exited."""
         instance_id = self.settings["group_instance_id"]
-        former = [one for one in group.members.values() if instance_id is not None and one.instance_id == instance_id]
+        if instance_id is None:
+            return []
+        holders = [member for member in group.members.values() if member.instance_id == instance_id]
         files = self._engine.member_files
-        return [Gone(one.member_id) for one in former if not one.is_away and not files.is_alive(one.member_id)]
+        return [
+            Gone(member.member_id) for member in holders if not member.is_away and not files.is_alive(member.member_id)
+        ]
 
     def _expiry_events(self, group: GroupStateMachine) -> list[Event]:
         """Return the events that fence other static members that did not return in time.
 
         The heartbeat thread removes them too, but a short job may exit before its first round.
         """
-        now, instance_id = clock.awake_ms(), self.settings["group_instance_id"]
-        away = [one for one in group.members.values() if one.is_away and one.instance_id != instance_id]
-        return [Fence(one.member_id) for one in away if one.deadline_ms is not None and one.deadline_ms <= now]
+        now_ms = clock.awake_ms()
+        instance_id = self.settings["group_instance_id"]
+
+        events: list[Event] = []
+        for member in group.members.values():
+            is_expired = member.deadline_ms is not None and member.deadline_ms <= now_ms
+            if member.is_away and is_expired and member.instance_id != instance_id:
+                events.append(Fence(member.member_id))
+        return events
 
     def _join_event(self, topics: tuple[str, ...]) -> Join:
-        settings, (_, patterns) = self.settings, self._subscription
+        settings = self.settings
         strategy = settings["partition_assignment_strategy"]
+        assignors: tuple[str, ...] = ()
+        if strategy is not None:
+            assignor_name, _ = resolve_assignor(strategy)
+            assignors = (assignor_name,)
+
         return Join(
-            self.member_id, topics, patterns, settings["group_instance_id"],
-            () if strategy is None else (resolve_assignor(strategy)[0],), settings["session_timeout_ms"],
-            settings["max_poll_interval_ms"], settings["client_id"], self._host, self.rack_id,
-            settings.get("classic"),
-        )  # fmt: skip
+            member_id=self.member_id,
+            topics=topics,
+            patterns=self._patterns,
+            instance_id=settings["group_instance_id"],
+            assignors=assignors,
+            session_timeout_ms=settings["session_timeout_ms"],
+            rebalance_timeout_ms=settings["max_poll_interval_ms"],
+            client_id=settings["client_id"],
+            client_host=self._host,
+            rack_id=self.rack_id,
+            classic=settings.get("classic"),
+        )
 
     def sync(self) -> tuple[Partitions, Partitions]:
         """Return the log ids of the partitions that this member may read, and of those that it must revoke.
 
         It owns the latter until `release`. Raises `FencedMemberError`.
         """
-        epoch = self.page.epochs[self.slot]
-        if self._is_unchanged(epoch):
-            self._read_page_epoch, self.needs_refresh = epoch, True
+        # The page epoch is always read before the group, so that `has_changed` notices a change in between.
+        page_epoch = self.page.epochs[self.slot]
+        if self._is_unchanged(page_epoch):
+            self._read_page_epoch = page_epoch
+            self.needs_refresh = True
             self.on_activity()
             return frozenset(self.owned), NONE
+
+        # Reporting changed topics or installing a target changes the group again, so another heartbeat follows.
         for _ in range(MAX_ROUNDS):
             self._read_page_epoch = self.page.epochs[self.slot]
             group = self._step(self._heartbeat_events)
-            if self._check_topics():
+            if self._report_topic_changes():
                 continue
             if group.target_epoch == group.epoch or not self._compute_target():
                 break
+
         member = group.members[self.member_id]
         self.epoch = member.epoch
-        self.is_reconciled = member.state is MemberState.STABLE and 0 < member.epoch == group.target_epoch
-        return member.assigned, member.revoking | (frozenset(self.owned) - member.owned)
+        is_at_target_epoch = member.epoch > 0 and member.epoch == group.target_epoch
+        self.is_reconciled = member.state is MemberState.STABLE and is_at_target_epoch
+        already_lost = frozenset(self.owned) - member.owned
+        return member.assigned, member.revoking | already_lost
 
-    def _is_unchanged(self, epoch: int) -> bool:
-        """Return whether the member's partitions are unchanged at this epoch. This does not need WRITE.
+    def _is_unchanged(self, page_epoch: int) -> bool:
+        """Return whether the member's partitions are unchanged at this page epoch. If so, update the member's epoch.
 
-        Returns False if that cannot be seen yet: the epoch is raised before its transaction is committed.
+        This does not need WRITE. It returns False if the index does not show the change yet, because the page epoch is
+        raised before its transaction is committed.
         """
         if not self.owned:
             return False
-        positions, is_seen, raw = self._engine.read(
-            lambda snapshot: (snapshot.positions, snapshot.version() >= epoch, snapshot.state(OFFSETS_LOG, self._key))
-        )
-        record = decode(OFFSETS_LOG, self._key, raw) if raw is not None else None
-        if (
-            not is_seen
-            or positions.catalog != self.catalog
-            or not isinstance(record, ConsumerGroupCurrentMemberAssignment)
-            or record.partitions_pending_revocation
-        ):
+
+        def read_record(snapshot: Snapshot) -> tuple[int, int, bytes | None]:
+            return snapshot.positions.catalog, snapshot.version(), snapshot.state(OFFSETS_LOG, self._assignment_key)
+
+        catalog, version, raw = self._engine.read(read_record)
+        record = decode(OFFSETS_LOG, self._assignment_key, raw) if raw is not None else None
+        if version < page_epoch or catalog != self.catalog:
             return False
+        if not isinstance(record, ConsumerGroupCurrentMemberAssignment) or record.partitions_pending_revocation:
+            return False
+
         assigned = {
             (topic_id, number) for topic_id, numbers in record.assigned_partitions.items() for number in numbers
         }
-        if assigned != {(topic.topic_id, number) for topic, number in self.owned.values()}:
+        owned = {(topic.topic_id, number) for topic, number in self.owned.values()}
+        if assigned != owned:
             return False
         self.epoch = record.member_epoch
         return True
 
     def refresh(self) -> None:
         """Compute the group's target if necessary, and read its next deadline. The heartbeat thread calls this."""
+        # The flag is cleared first, because a change during the refresh needs another one.
         self.needs_refresh = False
         try:
-            group, seen = self._engine.read(lambda snapshot: (self._load(snapshot).group, snapshot.version()))
-            self.record_deadline(group.next_deadline(), seen)
+            group, version = self._engine.read(lambda snapshot: (self._load(snapshot).group, snapshot.version()))
+            self.record_deadline(group.next_deadline(), version)
             self._ensure_target(group)
         except BaseException:
             self.needs_refresh = True
             raise
 
-    def record_deadline(self, deadline_ms: int | None, seen: int) -> None:
+    def record_deadline(self, deadline_ms: int | None, version: int) -> None:
         """Keep the group's deadline as of the snapshot with this version.
 
-        Both threads call this. If the one with the older transaction comes last, the group must be refreshed again.
+        The member's thread and the heartbeat thread both call this without a lock. If the one with the older snapshot
+        comes last, it overwrites a newer deadline, so the group must be refreshed again.
         """
-        self.deadline_version = max(self.deadline_version, seen)
+        self.deadline_version = max(self.deadline_version, version)
         self.deadline_ms = deadline_ms
-        if self.deadline_version != seen:
+        if self.deadline_version != version:
             self.needs_refresh = True
         self.on_activity()
 
     def _ensure_target(self, group: GroupStateMachine) -> None:
+        """Compute a target assignment if the group has none for its current epoch."""
         if group.members and group.target_epoch < group.epoch:
             self._compute_target()
 
     def _heartbeat_events(self, group: GroupStateMachine) -> list[Event]:
         """Return a heartbeat at the member's recorded epoch, with the partitions that it still owns."""
-        known = group.members.get(self.member_id)
-        if known is None:
+        member = group.members.get(self.member_id)
+        if member is None:
+            # The group has removed this member. It refuses this heartbeat, so `_step` raises `FencedMemberError`.
             return [Owns(self.member_id, self.epoch, NONE)]
-        return [Owns(self.member_id, known.epoch, known.owned & self.owned.keys())]
+        return [Owns(self.member_id, member.epoch, member.owned & self.owned.keys())]
 
     def take(self, gained: Partitions) -> list[Owner]:
-        """Add these partitions to the owned ones, except those that were deleted since."""
+        """Add these partitions to the owned ones and return them, except those that were deleted since."""
 
-        def owners(snapshot: Snapshot) -> dict[int, Owner]:
+        def find_owners(snapshot: Snapshot) -> dict[int, Owner]:
             topics = TopicLookup(snapshot)
-            return {log_id: owner for log_id in sorted(gained) if (owner := topics.owner(log_id)) is not None}
+            owners = {}
+            for log_id in sorted(gained):
+                owner = topics.owner(log_id)
+                if owner is not None:
+                    owners[log_id] = owner
+            return owners
 
-        found = self._engine.read(owners)
-        self.owned.update(found)
-        return list(found.values())
+        owners = self._engine.read(find_owners)
+        self.owned.update(owners)
+        return list(owners.values())
 
     def release(self, revoked: Partitions) -> None:
-        """Release partitions, so that other members may take them."""
+        """Release partitions. The next `sync` reports that to the group, so that other members may take them."""
         for log_id in revoked:
-            for known in (self.owned, self._committed, self.seek_offsets):
-                known.pop(log_id, None)
+            self.owned.pop(log_id, None)
+            self._committed.pop(log_id, None)
+            self.seek_offsets.pop(log_id, None)
 
     def leave(self, *, is_final: bool = True) -> None:
         """Leave the group; does nothing if the group has removed this member."""
         try:
-            left = self._step(lambda _: [Leave(self.member_id, is_final=is_final)])
+            group = self._step(lambda _: [Leave(self.member_id, is_final=is_final)])
         except FencedMemberError:
             self.end()
             return
         finally:
             self._engine.member_files.release(self.file)
-        with contextlib.suppress(KafkaliteError):  # it has left, and the remaining members compute the target as well
-            self._ensure_target(left)
+
+        # The member has left even if this fails. The remaining members then compute the target.
+        with contextlib.suppress(KafkaliteError):
+            self._ensure_target(group)
 
     def end(self) -> None:
         """Clean up a member that was removed or never joined. Its own thread calls this."""
@@ -315,11 +389,13 @@ class Membership:
 
     def remove(self) -> None:
         """Remove the member from the group. The heartbeat thread calls this."""
-        self._ensure_target(self._step(lambda _: [Fence(self.member_id)]))
+        group = self._step(lambda _: [Fence(self.member_id)])
+        self._ensure_target(group)
 
     def start_waiting(self) -> None:
         """Mark the member as waiting for records, and have its confirmed positions committed now."""
-        self.is_waiting, self.commits_at_ms = True, 0
+        self.is_waiting = True
+        self.commits_at_ms = 0
         self.on_activity()
 
     def stop_waiting(self) -> None:
@@ -330,34 +406,46 @@ class Membership:
 
     def tick(self, *, is_late: bool) -> None:
         """Have the group check its deadlines."""
-        self._ensure_target(self._step(lambda _: [Tick(is_late=is_late)]))
+        group = self._step(lambda _: [Tick(is_late=is_late)])
+        self._ensure_target(group)
 
     # Steps
 
     def _step(self, prepare: Callable[[GroupStateMachine], Sequence[Event]]) -> GroupStateMachine:
-        """Apply events to the group, under WRITE; return the changed group. Raises `FencedMemberError`."""
-        found: list[GroupStateMachine] = []
-        stepped, seen = StepResult(), 0
+        """Apply the events that `prepare` returns for the current group, under WRITE, and return the changed group.
+
+        Raises `FencedMemberError` if the group refuses an event.
+        """
+        group: GroupStateMachine | None = None
+        result = StepResult()
+        version = 0
 
         def decide(snapshot: Snapshot) -> list[Append]:
-            nonlocal stepped, seen
+            nonlocal group, result, version
             loaded = self._load(snapshot)
             refuse_other_type(self._engine, snapshot, self.group_id, may_upgrade=True)
             try:
-                stepped = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self.slot)
+                result = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self.slot)
             except GroupError as error:
                 raise FencedMemberError(str(error)) from error
-            found[:] = [loaded.group]
+
+            group = loaded.group
             self._initial_topics = loaded.initial_topics
-            seen = snapshot.version() - (not stepped.records)  # an empty transaction's number is reused
-            return [internal_logs.append_of(OFFSETS_LOG, stepped.records)] if stepped.records else []
+            version = snapshot.version()
+            if not result.records:
+                # An empty transaction creates no version of the index: the next transaction reuses its number.
+                version -= 1
+                return []
+            return [internal_logs.append_of(OFFSETS_LOG, result.records)]
 
         self._engine.decide(decide, waits=False)
-        stepped.deactivate_files(self._engine.member_files)
-        if stepped.is_changed:
+        assert group is not None
+
+        result.deactivate_files(self._engine.member_files)
+        if result.is_changed:
             self._engine.wakeup.notify_groups([self.slot])
-        self.record_deadline(found[0].next_deadline(), seen)
-        return found[0]
+        self.record_deadline(group.next_deadline(), version)
+        return group
 
     def _compute_target(self) -> bool:
         """Compute the target assignment for the group's epoch. Another member may install one first.
@@ -368,21 +456,25 @@ class Membership:
         if self._engine.read(lambda snapshot: served_members(self._engine, snapshot, self.group_id)):
             return False
 
-        def subscribed(snapshot: Snapshot) -> tuple[GroupStateMachine, dict[str, Sequence[int]]]:
+        def load_with_topics(snapshot: Snapshot) -> tuple[GroupStateMachine, dict[str, Sequence[int]]]:
             loaded = self._load(snapshot)
             names = sorted({name for member in loaded.group.members.values() for name in member.topics})
-            return loaded.group, {one.name: one.log_ids for one in filter(None, map(loaded.topics.named, names))}
+            existing_topics = filter(None, map(loaded.topics.named, names))
+            return loaded.group, {topic.name: topic.log_ids for topic in existing_topics}
 
-        group, topics = self._engine.read(subscribed)
+        group, topics = self._engine.read(load_with_topics)
         strategy = self.settings["partition_assignment_strategy"]
-        chosen = strategy if callable(strategy) else group.assignor("cooperative-sticky")
-        if isinstance(chosen, str) and chosen not in ASSIGNORS:
+        assignor = strategy if callable(strategy) else group.assignor(default="cooperative-sticky")
+        if isinstance(assignor, str) and assignor not in ASSIGNORS:
             return False
-        install = Install(group.epoch, assign(chosen, group.subscriptions(), topics))
+
+        # The assignor runs without WRITE. The group ignores the target if its epoch has changed in the meantime.
+        target = assign(assignor, group.subscriptions(), topics)
+        install = Install(group.epoch, target)
         self._step(lambda _: [install])
         return True
 
-    def _check_topics(self) -> bool:
+    def _report_topic_changes(self) -> bool:
         """Notify the group of subscribed topics that were created, deleted or expanded. Return False if none were."""
         if self._engine.positions().catalog == self.catalog:
             return False
@@ -393,23 +485,26 @@ class Membership:
                 return None
             return snapshot.positions.catalog, self._topics_change(loaded, {})
 
-        compared = self._engine.read(compare)
-        if compared is None:
-            return False  # checked again once there is a target
-        epoch, change = compared
+        comparison = self._engine.read(compare)
+        if comparison is None:
+            # The group has no current target to compare the topics with. A later call checks again.
+            return False
+
+        catalog, change = comparison
         if change is not None:
             self._step(lambda _: [change])
-        self.catalog = epoch
+        self.catalog = catalog
         return change is not None
 
     def matching_topics(self, snapshot: Snapshot, patterns: tuple[str, ...]) -> tuple[str, ...]:
         """Return the topics that these patterns match. Only the first call examines all topics."""
         if not patterns:
             return ()
-        since, names = snapshot.topics_since(*self._matches.get(patterns, (0, ())))
-        found = matching(names, patterns)
-        self._matches[patterns] = since, found
-        return found
+        first_log_id, old_matches = self._matches.get(patterns, (0, ()))
+        next_log_id, candidates = snapshot.topics_since(first_log_id, old_matches)
+        matches = matching(candidates, patterns)
+        self._matches[patterns] = next_log_id, matches
+        return matches
 
     def add_topics(self, added: Mapping[str, Iterable[str]]) -> None:
         """Subscribe Kafka clients, by member id, to more topics. That is one step, and so needs one new target."""
@@ -418,24 +513,33 @@ class Membership:
             self._step(lambda _: [change])
 
     def _topics_change(self, loaded: LoadedGroup, added: Mapping[str, Iterable[str]]) -> TopicsChanged | None:
+        """Return the event that brings a group up to date with the store's topics, or None if it already is.
+
+        `added` has further topics for Kafka clients, by member id.
+        """
         group = loaded.group
-        for unused in self._matches.keys() - {self._subscription[1], *(one.patterns for one in group.members.values())}:
-            self._matches.pop(unused, None)
-        matched = {
-            member.member_id: self.matching_topics(loaded.snapshot, member.patterns)
-            for member in group.members.values()
-            if member.patterns and not member.is_client
-        }
+        patterns_in_use = {self._patterns, *(member.patterns for member in group.members.values())}
+        for unused_patterns in self._matches.keys() - patterns_in_use:
+            self._matches.pop(unused_patterns, None)
+
+        subscriptions = {}
+        for member in group.members.values():
+            if member.patterns and not member.is_client:
+                subscriptions[member.member_id] = self.matching_topics(loaded.snapshot, member.patterns)
         for member_id in added.keys() & group.members.keys():
-            matched[member_id] = tuple(sorted({*group.members[member_id].topics, *added[member_id]}))
-        names = {name for one in group.members.values() for name in matched.get(one.member_id, one.topics)}
-        states = [state for name in names if (state := loaded.topics.named(name)) is not None]
-        existing = frozenset(log_id for state in states for log_id in state.log_ids)
-        is_same = all(group.members[member_id].topics == topics for member_id, topics in matched.items())
-        targeted = NONE.union(*group.target.values())
-        if is_same and targeted == existing:
+            subscriptions[member_id] = tuple(sorted({*group.members[member_id].topics, *added[member_id]}))
+
+        topic_names: set[str] = set()
+        for member in group.members.values():
+            topic_names.update(subscriptions.get(member.member_id, member.topics))
+        existing_topics = filter(None, map(loaded.topics.named, topic_names))
+        existing_logs = frozenset(log_id for topic in existing_topics for log_id in topic.log_ids)
+
+        has_same_topics = all(group.members[member_id].topics == names for member_id, names in subscriptions.items())
+        target_logs = NONE.union(*group.target.values())
+        if has_same_topics and target_logs == existing_logs:
             return None
-        return TopicsChanged(existing, matched)
+        return TopicsChanged(existing_logs, subscriptions)
 
     # Offsets
 
@@ -463,14 +567,14 @@ class Membership:
         self._commit(select, metadata)
         self.record_commit(offsets)
 
-    def commit_starts(self, starts: Offsets, known: Offsets) -> None:
-        """Commit starting offsets. Raises `FencedMemberError` if the committed offsets differ from `known`."""
+    def commit_starts(self, starts: Offsets, expected: Offsets) -> None:
+        """Commit starting offsets. Raises `FencedMemberError` if the committed offsets differ from `expected`."""
 
         def select(snapshot: Snapshot) -> Offsets:
             self._check_ownership(snapshot, starts)
             for log_id in starts:
                 topic, number = self.owned[log_id]
-                if committed_offset(snapshot, self._encoder, topic, number) != known.get(log_id):
+                if committed_offset(snapshot, self._encoder, topic, number) != expected.get(log_id):
                     raise FencedMemberError(f"another member of group {self.group_id!r} started {topic.name}-{number}")
             return starts
 
@@ -485,12 +589,17 @@ class Membership:
         """
         if self._is_current():
             return offsets
+
         owned = self.recorded_partitions(snapshot) or NONE
-        return {
-            log_id: offset
-            for log_id, offset in offsets.items()
-            if log_id in owned and offset > (committed_offset(snapshot, self._encoder, *self.owned[log_id]) or 0)
-        }
+        newer_offsets = {}
+        for log_id, offset in offsets.items():
+            if log_id not in owned:
+                continue
+            topic, number = self.owned[log_id]
+            committed = committed_offset(snapshot, self._encoder, topic, number) or 0
+            if offset > committed:
+                newer_offsets[log_id] = offset
+        return newer_offsets
 
     def _is_current(self) -> bool:
         """Return whether no partition can have moved to another member unnoticed. Requires WRITE."""
@@ -500,10 +609,13 @@ class Membership:
         """Raise `FencedMemberError` if an offset would undo another member's commit. Requires WRITE."""
         if self._is_current():
             return
+
         for log_id, offset in offsets.items():
             topic, number = self.owned[log_id]
             committed = committed_offset(snapshot, self._encoder, topic, number)
-            if committed is not None and offset < committed != self._committed.get(log_id):
+            moves_back = committed is not None and offset < committed
+            # A member may rewind from a committed offset that it knows, such as its own.
+            if moves_back and committed != self._committed.get(log_id):
                 raise FencedMemberError(
                     f"{topic.name}-{number} of group {self.group_id!r} has had another owner, and offset "
                     f"{committed} is committed, not {offset}: nothing was committed; iteration resumes there"
@@ -511,23 +623,27 @@ class Membership:
 
     def mark_applied(self) -> None:
         """Record that the member has applied the group's changes up to the last epoch that it read."""
-        self._applied_page_epoch, self.applied_epoch = self._read_page_epoch, self.epoch
+        self._applied_page_epoch = self._read_page_epoch
+        self.applied_epoch = self.epoch
 
     def commit_confirmed(self) -> bool:
         """Commit the confirmed positions. If the member has not applied the group's latest epoch, return False instead.
 
         In that case a partition may have belonged to another member in the meantime, so that this member's position is
-        out of date. The heartbeat thread calls this as well. Epochs are raised under WRITE only.
+        out of date. The heartbeat thread calls this as well.
         """
         is_current = True
 
         def select(logs: Container[int]) -> Offsets:
             nonlocal is_current
+            # The member updates its positions before it marks an epoch as applied, so the epoch must be read first.
             is_current = bool(self._applied_page_epoch == self.page.epochs[self.slot])
-            positions = self.file.committable() if is_current else {}  # in this order: their update comes first
+            positions = self.file.committable() if is_current else {}
             return {log_id: position for log_id, position in self.uncommitted(positions).items() if log_id in logs}
 
-        if select(self.owned):  # not those that were deleted
+        # The first selection avoids WRITE if there is nothing to commit. The second one decides, because no epoch is
+        # raised while this thread holds WRITE. Both skip the positions that the file still has for former partitions.
+        if select(self.owned):
             self._commit(lambda snapshot: select(self.recorded_partitions(snapshot) or NONE))
         return is_current
 
@@ -540,12 +656,14 @@ class Membership:
             if not selected:
                 return []
             records = self._offset_records(snapshot, selected, metadata or {})
+            # This is updated under WRITE, so that the other thread's next `select` already sees these offsets.
             self._committed.update(selected)
             return [internal_logs.append_of(OFFSETS_LOG, records)] if records else []
 
         try:
             self._engine.decide(decide, waits=False)
         except BaseException:
+            # The offsets may not be stored, so a later commit must not skip them.
             for log_id in selected:
                 self._committed.pop(log_id, None)
             raise
@@ -561,15 +679,17 @@ class Membership:
         return load(snapshot, self.group_id, self._engine.member_files)
 
     def _check_ownership(self, snapshot: Snapshot, offsets: Offsets) -> None:
-        """Raise `FencedMemberError` unless the member exists and owns all these logs; under WRITE."""
+        """Raise `FencedMemberError` unless the member exists and owns all these partitions. Requires WRITE."""
         owned = self.recorded_partitions(snapshot)
         if owned is None:
             raise FencedMemberError(
                 f"{self.member_id} is no longer a member of group {self.group_id!r}: its partitions were reassigned; "
                 "iterating joins again"
             )
-        if foreign := sorted(offsets.keys() - owned):
-            names = [f"{topic}-{number}" for topic, number in TopicLookup(snapshot).names(foreign)]
+
+        foreign_logs = sorted(offsets.keys() - owned)
+        if foreign_logs:
+            names = [f"{topic}-{number}" for topic, number in TopicLookup(snapshot).names(foreign_logs)]
             description = ", ".join(names) or "a partition that its topic no longer has"
             raise FencedMemberError(
                 f"{description} of group {self.group_id!r} is not assigned to this member: nothing was committed"
@@ -577,24 +697,32 @@ class Membership:
 
     def recorded_partitions(self, snapshot: Snapshot) -> Partitions | None:
         """Return this member's partitions according to the group's records, or None if it is not a member."""
-        raw, epoch = snapshot.state(OFFSETS_LOG, self._key), snapshot.positions.catalog
-        if raw is None or raw != self._cached_record or epoch != self._cached_catalog:
-            record = decode(OFFSETS_LOG, self._key, raw) if raw is not None else None
+        raw = snapshot.state(OFFSETS_LOG, self._assignment_key)
+        if raw is None:
+            return None
+
+        catalog = snapshot.positions.catalog
+        if raw != self._cached_record or catalog != self._cached_catalog:
+            record = decode(OFFSETS_LOG, self._assignment_key, raw)
             if not isinstance(record, ConsumerGroupCurrentMemberAssignment):
                 return None
             topics = TopicLookup(snapshot)
             owned = topics.logs(record.assigned_partitions) | topics.logs(record.partitions_pending_revocation)
-            self._cached_record, self._cached_catalog, self._cached_partitions = raw or b"", epoch, owned
+            # This is one statement, so that neither the heartbeat thread nor Ctrl-C finds the cache half updated.
+            self._cached_record, self._cached_catalog, self._cached_partitions = raw, catalog, owned
         return self._cached_partitions
 
     def _offset_records(self, snapshot: Snapshot, offsets: Offsets, metadata: Mapping[int, str]) -> list[KeyedRecord]:
-        topics, stamp = TopicLookup(snapshot), clock.now_ms()
+        """Return the records that commit these offsets, without checking who owns the partitions."""
+        topics = TopicLookup(snapshot)
+        timestamp_ms = clock.now_ms()
+
         records: list[KeyedRecord] = []
         for log_id, offset in offsets.items():
             owner = self.owned.get(log_id) or topics.owner(log_id)
             if owner is not None:
                 topic, number = owner
-                value = self._encoder.value(offset, stamp, metadata.get(log_id, ""), topic_id=topic.topic_id)
+                value = self._encoder.value(offset, timestamp_ms, metadata.get(log_id, ""), topic_id=topic.topic_id)
                 records.append((self._encoder.key(topic.name, number), value))
         return records
 
@@ -609,25 +737,31 @@ class Membership:
 
     def committed_offsets(self, owners: Iterable[Owner]) -> dict[int, int]:
         """Return the group's offsets for those of these partitions that have one, by log id."""
-        found = self._engine.read(
-            lambda snapshot: {
-                topic.log_ids[number]: offset
-                for topic, number in owners
-                if (offset := committed_offset(snapshot, self._encoder, topic, number)) is not None
-            }
-        )
-        self._committed.update({log_id: offset for log_id, offset in found.items() if log_id not in self.seek_offsets})
-        return found
+
+        def find_offsets(snapshot: Snapshot) -> dict[int, int]:
+            offsets = {}
+            for topic, number in owners:
+                offset = committed_offset(snapshot, self._encoder, topic, number)
+                if offset is not None:
+                    offsets[topic.log_ids[number]] = offset
+            return offsets
+
+        offsets = self._engine.read(find_offsets)
+        # After a seek, the next commit may be lower than the group's offset, and `uncommitted` must not drop it.
+        without_seeks = {log_id: offset for log_id, offset in offsets.items() if log_id not in self.seek_offsets}
+        self._committed.update(without_seeks)
+        return offsets
 
     def is_new(self, topic: TopicState, number: int) -> bool:
         """Return whether a partition was added after the group first subscribed to its topic."""
-        initial_topics = self._initial_topics.get(topic.topic_id)
-        return initial_topics is not None and number >= initial_topics.partition_count
+        initial_topic = self._initial_topics.get(topic.topic_id)
+        return initial_topic is not None and number >= initial_topic.partition_count
 
     def uncommitted(self, offsets: Offsets) -> dict[int, int]:
         """Return these offsets, unless they or later ones are known to be committed. A user may commit ahead."""
-        committed = self._committed.copy()  # the heartbeat thread changes it
-        different = filterfalse(committed.items().__contains__, offsets.items())  # no Python code for the others
+        committed = self._committed.copy()  # the heartbeat thread may change the original
+        # With many partitions, most offsets are unchanged. `filterfalse` skips those without running Python code.
+        different = filterfalse(committed.items().__contains__, offsets.items())
         return {log_id: offset for log_id, offset in different if offset > committed.get(log_id, -1)}
 
     def record_seek(self, log_id: int, offset: int) -> None:
@@ -641,7 +775,8 @@ class Membership:
 
         def assignments(snapshot: Snapshot) -> dict[str, list[TopicPartition]]:
             loaded = self._load(snapshot)
-            return {name: list(loaded.topics.names(one.owned)) for name, one in loaded.group.members.items()}
+            members = loaded.group.members
+            return {member_id: list(loaded.topics.names(member.owned)) for member_id, member in members.items()}
 
         return self._engine.read(assignments)
 

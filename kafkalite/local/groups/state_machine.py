@@ -68,8 +68,11 @@ from kafkalite.local.groups.events import (
 TARGET_TIMEOUT_MS: Final = 1_000
 """How long a member may take to compute a target before another member is asked."""
 
-JOIN_FIELDS: Final = tuple(one.name for one in fields(Join) if one.name != "member_id")
-"""The fields that a `Join` may change."""
+GROUP_ITSELF: Final = ""
+"""Stands for the group's own records among the member ids in `GroupStateMachine.changed`."""
+
+JOIN_FIELDS: Final = tuple(field.name for field in fields(Join) if field.name != "member_id")
+"""The fields of a member that a `Join` may change."""
 
 
 class GroupStateMachine:
@@ -84,8 +87,9 @@ class GroupStateMachine:
         self.target_deadline_ms: int | None = None
         """When another member is asked for the missing target."""
         self.changed: set[str] = set()
-        """Members whose records must be written or removed; "" stands for the group itself."""
+        """The ids of the members whose records must be written or removed, and possibly `GROUP_ITSELF`."""
         self._is_current = False
+        """Whether the members were reconciled since the group was loaded."""
 
     @classmethod
     def load(
@@ -103,9 +107,11 @@ class GroupStateMachine:
         missing target. A caller that knows the deadlines sets them first.
         """
         group = cls(group_id)
-        group.epoch, group.target_epoch = epoch, target_epoch
+        group.epoch = epoch
+        group.target_epoch = target_epoch
         group.members = {member.member_id: member for member in members}
-        group.target = {name: partitions for name, partitions in target.items() if name in group.members}
+        group.target = {member_id: partitions for member_id, partitions in target.items() if member_id in group.members}
+
         for member in group.members.values():
             if member.deadline_ms is None and member.allowed_ms is not None:
                 member.deadline_ms = now_ms + member.allowed_ms
@@ -131,12 +137,11 @@ class GroupStateMachine:
 
     def subscriptions(self) -> dict[str, MemberSubscription]:
         """Return an assignor's input. A member counts as owning its target, so a move in progress is not undone."""
-        return {
-            member.member_id: MemberSubscription(
-                member.subscribed_topics, self.target.get(member.member_id, member.assigned), member.instance_id
-            )
-            for member in self.members.values()
-        }
+        subscriptions = {}
+        for member in self.members.values():
+            owned = self.target.get(member.member_id, member.assigned)
+            subscriptions[member.member_id] = MemberSubscription(member.subscribed_topics, owned, member.instance_id)
+        return subscriptions
 
     def assignor(self, default: str) -> str:
         """Return the strategy that all members support and most prefer, or `default` if they accept any."""
@@ -145,7 +150,7 @@ class GroupStateMachine:
     def next_deadline(self) -> int | None:
         """Return when the next `Tick` is due, in ms, or None if there is no deadline."""
         deadlines = [self.target_deadline_ms, *(member.deadline_ms for member in self.members.values())]
-        return min((one for one in deadlines if one is not None), default=None)
+        return min((deadline_ms for deadline_ms in deadlines if deadline_ms is not None), default=None)
 
     def refuse_stale(self, member_id: str, epoch: int) -> None:
         """Raise `GroupError` unless the member exists at that epoch. Otherwise it may have lost its partitions."""
@@ -168,21 +173,28 @@ class GroupStateMachine:
         if not self._is_current:
             self._reconcile_all(now_ms)
             self._is_current = True
-        subject = getattr(event, "member_id", None)
-        if subject is not None:
-            self._refuse_unknown_member(subject, type(event))
-        before = {member.member_id: member.phase for member in self.members.values()}
+
+        subject_id = getattr(event, "member_id", None)  # None for an event about the whole group
+        if subject_id is not None:
+            self._refuse_unknown_member(subject_id, type(event))
+        old_phases = {member.member_id: member.phase for member in self.members.values()}
         self.HANDLERS[type(event)](self, event, now_ms)
-        for member_id in before.keys() | self.members.keys():
+
+        # Check every member's transition. In the table, None stands for any event about another member.
+        for member_id in old_phases.keys() | self.members.keys():
             member = self.members.get(member_id)
-            row = before.get(member_id, MemberPhase.ABSENT), None if subject not in (None, member_id) else type(event)
-            after = MemberPhase.ABSENT if member is None else member.phase
-            assert after in TRANSITIONS[row], f"{member_id}: {row} went to {after}, which is not in the table"
+            event_type = type(event) if subject_id in (None, member_id) else None
+            row = (old_phases.get(member_id, MemberPhase.ABSENT), event_type)
+            new_phase = MemberPhase.ABSENT if member is None else member.phase
+            assert new_phase in TRANSITIONS[row], f"{member_id}: {row} went to {new_phase}, which is not in the table"
 
     def _refuse_unknown_member(self, member_id: str, event: type[Event]) -> None:
+        """Raise `GroupError` if the member is absent or away, unless `TRANSITIONS` allows the event in that phase."""
         member = self.members.get(member_id)
-        if (MemberPhase.ABSENT if member is None else member.phase, event) in TRANSITIONS:
+        phase = MemberPhase.ABSENT if member is None else member.phase
+        if (phase, event) in TRANSITIONS:
             return
+
         if member is None:
             raise GroupError(
                 "unknown_member_id",
@@ -194,25 +206,38 @@ class GroupStateMachine:
         )
 
     def _join(self, event: Join, now_ms: int) -> None:
-        former = self.members.get(event.member_id) or self._instance(event.instance_id)
+        """Add a member, let a static member return, or change a member's subscription."""
+        former = self.members.get(event.member_id)
+        if former is None:
+            former = self._static_member(event.instance_id)
         self._refuse_join(event, former)
-        vote, wanted = self._vote(), None if former is None else former.subscribed_topics
+        old_assignor = self._vote()
+        old_topics = None if former is None else former.subscribed_topics
+
         if event.member_id not in self.members:
             self._admit(event, former)
         member = self.members[event.member_id]
         if member.is_away:
-            member.epoch, member.previous_epoch, member.deadline_ms = 0, 0, None
+            member.epoch = 0
+            member.previous_epoch = 0
+            member.deadline_ms = None
             self.changed.add(member.member_id)
         for name in JOIN_FIELDS:
             if getattr(member, name) != getattr(event, name):
                 setattr(member, name, getattr(event, name))
                 self.changed.add(member.member_id)
-        if wanted != member.subscribed_topics or vote != self._vote():
+
+        # A static member that returns with the same subscription causes no rebalance.
+        if old_topics != member.subscribed_topics or old_assignor != self._vote():
             self._raise_epoch(now_ms)
         self._reconcile_all(now_ms)
 
     def _refuse_join(self, event: Join, former: ConsumerGroupMember | None) -> None:
-        holder = self._instance(event.instance_id)
+        """Raise `GroupError` if the instance id is in use, or if the members would have no assignor in common.
+
+        `former` is the member that the join updates or replaces.
+        """
+        holder = self._static_member(event.instance_id)
         replaces_holder = holder is not None and holder is former and holder.is_away
         if holder is not None and holder.member_id != event.member_id and not replaces_holder:
             raise GroupError(
@@ -220,12 +245,14 @@ class GroupStateMachine:
                 f"group {self.group_id!r} has a member with group_instance_id={event.instance_id!r} already "
                 f"({holder.member_id}): stop it first, or use another instance id",
             )
-        lists = [one.assignors for one in self.members.values() if one is not former] + [event.assignors]
-        if not _common(lists) and any(lists):
-            raise GroupError("inconsistent_protocol", _nothing_in_common(self.group_id, lists))
+
+        preferences = [member.assignors for member in self.members.values() if member is not former]
+        preferences.append(event.assignors)
+        if not _common_assignors(preferences) and any(preferences):
+            raise GroupError("inconsistent_protocol", _no_common_assignor_message(self.group_id, preferences))
 
     def _admit(self, event: Join, former: ConsumerGroupMember | None) -> None:
-        """Add a member. With the instance id of an absent member it takes that one's place and partitions.
+        """Add a member. It takes the place and the partitions of `former`, a static member that is away.
 
         As in Kafka it starts at epoch 0, and so receives its assignment even if no partition moves.
         """
@@ -234,15 +261,17 @@ class GroupStateMachine:
         self.changed.add(member.member_id)
         if former is None:
             return
-        member.assigned, member.assignors = former.assigned, former.assignors
+
+        member.assigned = former.assigned
+        member.assignors = former.assignors
         if former.member_id in self.target:
             self.target[member.member_id] = self.target[former.member_id]
         self._forget(former)
 
-    def _instance(self, instance_id: str | None) -> ConsumerGroupMember | None:
+    def _static_member(self, instance_id: str | None) -> ConsumerGroupMember | None:
         if instance_id is None:
             return None
-        return next((one for one in self.members.values() if one.instance_id == instance_id), None)
+        return next((member for member in self.members.values() if member.instance_id == instance_id), None)
 
     def _leave(self, event: Leave, now_ms: int) -> None:
         member = self.members[event.member_id]
@@ -261,31 +290,45 @@ class GroupStateMachine:
         """Mark a static member as away. It keeps its partitions, except those that it was revoking."""
         if member.is_away:
             return
-        member.epoch, member.revoking, member.state = STATIC_LEAVE_EPOCH, NONE, MemberState.STABLE
+        member.epoch = STATIC_LEAVE_EPOCH
+        member.revoking = NONE
+        member.state = MemberState.STABLE
         member.deadline_ms = now_ms + member.session_timeout_ms
         self.changed.add(member.member_id)
         self._reconcile_all(now_ms)
 
     def _owns(self, event: Owns, now_ms: int) -> None:
+        """Handle a heartbeat: free the partitions that the member had to revoke, and no longer claims."""
         member = self.members[event.member_id]
         self._refuse_claim(member, event)
-        member.previous_epoch = event.epoch  # not recorded: an older one only allows more
-        if event.owned is None or event.epoch != member.epoch or not member.revoking - event.owned:
+        # This change alone needs no record: an older `previous_epoch` only makes more heartbeats valid.
+        member.previous_epoch = event.epoch
+
+        # A heartbeat at an older epoch says nothing about the partitions that were assigned since.
+        if event.owned is None or event.epoch != member.epoch:
             return
+        released = member.revoking - event.owned
+        if not released:
+            return
+
         member.revoking &= event.owned
         if not member.revoking:
-            member.state, member.deadline_ms = MemberState.STABLE, None
+            member.state = MemberState.STABLE
+            member.deadline_ms = None
         self.changed.add(member.member_id)
         self._reconcile_all(now_ms)
 
     def _refuse_claim(self, member: ConsumerGroupMember, event: Owns) -> None:
+        """Raise `GroupError` if a heartbeat has an invalid epoch, or claims another member's partition."""
         if not member.previous_epoch <= event.epoch <= member.epoch:
             raise GroupError(
                 "fenced_member_epoch",
                 f"member {member.member_id} of group {self.group_id!r} is at epoch {member.epoch}, not {event.epoch}: "
                 "join again",
             )
-        for partition in (event.owned or NONE) - member.owned:
+
+        claimed = event.owned or NONE
+        for partition in claimed - member.owned:
             owner = self.owner(partition)
             if owner is not None:
                 raise GroupError(
@@ -295,44 +338,58 @@ class GroupStateMachine:
                 )
 
     def _install(self, event: Install, now_ms: int) -> None:
+        """Adopt a target assignment, unless it is outdated or another member has installed one first."""
         problem = next(iter(_duplicates("the target of", event.target)), None)
         if problem is not None:
             raise GroupError("invalid_assignment", f"group {self.group_id!r}: {problem}: assign it to one of them")
         if event.epoch != self.epoch or event.epoch == self.target_epoch:
             return
-        self.target_epoch, self.target_deadline_ms = event.epoch, None
+
+        self.target_epoch = event.epoch
+        self.target_deadline_ms = None
         for member_id in self.members:
             partitions = event.target.get(member_id, NONE)
             if self.target.get(member_id) != partitions:
                 self.changed.add(member_id)
             self.target[member_id] = partitions
-        self.changed.add("")
+        self.changed.add(GROUP_ITSELF)
         self._reconcile_all(now_ms)
 
     def _topics_changed(self, event: TopicsChanged, now_ms: int) -> None:
+        """Update the subscriptions, drop the deleted partitions, and start a rebalance."""
         if not self.members:
             return
+
         for member in self.members.values():
-            member_id, topics = member.member_id, event.topics.get(member.member_id, member.topics)
+            member_id = member.member_id
+            topics = event.topics.get(member_id, member.topics)
             target = self.target.get(member_id, NONE)
-            if not event.existing >= member.owned | target or topics != member.topics:
+            deleted = (member.owned | target) - event.existing
+            if deleted or topics != member.topics:
                 self.changed.add(member_id)
+
             member.topics = topics
-            member.assigned, member.revoking = member.assigned & event.existing, member.revoking & event.existing
+            member.assigned &= event.existing
+            member.revoking &= event.existing
             if not member.revoking and member.state is MemberState.UNREVOKED_PARTITIONS:
-                member.state, member.deadline_ms = MemberState.STABLE, None
+                member.state = MemberState.STABLE
+                member.deadline_ms = None
             if member_id in self.target:
                 self.target[member_id] = target & event.existing
+
         self._raise_epoch(now_ms)
         self._reconcile_all(now_ms)
 
     def _tick(self, event: Tick, now_ms: int) -> None:
-        expired = [one for one in self.members.values() if one.deadline_ms is not None and one.deadline_ms <= now_ms]
+        """Remove the members that have missed their deadlines. If the caller itself was late, extend those instead."""
+        members = self.members.values()
+        expired = [member for member in members if member.deadline_ms is not None and member.deadline_ms <= now_ms]
         if event.is_late:
             for member in expired:
                 member.deadline_ms = now_ms + cast("int", member.allowed_ms)
         elif expired:
             self._remove(expired, now_ms)
+
         if self.target_deadline_ms is not None and self.target_deadline_ms <= now_ms:
             self.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS
 
@@ -356,19 +413,23 @@ class GroupStateMachine:
         self._reconcile_all(now_ms)
 
     def _forget(self, member: ConsumerGroupMember) -> None:
+        """Delete a member without starting a rebalance."""
         del self.members[member.member_id]
         self.target.pop(member.member_id, None)
         self.changed.add(member.member_id)
 
     def _raise_epoch(self, now_ms: int) -> None:
+        """Start a rebalance: the group needs a new target, unless it is empty."""
         self.epoch += 1
-        self.changed.add("")
+        self.changed.add(GROUP_ITSELF)
         if self.members:
             self.target_deadline_ms = now_ms + TARGET_TIMEOUT_MS
         else:
-            self.target_epoch, self.target_deadline_ms = self.epoch, None
+            self.target_epoch = self.epoch
+            self.target_deadline_ms = None
 
     def _vote(self) -> str | None:
+        """Return the assignor that the members choose, or None if they accept any."""
         return _vote(member.assignors for member in self.members.values())
 
     def _reconcile_all(self, now_ms: int) -> None:
@@ -376,32 +437,47 @@ class GroupStateMachine:
 
         One pass is enough. No member's move frees partitions for another: a member owns what it revokes until `Owns`.
         """
+        # A member that is away reads nothing, so it immediately loses the partitions that are not in its target.
         for member in self.members.values():
-            if member.is_away and not self.target.get(member.member_id, member.assigned) >= member.assigned:
-                member.assigned &= self.target[member.member_id]
-                self.changed.add(member.member_id)
-        owners = {partition: one.member_id for one in self.members.values() for partition in one.owned}
+            if member.is_away:
+                target = self.target.get(member.member_id, member.assigned)
+                if member.assigned - target:
+                    member.assigned &= target
+                    self.changed.add(member.member_id)
+
+        owners = {partition: member.member_id for member in self.members.values() for partition in member.owned}
         for member in self.members.values():
             if not member.is_away and self._reconcile(member, owners, now_ms):
                 self.changed.add(member.member_id)
 
     def _reconcile(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
-        """Move one member a step; return whether it moved. A member without a target stays at epoch 0."""
+        """Move one member toward its target, and return whether it changed. Without a target, it stays at epoch 0.
+
+        `owners` has the member id for each owned partition. The partitions that this member takes are added to it.
+        """
         target = self.target.get(member.member_id)
         if target is None or member.revoking or self._is_reconciled(member):
             return False
+
+        # A member takes no new partitions until it has released those that are not in its target.
         surplus = member.assigned - target
         if surplus:
             member.assigned -= surplus
-            member.revoking, member.state = surplus, MemberState.UNREVOKED_PARTITIONS
+            member.revoking = surplus
+            member.state = MemberState.UNREVOKED_PARTITIONS
             member.deadline_ms = now_ms + member.rebalance_timeout_ms
             return True
-        free = frozenset(one for one in target if owners.get(one, member.member_id) == member.member_id)
-        state = MemberState.STABLE if free == target else MemberState.UNRELEASED_PARTITIONS
-        if (member.epoch, member.assigned, member.state) == (self.target_epoch, free, state):
+
+        available = frozenset(partition for partition in target if owners.get(partition) in (None, member.member_id))
+        state = MemberState.STABLE if available == target else MemberState.UNRELEASED_PARTITIONS
+        if member.epoch == self.target_epoch and member.assigned == available and member.state == state:
             return False
-        owners.update(dict.fromkeys(free, member.member_id))
-        member.epoch, member.assigned, member.state, member.deadline_ms = self.target_epoch, free, state, None
+
+        owners.update(dict.fromkeys(available, member.member_id))
+        member.epoch = self.target_epoch
+        member.assigned = available
+        member.state = state
+        member.deadline_ms = None
         return True
 
     def _is_reconciled(self, member: ConsumerGroupMember) -> bool:
@@ -412,32 +488,42 @@ class GroupStateMachine:
         return is_at_target and member.assigned == self.target.get(member.member_id)
 
 
-def _duplicates(what: str, sets: Mapping[str, Partitions]) -> Iterable[str]:
-    """Yield a message for each partition that is in two of the sets."""
+def _duplicates(relation: str, partitions_by_member: Mapping[str, Partitions]) -> Iterable[str]:
+    """Yield a message for each partition that two members have. `relation` is a phrase such as "the target of"."""
     owners: dict[int, str] = {}
-    for name, partitions in sets.items():
+    for member_id, partitions in partitions_by_member.items():
         for partition in partitions:
-            if owners.setdefault(partition, name) != name:
-                yield f"partition {partition} is {what} {owners[partition]} and {name}"
+            first_owner = owners.setdefault(partition, member_id)
+            if first_owner != member_id:
+                yield f"partition {partition} is {relation} {first_owner} and {member_id}"
 
 
-def _common(lists: Iterable[tuple[str, ...]]) -> frozenset[str]:
-    """Return the strategies that are in all lists. An empty list accepts any."""
-    restricted = [frozenset(names) for names in lists if names]
-    return restricted[0].intersection(*restricted[1:]) if restricted else frozenset()
+def _common_assignors(preferences: Iterable[tuple[str, ...]]) -> frozenset[str]:
+    """Return the assignors that all members list. A member that lists none accepts any."""
+    restrictions = [frozenset(names) for names in preferences if names]
+    if not restrictions:
+        return frozenset()
+    return frozenset.intersection(*restrictions)
 
 
-def _vote(lists: Iterable[tuple[str, ...]]) -> str | None:
-    """Return the most preferred common strategy, breaking ties by name, or None if all accept any."""
-    lists = [names for names in lists if names]
-    common = _common(lists)
-    votes = [next(name for name in names if name in common) for names in lists]
-    return max(sorted(common), key=votes.count, default=None)
+def _vote(preferences: Iterable[tuple[str, ...]]) -> str | None:
+    """Return the assignor with the most votes, breaking ties by name, or None if all members accept any.
+
+    Each member votes for the first assignor in its list that all members support.
+    """
+    preferences = [names for names in preferences if names]
+    candidates = _common_assignors(preferences)
+    votes = []
+    for names in preferences:
+        favorite = next(name for name in names if name in candidates)
+        votes.append(favorite)
+    return max(sorted(candidates), key=votes.count, default=None)
 
 
-def _nothing_in_common(group_id: str, lists: Iterable[tuple[str, ...]]) -> str:
-    known = "; ".join(", ".join(names) for names in dict.fromkeys(lists) if names)
+def _no_common_assignor_message(group_id: str, preferences: Iterable[tuple[str, ...]]) -> str:
+    distinct_lists = [", ".join(names) for names in dict.fromkeys(preferences) if names]
+    description = "; ".join(distinct_lists)
     return (
-        f"the members of group {group_id!r} have no assignment strategy in common ({known}): set "
+        f"the members of group {group_id!r} have no assignment strategy in common ({description}): set "
         "this member's partition_assignment_strategy to one that the others support"
     )

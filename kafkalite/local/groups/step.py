@@ -1,12 +1,16 @@
 """One step of a group: apply events in one write transaction, and return the changed records.
 
+WRITE is the store's write lock, and the *shared page* is memory that all of its processes map. Each member also has a
+mapped *file*, with the partition that it is delivering (*in flight*), and a *confirmed position* in each partition: it
+has processed all records before that offset.
+
 Every change raises the group's epoch in the shared page, at least to the number of its transaction. A member compares
-the epoch before each run of records.
+the epoch each time that it takes records.
 
 Sometimes the step itself takes a partition from a member: when no record of the partition is in flight, and the member
-has no callbacks. So two members in one thread do not wait for each other. The order of reads and writes makes this
-safe. The step raises the epoch, then reads the member's file. The member marks a partition as in flight, then reads the
-epoch. Each calls `memory_barrier` in between.
+is *passive*, which means that it commits automatically and has no callbacks. So two members in one thread do not wait
+for each other. The order of reads and writes makes this safe. The step raises the epoch, then reads the member's file.
+The member marks a partition as in flight, then reads the epoch. Each calls `memory_barrier` in between.
 
 A step that takes a partition from a member also commits the member's confirmed position there, from its file. So no
 confirmed record is repeated, whether the member releases the partition, leaves, or was killed, unless the sends that
@@ -48,7 +52,7 @@ class StepResult:
     away: list[str] = field(default_factory=list)
 
     def deactivate_files(self, files: MemberFiles) -> None:
-        """Mark the files of these members as inactive after the commit, so that no process reads them anymore."""
+        """Mark the files of removed and away members as inactive, and delete the former. Call this after the commit."""
         for member_id in [*self.gone, *self.away]:
             file = files.find(member_id)
             if file is not None:
@@ -58,38 +62,51 @@ class StepResult:
 
 
 def step(loaded: LoadedGroup, events: Sequence[Event], files: MemberFiles, page: SharedPage, slot: int) -> StepResult:
-    """Step a group, under WRITE. Raises `GroupError`."""
-    group, now = loaded.group, clock.awake_ms()
-    before, members = _owned(group), set(group.members)
-    revoking = {one.member_id: one.revoking for one in group.members.values()}
-    _remove_exited(group, files, now)
+    """Apply events to a group, and return what the caller must commit. Requires WRITE. Raises `GroupError`.
+
+    `slot` is the index of the group's epoch in the shared page.
+    """
+    group = loaded.group
+    now_ms = clock.awake_ms()
+    owned_before = _owned_by_member(group)
+    members_before = set(group.members)
+    revoking_before = {member.member_id: member.revoking for member in group.members.values()}
+
+    _remove_exited(group, files, now_ms)
     for event in events:
-        group.step(event, now)
-    stepped = StepResult()
+        group.step(event, now_ms)
+
+    result = StepResult()
     if group.changed:
-        stepped.is_changed = True
-        # At least one more than before: a failed transaction leaves its number to the next one.
+        result.is_changed = True
+        # The epoch grows by at least one, because the number of a failed transaction is used again by the next one.
         page.epochs[slot] = max(page.epochs[slot] + 1, loaded.snapshot.version())
+        # Either a member sees the new epoch before it delivers, or this step sees that its partition is in flight.
         memory_barrier()
-        _move_idle(group, files, now)
-    after = _owned(group)
-    _clear_gained(files, before, after)
-    for name in after:  # a member restarts a partition that it had to revoke, even if this step returns it
-        after[name] -= revoking.get(name, NONE) - group.members[name].revoking
-    lost = {name: owned - after.get(name, NONE) for name, owned in before.items()}
-    kept = [
-        record for name, logs in lost.items() if logs for record in confirmed_offset_records(loaded, files, name, logs)
-    ]
-    stepped.records = [*kept, *loaded.changes()]
-    stepped.gone = sorted(members - group.members.keys())
-    stepped.away = [name for name, member in group.members.items() if member.is_away]
+        _revoke_idle_partitions(group, files, now_ms)
+
+    owned_after = _owned_by_member(group)
+    _clear_gained(files, owned_before, owned_after)
+
+    # A member restarts a partition that it has released, even if this step returns it. So that counts as lost too.
+    for member_id in owned_after:
+        released = revoking_before.get(member_id, NONE) - group.members[member_id].revoking
+        owned_after[member_id] -= released
+    for member_id, owned in owned_before.items():
+        lost = owned - owned_after.get(member_id, NONE)
+        if lost:
+            result.records += confirmed_offset_records(loaded, files, member_id, lost)
+
+    result.records += loaded.changes()
+    result.gone = sorted(members_before - group.members.keys())
+    result.away = [member_id for member_id, member in group.members.items() if member.is_away]
     store_deadlines(group, files)
-    return stepped
+    return result
 
 
-def _owned(group: GroupStateMachine) -> dict[str, Partitions]:
-    """Return each member's partitions by member id. Absent members are omitted, because they confirm nothing."""
-    return {one.member_id: one.owned for one in group.members.values() if not one.is_away}
+def _owned_by_member(group: GroupStateMachine) -> dict[str, Partitions]:
+    """Return each member's partitions by member id. Members that are away are omitted, because they confirm nothing."""
+    return {member.member_id: member.owned for member in group.members.values() if not member.is_away}
 
 
 def _clear_gained(files: MemberFiles, before: Mapping[str, Partitions], after: Mapping[str, Partitions]) -> None:
@@ -104,39 +121,48 @@ def _clear_gained(files: MemberFiles, before: Mapping[str, Partitions], after: M
             file.clear(gained)
 
 
-def _remove_exited(group: GroupStateMachine, files: MemberFiles, now: int) -> None:
+def _remove_exited(group: GroupStateMachine, files: MemberFiles, now_ms: int) -> None:
     """Report members whose files are gone to the group: they have exited unnoticed."""
-    present = _owned(group)
-    names = files.names() if present else set()
-    for member_id in present:
-        if file_name(member_id) not in names:
-            group.step(Gone(member_id), now)
+    present_members = _owned_by_member(group)
+    if not present_members:
+        return
+    file_names = files.names()
+    for member_id in present_members:
+        if file_name(member_id) not in file_names:
+            group.step(Gone(member_id), now_ms)
 
 
-def _move_idle(group: GroupStateMachine, files: MemberFiles, now: int) -> None:
-    """Take partitions from passive members, except the one in flight."""
+def _revoke_idle_partitions(group: GroupStateMachine, files: MemberFiles, now_ms: int) -> None:
+    """Release the partitions that passive members must revoke on their behalf, except those in flight."""
     for member in list(group.members.values()):
         file = files.find(member.member_id) if member.revoking else None
         if file is None or not file.words[PASSIVE]:
             continue
-        kept = member.revoking & {file.words[IN_FLIGHT]}
-        if kept != member.revoking:
-            group.step(Owns(member.member_id, member.epoch, member.assigned | kept), now)
+        in_flight = member.revoking & {file.words[IN_FLIGHT]}
+        if in_flight != member.revoking:
+            group.step(Owns(member.member_id, member.epoch, member.assigned | in_flight), now_ms)
 
 
 def confirmed_offset_records(
     loaded: LoadedGroup, files: MemberFiles, member_id: str, logs: Partitions
 ) -> list[KeyedRecord]:
-    """Return the records that commit a member's confirmed positions in these partitions. Requires WRITE."""
-    file, encoder = files.find(member_id), OffsetCommits(loaded.group.group_id)
+    """Return the records that commit a member's confirmed positions in these partitions. Requires WRITE.
+
+    They never move a committed offset back.
+    """
+    file = files.find(member_id)
+    encoder = OffsetCommits(loaded.group.group_id)
+    if file is None:
+        return []
+
     records: list[KeyedRecord] = []
-    for log_id, offset in file.committable().items() if file is not None else ():
+    for log_id, offset in file.committable().items():
         owner = loaded.topics.owner(log_id) if log_id in logs else None
         if owner is None:
             continue
         topic, number = owner
-        before = committed_offset(loaded.snapshot, encoder, topic, number)
-        if before is None or before < offset:
+        committed = committed_offset(loaded.snapshot, encoder, topic, number)
+        if committed is None or committed < offset:
             value = encoder.value(offset, clock.now_ms(), topic_id=topic.topic_id)
             records.append((encoder.key(topic.name, number), value))
     return records
