@@ -1,13 +1,14 @@
 """Reads the batches of a log from an offset on, and returns their columns.
 
-A lookup takes one short snapshot of the index, and returns the positions of the next batches before `published`. Then
-each batch is copied out of the journal's map. The copy is verified and decoded. If the cleaner has moved the batch, it
-is looked up again (`storage.batch_reads`). `next_run` also adds the small batches that follow (`formats.records.runs`),
-and stops before an unreadable one.
+A *lookup* takes one short snapshot of the index, and returns the *rows* of the next batches that are *published*, or
+visible to readers. A row has the position of the batch's *frame* in the journal: the batch with its checksums. Each
+batch is then copied out of the journal's map, verified and decoded. If the cleaner has moved it, `retrying` looks it up
+again (`storage.batch_reads`). A *run* is consecutive small batches that are decoded together (`formats.records.runs`).
+It stops before an unreadable batch.
 
-Batches of a transaction over the wire have the transactional bit, and a later control batch of the same producer
-decides their outcome. A commit makes them visible, and an abort hides them. The reader stops at a batch that is
-undecided: Kafka's last stable offset. On the first such batch it reads ahead for control batches, each batch of the log
+Batches of a Kafka client's transaction have the transactional bit, and a later control batch of the same producer, the
+*marker*, decides their outcome. A commit makes them visible, and an abort hides them. The reader stops at a batch that
+is undecided: Kafka's last stable offset. On the first such batch it reads ahead for markers, each batch of the log
 once (`Markers`), so the index needs no record of them. Embedded transactions need none of this: their batches have the
 bit clear, which costs one test. If a damaged batch may have been its marker, a batch is reported as damaged too.
 """
@@ -15,7 +16,6 @@ bit clear, which costs one test. If a damaged batch may have been its marker, a 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import takewhile
 from operator import attrgetter, itemgetter
 from typing import Final, NamedTuple
 
@@ -23,7 +23,15 @@ from kafkalite import accelerator
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, KafkaliteError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch, runs
-from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, LOG_APPEND_TIME, TRANSACTIONAL, Envelope, parse
+from kafkalite.formats.records.envelope import (
+    CONTROL,
+    HEADER_SIZE,
+    LOG_APPEND_TIME,
+    NO_PRODUCER,
+    TRANSACTIONAL,
+    Envelope,
+    parse,
+)
 from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage import batch_reads
@@ -37,12 +45,16 @@ from kafkalite.system import clock, disk
 
 LOOKUP_BYTES: Final = 1 << 20
 LOOKUP_ROWS: Final = 2 * runs.MAX_RECORDS
-CHECK_EVERY_MS: Final = 1000
+ABANDONED_CHECK_INTERVAL_MS: Final = 1000
 SPAN_BYTES: Final = 32 * 1024
 """The frames of a run within this distance are copied together, with whatever lies between them."""
 FIRST_RUN_BATCHES: Final = 8
-RUN_STEP_BYTES: Final = 64 * 1024
-"""The accelerator reads ahead in growing steps, because a run may end at any batch."""
+"""The size of the first chunk of a run. The accelerator reads growing chunks, because a run may end at any batch."""
+RUN_CHUNK_GROWTH: Final = 16
+RUN_CHUNK_BYTES: Final = 64 * 1024
+
+_SEGMENT_POSITIONS: Final = 1 << 32
+"""A position has the segment's number in its upper 32 bits, and the byte within the segment in its lower 32 bits."""
 
 _position: Final = attrgetter("position")
 
@@ -70,38 +82,41 @@ def stable_bounds(engine: Engine, topic: TopicState, partitions: Sequence[int]) 
 
     A reader that ends there never meets the open transaction. So this aborts it, if it was abandoned.
     """
-    # The bounds come first: later transactions start after these ends.
-    found, has_transactions = engine.read(
+    # The bounds are read before the transactions, so a transaction that is missed here starts after these ends.
+    partition_bounds, has_transactions = engine.read(
         lambda snapshot: (_find_bounds(snapshot, topic, partitions), _has_transactional_ids(snapshot))
     )
     if not has_transactions:
-        return found
+        return partition_bounds
 
-    def find(snapshot: Snapshot) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
-        return list(_open_transactions(snapshot, topic)), list(ending_transactions(engine, snapshot, topic, partitions))
+    def find_transactions(snapshot: Snapshot) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
+        open_starts = list(_open_transactions(snapshot, topic))
+        ending_starts = list(ending_transactions(engine, snapshot, topic, partitions))
+        return open_starts, ending_starts
 
-    open_begins, ending_begins = retrying(engine.read, find)
-    if open_begins and _abort_abandoned(engine):
+    open_starts, ending_starts = retrying(engine.read, find_transactions)
+    if open_starts and _abort_abandoned(engine):
         return stable_bounds(engine, topic, partitions)
 
-    for number, begin in open_begins + ending_begins:
-        if number in found:
-            start, end = found[number]
-            found[number] = start, max(start, min(end, begin))
-    return found
+    for number, first_offset in open_starts + ending_starts:
+        if number in partition_bounds:
+            start, end = partition_bounds[number]
+            stable_end = max(start, min(end, first_offset))
+            partition_bounds[number] = start, stable_end
+    return partition_bounds
 
 
 def _open_transactions(snapshot: Snapshot, topic: TopicState) -> Iterator[tuple[int, int]]:
     """Yield a partition and a first offset for each open transaction that has records in a topic."""
     for key, value in snapshot.open_transactions():
-        producer_id, begins = _transaction(key, value, topic)
-        for number, begin in begins.items():
+        producer_id, first_offsets = _decode_transaction(key, value, topic)
+        for number, first_offset in first_offsets.items():
             if number >= topic.partition_count:  # the partition was added just now
                 continue
             # A repaired store may have lost the last state of a transaction whose records have their outcome.
             producer = snapshot.producer(topic.log_id(number), producer_id)
             if producer is not None and producer.is_in_transaction:
-                yield number, begin
+                yield number, first_offset
 
 
 def _has_transactional_ids(snapshot: Snapshot) -> bool:
@@ -110,6 +125,7 @@ def _has_transactional_ids(snapshot: Snapshot) -> bool:
 
 
 def _abort_abandoned(engine: Engine) -> bool:
+    """Abort the store's abandoned transactions, and return whether there were any."""
     from kafkalite.local.transactions.transaction_log import abort_abandoned  # noqa: PLC0415  (rarely used)
 
     return abort_abandoned(engine)
@@ -135,33 +151,50 @@ def ending_transactions(
     """
     if snapshot.positions.published >= snapshot.positions.tail:
         return
-    producers = set()
+
+    # Find the producers of the unpublished markers.
+    producer_ids = set()
     for log_id in map(topic.log_id, partitions):
-        for row in takewhile(lambda one: not snapshot.is_published(one), snapshot.batches_backward(log_id)):
+        for row in snapshot.batches_backward(log_id):
+            if snapshot.is_published(row):
+                break
             _, attributes, producer_id, _ = batch_reads.read_summary(engine.journal, log_id, row)
             if attributes & CONTROL:
-                producers.add(producer_id)
-    for row in filter(snapshot.is_published, snapshot.batches_backward(TRANSACTION_LOG)) if producers else ():
-        columns = batch.decode(batch_reads.read(engine.journal, TRANSACTION_LOG, row))[1]
+                producer_ids.add(producer_id)
+    if not producer_ids:
+        return
+
+    # Search backward for the last published state of each of these producers.
+    for row in filter(snapshot.is_published, snapshot.batches_backward(TRANSACTION_LOG)):
+        _, columns = batch.decode(batch_reads.read(engine.journal, TRANSACTION_LOG, row))
         for key, value in zip(reversed(columns.keys), reversed(columns.values), strict=True):
-            producer_id, begins = _transaction(key, value, topic) if key and value else (-1, {})
-            if producer_id in producers:
-                producers.remove(producer_id)
-                yield from (one for one in begins.items() if one[0] in partitions)
-        if not producers:
+            if not key or not value:
+                continue
+            producer_id, first_offsets = _decode_transaction(key, value, topic)
+            if producer_id in producer_ids:
+                producer_ids.remove(producer_id)
+                yield from ((number, offset) for number, offset in first_offsets.items() if number in partitions)
+        if not producer_ids:
             return
 
 
-def _transaction(key: bytes, value: bytes, topic: TopicState) -> tuple[int, dict[int, int]]:
-    """Decode a record of the transaction log: its producer id, and where its open transaction begins in a topic."""
+def _decode_transaction(key: bytes, value: bytes, topic: TopicState) -> tuple[int, dict[int, int]]:
+    """Decode a record of the transaction log.
+
+    Returns its producer id, and the first offset of its open transaction in each partition of a topic that it includes.
+    """
     from kafkalite.formats.codec.internal_records import TransactionLog, decode  # noqa: PLC0415  (rarely used)
 
     state = decode(TRANSACTION_LOG, key, value)
     if not isinstance(state, TransactionLog):
-        return -1, {}
-    added = [(name, number) for name, numbers in (state.partitions or {}).items() for number in numbers]
-    pairs = zip(added, state.begins, strict=True)
-    return state.producer_id, {number: begin for (name, number), begin in pairs if name == topic.name}
+        return NO_PRODUCER, {}
+
+    # `state.begins` has one offset for each partition, in the order of `state.partitions`.
+    numbers_by_topic = state.partitions or {}
+    partitions = [(name, number) for name, numbers in numbers_by_topic.items() for number in numbers]
+    pairs = zip(partitions, state.begins, strict=True)
+    first_offsets = {number: offset for (name, number), offset in pairs if name == topic.name}
+    return state.producer_id, first_offsets
 
 
 def lag(engine: Engine, topic: TopicState, partition: int, offset: int, end: int) -> int:
@@ -172,18 +205,26 @@ def lag(engine: Engine, topic: TopicState, partition: int, offset: int, end: int
     """
     if offset >= end:
         return 0
-    reader = LogReader(engine, topic, partition, offset, offset + 1)
+
+    reader = LogReader(engine, topic, partition, offset, end=offset + 1)
     try:
         if retrying(reader.is_next_full):
             return end - offset
-        while (found := reader.next_encoded()) is not None:
-            count = found[0].count
-            is_certain = found[0].base_offset + count > offset
-            if count and (is_certain or batch.columns(*found, with_headers=False).offsets[-1] >= offset):
+        while (encoded := reader.next_encoded()) is not None:
+            envelope, payload = encoded
+            if not envelope.count:
+                continue
+            # A batch must be decoded only if it has so few records that all of them could be before `offset`.
+            has_unread_record = envelope.base_offset + envelope.count > offset
+            if has_unread_record or batch.columns(envelope, payload, with_headers=False).offsets[-1] >= offset:
                 return end - offset
     except (CorruptRecordError, OffsetOutOfRangeError):
         return end - offset
-    return end - offset if reader.offset < end else 0  # it stops early at an open transaction
+
+    if reader.offset < end:
+        # The reader has stopped at an open transaction, whose records may still be committed.
+        return end - offset
+    return 0
 
 
 class LogReader:
@@ -200,10 +241,13 @@ class LogReader:
         self.reads_committed = True
         """Whether to skip the records of aborted and undecided transactions."""
         self._rows: list[BatchRow] = []
+        """The rows that are left from the last lookup, in reverse order: the next batch is the last of the list."""
         self.markers: Markers | None = None
         """The markers read ahead so far. Another reader of the log, at `markers.start` or later, can reuse them."""
         self._undecided: Envelope | None = None
+        """The header of the batch at which the reader waits, because the outcome of its transaction is not known."""
         self._next_check_ms = 0
+        """When the reader may next check for abandoned transactions."""
         self._may_be_unstable = False
         """Whether `offset` may be after the last stable offset."""
 
@@ -214,9 +258,11 @@ class LogReader:
 
     def seek(self, offset: int) -> None:
         """Continue at another offset."""
+        # A forward seek can still use the rest of the last lookup.
         rows = self._rows if offset >= self.offset else []
         while rows and rows[-1].last_offset < offset:
             rows.pop()
+
         self.offset = offset
         self._rows = rows
         self._undecided = None
@@ -225,7 +271,7 @@ class LogReader:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether it has stopped at an open transaction. Only a lookup notices that the transaction was abandoned."""
+        """Whether the reader has stopped at an open transaction. Only a lookup notices if that was abandoned."""
         return self._undecided is not None or self._may_be_unstable
 
     def has_looked_up(self) -> bool:
@@ -242,7 +288,8 @@ class LogReader:
             return False
         row = self._rows[-1]
         base_offset, attributes, _, count = batch_reads.read_summary(self._engine.journal, self.log_id, row)
-        return not attributes & (TRANSACTIONAL | CONTROL) and base_offset + count > row.last_offset
+        has_no_gaps = base_offset + count > row.last_offset
+        return not attributes & (TRANSACTIONAL | CONTROL) and has_no_gaps
 
     def next_batch(self) -> FetchedBatch | None:
         """Return the next batch, including any records before `offset`, or None at the end. Advance `offset`.
@@ -252,10 +299,13 @@ class LogReader:
         `UnknownTopicError`. After a system error, the next call reads the same batch again.
         """
         start = self.offset
-        if (found := self.next_encoded()) is None:
+        encoded = self.next_encoded()
+        if encoded is None:
             return None
+
         try:
-            return FetchedBatch(found[0], batch.columns(*found))
+            envelope, payload = encoded
+            return FetchedBatch(envelope, batch.columns(envelope, payload))
         except CorruptRecordError:
             raise  # the next call continues after this batch
         except BaseException:
@@ -267,17 +317,22 @@ class LogReader:
         start = self.offset
         while True:
             try:
-                found = retrying(self._next)
+                encoded = retrying(self._read_next)
             except UnreadableBatchError as error:
-                position = error.row.position
-                problem = f"segment {position >> 32}, byte {position & 0xFFFFFFFF} does not hold the acknowledged batch"
-                first, self.offset = self.offset, error.row.last_offset + 1
-                raise damaged(self._topic, self.partition, first, error.row.last_offset, problem) from None
-            if found is None or not found[0].attributes & (TRANSACTIONAL | CONTROL) or not self.reads_committed:
-                return found
-            envelope = found[0]
+                segment, byte = divmod(error.row.position, _SEGMENT_POSITIONS)
+                problem = f"segment {segment}, byte {byte} does not hold the acknowledged batch"
+                first_offset = self.offset
+                self.offset = error.row.last_offset + 1
+                raise damaged(self._topic, self.partition, first_offset, error.row.last_offset, problem) from None
+            if encoded is None:
+                return None
+
+            envelope, _ = encoded
+            if not envelope.attributes & (TRANSACTIONAL | CONTROL) or not self.reads_committed:
+                return encoded
             if envelope.is_control:
                 continue
+
             try:
                 is_committed = self.is_committed(envelope)
             except CorruptRecordError:
@@ -286,27 +341,38 @@ class LogReader:
                 self.seek(max(start, envelope.base_offset))  # the next call reads this batch again
                 raise
             if is_committed:
-                return found
+                return encoded
             if is_committed is None:
+                # Move back before the batch. Lookups find nothing until it is decided, or compaction has replaced it.
                 self.offset = max(start, envelope.base_offset)
-                self._undecided, self._rows = envelope, []
+                self._undecided = envelope
+                self._rows = []
 
     def next_run(self, end: int | None = None) -> FetchedBatch | None:
         """Like `next_batch`, but add the small batches that follow in the same lookup, and end before `end`."""
         start = self.offset
-        found = self.next_batch()
-        end = min(start + runs.MAX_RECORDS, OFFSET_MAX if end is None else end)
-        if found is None or not self._rows or self._rows[-1].last_offset >= end or not runs.can_begin(found.envelope):
-            return found
-        rows = self._rows[: self.offset - end - 1 : -1]
+        first = self.next_batch()
+        if end is None:
+            end = OFFSET_MAX
+        end = min(start + runs.MAX_RECORDS, end)
+        if first is None or not self._rows:
+            return first
+        if self._rows[-1].last_offset >= end or not runs.can_begin(first.envelope):
+            return first
+
+        # Every batch has at least one offset. The slice takes that many rows from the back, in the order of the log.
+        max_batches = end - self.offset
+        rows = self._rows[: -max_batches - 1 : -1]
         try:
-            envelope, columns, count = runs.extend(*found, read_run(self._engine, self.log_id, rows, end))
+            envelope, columns, added_count = runs.extend(*first, read_run(self._engine, self.log_id, rows, end))
         except BaseException:
             self.seek(start)  # the next call reads the first batch again
             raise
-        if not count or envelope.last_offset != rows[count - 1].last_offset:
-            return found
-        del self._rows[-count:]
+
+        # If the run disagrees with the index, its batches are left to later calls, which verify their offsets.
+        if not added_count or envelope.last_offset != rows[added_count - 1].last_offset:
+            return first
+        del self._rows[-added_count:]
         self.offset = envelope.last_offset + 1
         return FetchedBatch(envelope, columns)
 
@@ -323,19 +389,25 @@ class LogReader:
             return first
 
         parts = [first.columns]
-        room = limit - len(first.columns.offsets)
+        capacity = limit - len(first.columns.offsets)
         size = 0
         try:
-            while self._is_next_small(room):
+            while self._is_next_small(capacity):
                 size += runs.size_of(parts[-1])
-                if size >= runs.MAX_BYTES or (later := self._next_like(first.envelope, room)) is None:
+                if size >= runs.MAX_BYTES:
                     break
-                parts.append(later)
-                room -= len(later.offsets)
+                columns = self._next_compatible_run(first.envelope, capacity)
+                if columns is None:
+                    break
+                parts.append(columns)
+                capacity -= len(columns.offsets)
         except BaseException:
             self.seek(start)  # the next call reads the first batch again
             raise
-        return first if len(parts) == 1 else first._replace(columns=runs.concatenate(parts))
+
+        if len(parts) == 1:
+            return first
+        return first._replace(columns=runs.concatenate(parts))
 
     def _is_next_small(self, max_records: int) -> bool:
         """Return whether the last lookup has another batch, which is small and has at most this many offsets."""
@@ -344,17 +416,20 @@ class LogReader:
         row = self._rows[-1]
         return row.last_offset < self.offset + max_records and row.length <= runs.MAX_BATCH_BYTES
 
-    def _next_like(self, first: Envelope, max_records: int) -> Columns | None:
+    def _next_compatible_run(self, first: Envelope, max_records: int) -> Columns | None:
         """Return the next run if it has the leader epoch and timestamp type of `first`. Otherwise stay before it."""
         start = self.offset
-        with suppress(KafkaliteError):  # the next call raises it, after the earlier records were delivered
+        # The next read raises the same error again, after the earlier records were delivered.
+        with suppress(KafkaliteError):
             run = self.next_run(start + max_records)
             while run is not None and run.envelope.is_control:
                 run = self.next_run(start + max_records)
             if run is not None and run.envelope.leader_epoch == first.leader_epoch:
                 has_same_type = run.envelope.attributes & LOG_APPEND_TIME == first.attributes & LOG_APPEND_TIME
                 if has_same_type:
-                    return between(run.columns, start, None)  # the cleaner may have merged it with earlier batches
+                    # The cleaner may have merged the batch with earlier ones, whose records were already returned.
+                    return between(run.columns, start, None)
+
         self._rows = []
         self.seek(start)
         return None
@@ -365,10 +440,12 @@ class LogReader:
         Return None if it is undecided, or if compaction has replaced it: its marker may be gone, and the next one
         belongs to another transaction. Raises `CorruptRecordError` if a damaged batch may have been its marker.
         """
-        if self.markers is None or self.markers.end <= envelope.base_offset:  # what lies between may be removed
+        # If the read-ahead ends before this batch, it restarts here, because the offsets in between may be removed.
+        if self.markers is None or self.markers.end <= envelope.base_offset:
             self.markers = Markers(envelope)
-        if not self._scan(envelope) or not self._is_current(envelope):
+        if not self._scan_for_marker(envelope) or not self._is_still_in_log(envelope):
             return None
+
         is_committed = self.markers.is_committed(envelope)
         if is_committed is None:
             marker = self.markers.damage_after(envelope)
@@ -376,23 +453,26 @@ class LogReader:
             raise damaged(self._topic, self.partition, envelope.base_offset, envelope.last_offset, problem)
         return is_committed
 
-    def _is_current(self, envelope: Envelope) -> bool:
+    def _is_still_in_log(self, envelope: Envelope) -> bool:
         """Return whether the log still has a transactional batch that was read earlier, at any position."""
         row = _batch_at(self._engine, self.log_id, envelope.base_offset)
         if row is not None and not row.is_copy:
             return row.last_offset == envelope.last_offset
-        with suppress(CorruptRecordError):  # reading it again reports that
+
+        # The cleaner's copy may be the same batch at a new position, or a replacement. Only its header shows which.
+        # If that is damaged, the caller reads the batch again, which reports the damage.
+        with suppress(CorruptRecordError):
             header = header_at(self._engine, self.log_id, envelope.base_offset)
             return header is not None and header.is_transactional and header.last_offset == envelope.last_offset
         return False
 
-    def _scan(self, envelope: Envelope) -> bool:
+    def _scan_for_marker(self, envelope: Envelope) -> bool:
         """Read ahead to the batch's marker, or to damage that may hide it. Return False if the log ends first."""
         markers = self.markers
         assert markers is not None
 
         def read_ahead() -> bool:
-            rows = self._published(markers.end)
+            rows = self._published_rows(markers.end)
             for row in rows:
                 markers.add(row.last_offset, batch_reads.read(self._engine.journal, self.log_id, row))
             return bool(rows)
@@ -405,49 +485,61 @@ class LogReader:
                 markers.add_damaged(error.row.last_offset, error.row.length)
         return True
 
-    def _next(self) -> tuple[Envelope, memoryview] | None:
+    def _read_next(self) -> tuple[Envelope, memoryview] | None:
+        """Return the header and payload of the next batch of any kind, or None at the end. Call this in `retrying`."""
         if not self._rows and not self._look_up():
             return None
+
         try:
             row = self._rows.pop()
             view = batch_reads.read(self._engine.journal, self.log_id, row)
-            found = parse(view), view[HEADER_SIZE:]
-            if found[0].last_offset != row.last_offset:
+            envelope = parse(view)
+            payload = view[HEADER_SIZE:]
+            if envelope.last_offset != row.last_offset:
                 raise batch_reads.unreadable(self.log_id, row)
             self.offset = row.last_offset + 1
         except BaseException as error:
             self._rows.clear()  # the next call looks this batch up again
-            if type(error) is CorruptRecordError:  # it is in place, but cannot be decoded
+            if type(error) is CorruptRecordError:
+                # Unlike an `UnreadableBatchError`, this means that the batch is in place but invalid. It is skipped.
                 self.offset = row.last_offset + 1
             raise
-        return found
+        return envelope, payload
 
     def _look_up(self) -> bool:
         """Look up the positions of the next batches; return whether there are any."""
-        awaits, self._undecided, self._rows = self._undecided, None, []
-        is_waiting = awaits is not None and not self._scan(awaits) and self._is_current(awaits)
-        rows = self._published(self.offset)
+        undecided = self._undecided
+        self._undecided = None
+        self._rows = []
+        is_waiting = undecided is not None and not self._scan_for_marker(undecided) and self._is_still_in_log(undecided)
+
+        # Even for a waiting reader, this raises if its offset or its topic was removed.
+        rows = self._published_rows(self.offset)
         if is_waiting:
-            self._undecided = awaits
-            return self._is_abandoned() and self._look_up()
+            self._undecided = undecided
+            if self._abort_abandoned_if_due():
+                return self._look_up()
+            return False
+
         if self._may_be_unstable:
             _, stable_end = stable_bounds(self._engine, self._topic, [self.partition])[self.partition]
             if self.offset > stable_end:
                 return False
             self._may_be_unstable = False
+
         rows.reverse()
         self._rows = rows
         return bool(rows)
 
-    def _is_abandoned(self) -> bool:
+    def _abort_abandoned_if_due(self) -> bool:
         """Abort abandoned transactions, at most once per second. Return whether there were any."""
         now = clock.awake_ms()
         if now < self._next_check_ms:
             return False
-        self._next_check_ms = now + CHECK_EVERY_MS
+        self._next_check_ms = now + ABANDONED_CHECK_INTERVAL_MS
         return _abort_abandoned(self._engine)
 
-    def _published(self, offset: int) -> list[BatchRow]:
+    def _published_rows(self, offset: int) -> list[BatchRow]:
         """Return the rows of the next published batches, starting at an offset."""
         start, rows = self._engine.read(self._find_batches, offset)
         if offset < start:
@@ -458,10 +550,11 @@ class LogReader:
         return rows
 
     def _find_batches(self, snapshot: Snapshot, offset: int) -> tuple[int, list[BatchRow]]:
-        """Return the log start offset, and the rows for `_published`."""
+        """Return the log start offset, and the rows of the next published batches from an offset on."""
         snapshot.refresh(self._topic)
         if self._may_be_unstable and not _has_transactional_ids(snapshot):
             self._may_be_unstable = False
+        # The reader may pass `_end`, for example when it reads ahead for a marker. Then that limit no longer applies.
         last = self._end - 1 if offset < self._end else OFFSET_MAX
         rows = snapshot.published_batches(self.log_id, offset, last, LOOKUP_ROWS, LOOKUP_BYTES)
         return snapshot.log_start_offset(self.log_id), rows
@@ -487,31 +580,45 @@ def header_at(engine: Engine, log_id: int, offset: int) -> Envelope | None:
 
 
 def _batch_at(engine: Engine, log_id: int, offset: int) -> BatchRow | None:
+    """Return the row of the first batch that ends at or after an offset, or None if there is none."""
     return engine.read(lambda snapshot: next(snapshot.batches(log_id, offset), None))
 
 
 def read_run(engine: Engine, log_id: int, rows: Sequence[BatchRow], end: int) -> Iterator[bytes | memoryview]:
     """Yield verified batches while they are small, readable, and end before the offset `end`."""
-    if accelerator.is_enabled and not disk.MAPS_PIN_SPACE:  # without a map, a span saves system calls
-        count, limits = FIRST_RUN_BATCHES, (end, runs.MAX_BATCH_BYTES, RUN_STEP_BYTES)
-        with suppress(CorruptRecordError, OverflowError):  # the latter for a number beyond 63 bits
-            while batches := accelerator.c.read_batches(engine.journal, log_id, rows[:count], *limits):
+    # Where the journal is not mapped, the loop further down is preferred, because its spans save system calls.
+    if accelerator.is_enabled and not disk.MAPS_PIN_SPACE:
+        chunk_rows = FIRST_RUN_BATCHES
+        limits = (end, runs.MAX_BATCH_BYTES, RUN_CHUNK_BYTES)
+        # The accelerator raises OverflowError for a number beyond 63 bits. Python continues wherever it stops.
+        with suppress(CorruptRecordError, OverflowError):
+            while batches := accelerator.c.read_batches(engine.journal, log_id, rows[:chunk_rows], *limits):
                 yield from batches
-                rows, count = rows[len(batches) :], count * 16
-    data, start, stop = memoryview(b""), 0, 0
-    for number, (last_offset, position, length, _, _) in enumerate(rows):
+                rows = rows[len(batches) :]
+                chunk_rows *= RUN_CHUNK_GROWTH
+
+    # A span is one copy of a range of the journal that covers several frames.
+    span = memoryview(b"")
+    span_start = 0
+    span_end = 0
+    for index, (last_offset, position, length, _, _) in enumerate(rows):
         if last_offset >= end or length > runs.MAX_BATCH_BYTES:
             return
+
         frame_end = position + frame.HEADER_SIZE + length
-        if position < start or frame_end > stop:
-            far = rows[bisect_right(rows, position + SPAN_BYTES, number + 1, key=_position) - 1]
-            far_end = min(far.position + frame.HEADER_SIZE + far.length, position + SPAN_BYTES)
-            start, stop = position, max(frame_end, far_end)
+        if position < span_start or frame_end > span_end:
+            # The new span has this frame, and extends toward the end of the last one that starts within `SPAN_BYTES`.
+            span_limit = position + SPAN_BYTES
+            last_row = rows[bisect_right(rows, span_limit, index + 1, key=_position) - 1]
+            last_frame_end = last_row.position + frame.HEADER_SIZE + last_row.length
+            span_start = position
+            span_end = max(frame_end, min(last_frame_end, span_limit))
             try:
-                data = memoryview(engine.journal.read(start, stop - start))
+                span = memoryview(engine.journal.read(span_start, span_end - span_start))
             except CorruptRecordError:
                 return
-        view = frame.batch_of(data[position - start : frame_end - start], position, log_id)
+
+        view = frame.batch_of(span[position - span_start : frame_end - span_start], position, log_id)
         if view is None:
             return
         yield view
@@ -519,7 +626,8 @@ def read_run(engine: Engine, log_id: int, rows: Sequence[BatchRow], end: int) ->
 
 def offset_at(engine: Engine, topic: TopicState, partition: int, timestamp_ms: int) -> int:
     """Return the offset of a partition's first record at or after a timestamp, or its end offset if there is none."""
-    return first_since(engine, topic, partition, timestamp_ms)[0]
+    offset, _ = first_since(engine, topic, partition, timestamp_ms)
+    return offset
 
 
 def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms: int) -> tuple[int, int | None]:
@@ -533,19 +641,25 @@ def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms:
     start, end, row = engine.read(find)
     if row is None:
         return end, None
-    reader = LogReader(engine, topic, partition, max(row.last_offset, start), row.last_offset + 1)
-    reader.reads_committed = False  # a reader that begins here waits for an open transaction
+
+    reader = LogReader(engine, topic, partition, max(row.last_offset, start), end=row.last_offset + 1)
+    # This search need not stop at an open transaction: a reader that starts at its result waits for that.
+    reader.reads_committed = False
     while reader.offset < end:
         try:
-            found = reader.next_encoded()
-        except OffsetOutOfRangeError:  # removed since the lookup
-            reader.seek(start := engine.read(Snapshot.log_start_offset, log_id))
+            encoded = reader.next_encoded()
+        except OffsetOutOfRangeError:
+            # The records were removed since the lookup.
+            start = engine.read(Snapshot.log_start_offset, log_id)
+            reader.seek(start)
             continue
-        if found is None:
+        if encoded is None:
             break
-        if found[0].max_timestamp < timestamp_ms:
+
+        envelope, payload = encoded
+        if envelope.max_timestamp < timestamp_ms:
             continue
-        offsets, timestamps_ms, *_ = batch.columns(*found, with_headers=False)
+        offsets, timestamps_ms, *_ = batch.columns(envelope, payload, with_headers=False)
         for offset, timestamp in zip(offsets, timestamps_ms, strict=True):
             if timestamp >= timestamp_ms and offset >= start:
                 return offset, timestamp
@@ -557,6 +671,7 @@ def between(columns: Columns, start: int, end: int | None) -> Columns:
     offsets = columns.offsets
     if offsets and offsets[0] >= start and (end is None or offsets[-1] < end):
         return columns
-    first = bisect_left(offsets, start)
-    last = len(offsets) if end is None else bisect_left(offsets, end)
-    return Columns._make(map(itemgetter(slice(first, last)), columns))
+    start_index = bisect_left(offsets, start)
+    end_index = len(offsets) if end is None else bisect_left(offsets, end)
+    slice_column = itemgetter(slice(start_index, end_index))
+    return Columns._make(map(slice_column, columns))

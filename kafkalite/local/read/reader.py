@@ -1,6 +1,7 @@
 """The reader of topics without a group: partitions take turns, one batch or one run of small batches at a time.
 
-A partition that is followed, and was read to its end, has no turn until it changes (`PendingLogs`).
+To *follow* a partition is to wait at its end for new records. A followed partition that was read to its end has no turn
+until it changes (`PendingLogs`).
 
 A reader that follows whole topics also follows partitions that are added to them. Each lookup in the index notices a
 change of the catalog, and with it the new number of partitions.
@@ -24,7 +25,8 @@ from kafkalite.system.wakeup import NO_LOGS, Interest, Wait
 
 T = TypeVar("T")
 
-_new: Final[Callable[..., Any]] = tuple.__new__
+_new_tuple: Final[Callable[..., Any]] = tuple.__new__
+"""Creates a named tuple without calling its constructor, which is Python code. This saves time for each batch."""
 
 
 class PartitionReader:
@@ -38,6 +40,7 @@ class PartitionReader:
         self.end = end
         self.log = LogReader(engine, source.topic, partition, start, end)
         if start:
+            # An open transaction may begin before `start`.
             self.log.wait_for_stable_offset()
         self.fetched: FetchedBatch | None = None
         """The batch that was read last."""
@@ -53,10 +56,9 @@ class PartitionReader:
         assert self.fetched is not None
         envelope = self.fetched.envelope
         is_log_append_time = envelope.attributes & LOG_APPEND_TIME != 0
-        found: Fetched = _new(
-            Fetched, (self.source, self.log.partition, columns, envelope.leader_epoch, is_log_append_time)
-        )
-        return found
+        fields = (self.source, self.log.partition, columns, envelope.leader_epoch, is_log_append_time)
+        fetched: Fetched = _new_tuple(Fetched, fields)
+        return fetched
 
 
 class LocalReader:
@@ -76,10 +78,13 @@ class LocalReader:
         self._follow = follow
         self._wait = wait
         self._select = select
+
         self._readers: dict[int, PartitionReader] = {}
         self._pending = PendingLogs(engine)
         self._interest: Interest | None = None
-        self._add(PartitionReader(engine, source, *wanted) for source in sources for wanted in source.ranges)
+        self._add(
+            PartitionReader(engine, source, *offset_range) for source in sources for offset_range in source.ranges
+        )
         self._growing = [(source, len(source.ranges)) for source in sources if source.grows]
         """Topics that are followed as a whole, each with the number of partitions that are already followed."""
         self._taken: tuple[PartitionReader, int] | None = None
@@ -98,37 +103,44 @@ class LocalReader:
         except (KafkaliteError, StopIteration):
             raise
         except BaseException:
+            # After an interruption such as Ctrl-C, the caller has not received the records, so it must get them again.
             self._put_back()
             raise
 
     def _put_back(self) -> None:
+        """Move the last partition's reader back to the records that were just taken."""
         if self._taken is not None:
             reader, offset = self._taken
             reader.log.seek(offset)
 
     def _next(self, timeout: float | None) -> Fetched:
+        """Return the next records of any partition. Raises StopIteration at the end, or after the timeout."""
         deadline = None if timeout is None else Deadline(timeout)
         while True:
             if self._forks != lifecycle.forks:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
             if not self._engine.is_open:
                 self._engine.check_open()
+
             reader = self._next_reader(deadline)
-            at = max(reader.start, reader.log.offset)
-            self._taken = reader, at
-            # `select` may skip most batches.
-            reader.fetched = fetched = reader.log.next_batch() if self._select else reader.log.next_run(reader.end)
+            start = max(reader.start, reader.log.offset)
+            self._taken = reader, start
+            # `select` may skip most batches, so decoding a whole run would be wasted.
+            fetched = reader.log.next_batch() if self._select else reader.log.next_run(reader.end)
+            reader.fetched = fetched
             if fetched is None or fetched.envelope.is_control:
                 continue
-            columns = log_reader.between(fetched.columns, at, reader.end)
+
+            columns = log_reader.between(fetched.columns, start, reader.end)
             if reader.source.only_key is not None:
                 columns = with_key(columns, reader.source.only_key)
             if self._select is not None:
                 columns = self._select(reader, columns)
-            found = reader.wrap(columns)
+            records = reader.wrap(columns)
             reader.fetched = None  # with thousands of partitions, their last batches would take much memory
             if columns.values:
-                return found
+                return records
+
             if self._wait is not None and reader.source.only_key is not None:
                 self._taken = None  # this batch is finished, even if `wait` raises
                 self._wait(NO_LOGS, always, Deadline(0))  # lets asyncio run other tasks during a scan
@@ -138,34 +150,45 @@ class LocalReader:
         while True:
             if self._growing and self._has_new_partitions():
                 self._add_partitions()
-            if (reader := self._first_ready()) is not None:
+            reader = self._first_ready()
+            if reader is not None:
                 self._pending.turns.move_to_end(reader.log.log_id)
                 return reader
+
+            # The lookups of `_first_ready` may have found new partitions.
             if self._growing and self._has_new_partitions():
                 continue
             if not self._pending.logs or (deadline is not None and deadline.passed()):
                 raise StopIteration
+
             wait = self._wait or self._engine.wakeup.wait
-            self._interest = self._interest or Interest(self._readers)
+            if self._interest is None:
+                self._interest = Interest(self._readers)
             wait(self._interest, self._has_more, deadline or Deadline(None))
 
     def _first_ready(self) -> PartitionReader | None:
         """Return the first partition in turn that has a batch, and remove those that are finished."""
-        pending, turns = self._pending, self._pending.turns
+        pending = self._pending
+        turns = pending.turns
+        # Changes matter only to partitions that have no turn. The first update sets the point from which they count.
         if self._follow and (len(turns) < len(pending.logs) or pending.changes.since is None):
             self._engine.read(pending.update)
+
         for _ in range(len(turns)):
             log_id = next(iter(turns))
             reader = self._readers[log_id]
             is_finished = reader.is_finished()
             if not is_finished and reader.log.has_next():
                 return reader
+
             if is_finished or not self._follow:
                 pending.remove(log_id)
                 del self._readers[log_id]
             elif reader.log.is_undecided:
+                # The reader waits at an open transaction. Only further lookups notice if that was abandoned.
                 turns.move_to_end(log_id)
             else:
+                # `PendingLogs.update` gives the partition another turn when it changes.
                 del turns[log_id]
         return None
 
@@ -175,10 +198,11 @@ class LocalReader:
 
     def _add_partitions(self) -> None:
         """Follow new partitions from their beginning."""
-        for number, (source, known) in enumerate(self._growing):
-            count, start = source.topic.partition_count, source.topic.added_start_offset
-            self._add(PartitionReader(self._engine, source, added, start) for added in range(known, count))
-            self._growing[number] = (source, count)
+        for index, (source, old_count) in enumerate(self._growing):
+            new_count = source.topic.partition_count
+            start = source.topic.added_start_offset
+            self._add(PartitionReader(self._engine, source, number, start) for number in range(old_count, new_count))
+            self._growing[index] = (source, new_count)
 
     def _has_more(self) -> bool:
         """Return whether there is a batch to read, or a new partition to follow.

@@ -1,9 +1,10 @@
 """A topic as a table: the last record of a key, the last records of all keys, and all records of one key.
 
-The key index (`storage.index.key_index`) has the offsets. One snapshot finds the batches for a page of a key's records.
+The key index (`storage.index.key_index`) has the offsets. A key's records are read in *pages* of limited size, and one
+snapshot finds the batches for a page. On a server, a page also ends when the request's *budget* for decoding is spent.
 
-The index names a record as soon as it is appended, and readers see it only when it is flushed. So a lookup of the last
-record flushes it if necessary.
+The index names a record as soon as it is appended, but the record is *published* to readers only when it is flushed. So
+a lookup of the last record flushes it if necessary.
 """
 
 from bisect import bisect_left, insort
@@ -14,7 +15,6 @@ from typing import Any, Final, NamedTuple
 
 from kafkalite import accelerator
 from kafkalite.backend import Fetched, KeyPage, KeyRange, Range, Source
-from kafkalite.common.operation import NO_RECORD
 from kafkalite.common.topic_state import TopicState, require_key_index
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
@@ -36,116 +36,190 @@ ROWS_PER_SNAPSHOT: Final = 4096
 PAGE_RECORDS: Final = 512
 PAGE_BYTES: Final = 1 << 20
 
-Wanted = tuple[int, bytes]
-"""The offset of a key's last record, and the key's token in the key index."""
+KeyOffset = tuple[int, bytes]
+"""The offset of a key's last record, and the token that stands for the key in the key index."""
+_OFFSET: Final = 0
+"""The index of the offset in a `KeyOffset`, which is a plain tuple because a table scan has one for every key."""
 
 
-class _Found(NamedTuple):
-    """The batches for a page, each with the offsets of the key's records in it."""
+class _PageLookup(NamedTuple):
+    """A page without its records, and their batches, each with the offsets of the key's records in it."""
 
     page: KeyPage
     batches: Sequence[tuple[BatchRow, list[int]]]
     is_published: bool
 
 
-def history(engine: Engine, source: Source, wanted: KeyRange, *, flushes: bool = False) -> KeyPage:
-    """Return the first records of a key. If it `flushes`, that includes those that were not published yet."""
-    return _history_in_c(engine, source, wanted, flushes) or _history(engine, source, wanted, flushes)
+def history(engine: Engine, source: Source, key_range: KeyRange, *, flushes: bool = False) -> KeyPage:
+    """Return the first page of a key's records. With `flushes`, that includes those that were not published yet."""
+    page = _history_in_c(engine, source, key_range, flushes)
+    if page is None:
+        page = _history_in_python(engine, source, key_range, flushes)
+    return page
 
 
-def _history_in_c(engine: Engine, source: Source, wanted: KeyRange, is_all: bool) -> KeyPage | None:
-    topic, (key, partition_of, start, end, last), budget = source.topic, wanted, current_budget()
-    epoch, partition = topic.epoch, partition_of(key)
-    found = engine.try_lookup(topic, epoch, partition, key, (start, end, last, is_all, PAGE_RECORDS))
-    try:
-        read = found and accelerator.c.read_key(
-            Fetched, Columns, zstd_decompress_function, engine.journal, topic.log_ids[partition], found[0], found[1],
-            source, partition, PAGE_BYTES, *((budget.decompressed_bytes, budget.entries) if budget else (inf, inf)),
-        )  # fmt: skip
-    except CorruptRecordError:  # perhaps a batch has moved
+def _history_in_c(engine: Engine, source: Source, key_range: KeyRange, includes_unpublished: bool) -> KeyPage | None:
+    """Read a page with the accelerator. Return None if that is disabled, or leaves this case to Python."""
+    topic = source.topic
+    key, partition_of, start, end, last = key_range
+    budget = current_budget()
+
+    # The epoch is read first, so that the lookup is declined if the topic changes after the partition was chosen.
+    epoch = topic.epoch
+    partition = partition_of(key)
+    lookup = engine.try_lookup(topic, epoch, partition, key, (start, end, last, includes_unpublished, PAGE_RECORDS))
+    if not lookup:
         return None
-    if budget and read and read[0]:
-        budget.charge(read[2], read[3])
-    return tuple.__new__(KeyPage, (partition, read[0], read[1], found[2], None)) if found and read else None
+    locations, next_start, range_end, _ = lookup
+
+    max_bytes = budget.decompressed_bytes if budget else inf
+    max_entries = budget.entries if budget else inf
+    try:
+        result = accelerator.c.read_key(
+            Fetched,
+            Columns,
+            zstd_decompress_function,
+            engine.journal,
+            topic.log_ids[partition],
+            locations,
+            next_start,
+            source,
+            partition,
+            PAGE_BYTES,
+            max_bytes,
+            max_entries,
+        )
+    except CorruptRecordError:
+        # The cleaner may have moved a batch. The Python code can distinguish that from damage.
+        return None
+    if result is None:
+        return None
+
+    records, next_start, used_bytes, used_entries = result
+    if budget and records:
+        budget.charge(used_bytes, used_entries)
+    # This is faster than the constructor of `KeyPage`. The last field is `damage`.
+    return tuple.__new__(KeyPage, (partition, records, next_start, range_end, None))
 
 
-def _history(engine: Engine, source: Source, wanted: KeyRange, flushes: bool) -> KeyPage:
+def _history_in_python(engine: Engine, source: Source, key_range: KeyRange, flushes: bool) -> KeyPage:
+    """Read a page. If its first batch is damaged, return an empty page that reports this and continues after it."""
     page: KeyPage
     batches: Sequence[tuple[BatchRow, list[int]]] = ()
 
     def attempt() -> KeyPage:
         nonlocal page, batches
-        page, batches, is_published = engine.read(_find, source.topic, wanted, flushes)
+        page, batches, is_published = engine.read(_find, source.topic, key_range, flushes)
         if not is_published:
             engine.flush()
-        return _read(engine, source, page, batches) if batches else page
+        if not batches:
+            return page
+        return _read(engine, source, page, batches)
 
     try:
         return retrying(attempt)
     except UnreadableBatchError:
-        row, (first, *_) = batches[0]
-        problem = f"the batch with offset {first} is damaged"
-        damage = log_reader.damaged(source.topic, page.partition, first, row.last_offset, problem)
+        row, offsets = batches[0]
+        first_offset = offsets[0]
+        problem = f"the batch with offset {first_offset} is damaged"
+        damage = log_reader.damaged(source.topic, page.partition, first_offset, row.last_offset, problem)
         return page._replace(start=min(row.last_offset + 1, page.end), damage=str(damage))
 
 
-def _find(snapshot: Snapshot, topic: TopicState, wanted: KeyRange, is_all: bool) -> _Found:
-    key, partition_of, start, end, last = wanted
+def _find(snapshot: Snapshot, topic: TopicState, key_range: KeyRange, includes_unpublished: bool) -> _PageLookup:
+    """Look up the batches for the first page of a key's records. Raises `OffsetOutOfRangeError` for a bad start."""
+    key, partition_of, start, end, last_count = key_range
     snapshot.refresh(topic)
     require_key_index(topic)
     partition = partition_of(key)
     log_id = topic.log_id(partition)
-    is_latest = is_all and last == 1 and end == INT64_MAX  # as in `get`, which does not need the log's end
-    first, high = (snapshot.log_start_offset(log_id), INT64_MAX) if is_latest else next(snapshot.bounds((log_id,)))
-    if is_all and not is_latest and snapshot.positions.published < snapshot.positions.tail:
-        high = snapshot.log_end_offset(log_id)
-    start, end = first if start is None else start, high if end is None else min(end, high)
-    if not first <= start <= high:
+
+    if includes_unpublished and last_count == 1 and end == INT64_MAX:
+        # This is the request of `get`, which can save the lookup of the log's end.
+        log_start = snapshot.log_start_offset(log_id)
+        log_end = INT64_MAX
+    else:
+        log_start, log_end = next(snapshot.bounds((log_id,)))
+        if includes_unpublished and snapshot.positions.published < snapshot.positions.tail:
+            log_end = snapshot.log_end_offset(log_id)
+
+    if start is None:
+        start = log_start
+    end = log_end if end is None else min(end, log_end)
+    if not log_start <= start <= log_end:
         raise OffsetOutOfRangeError(
-            f"offset {start} is outside of topic {topic.name!r}, partition {partition}, which has offsets {first} to "
-            f"{high}: start within them, or from 'earliest' or 'latest'"
+            f"offset {start} is outside of topic {topic.name!r}, partition {partition}, which has offsets {log_start} "
+            f"to {log_end}: start within them, or from 'earliest' or 'latest'"
         )
-    if last is not None and last > PAGE_RECORDS:
-        start, last = snapshot.key_history_start(log_id, key, start, end, last), None
-    if last is None:
+
+    if last_count is not None and last_count > PAGE_RECORDS:
+        # The last records need several pages, so find the first of them, and read forward from there.
+        start = snapshot.key_history_start(log_id, key, start, end, last_count)
+        last_count = None
+    if last_count is None:
+        # One extra offset shows where the next page starts.
         offsets = list(islice(snapshot.key_history(log_id, key, start, end), PAGE_RECORDS + 1))
     else:
-        offsets = list(islice(snapshot.key_history(log_id, key, start, end, backward=True), last))[::-1]
-    page = KeyPage(partition, (), offsets.pop() if len(offsets) > PAGE_RECORDS else max(start, end), max(start, end))
+        offsets = list(islice(snapshot.key_history(log_id, key, start, end, backward=True), last_count))
+        offsets.reverse()
+
+    range_end = max(start, end)
+    next_start = range_end
+    if len(offsets) > PAGE_RECORDS:
+        next_start = offsets.pop()
+    page = KeyPage(partition, (), next_start, range_end)
+
     batches = snapshot.batches_at(log_id, offsets) if offsets else ()
-    return _Found(page, batches, not batches or snapshot.is_published(batches[-1][0]))
+    if not batches:
+        return _PageLookup(page, batches, True)  # nothing needs to be published
+    last_row, _ = batches[-1]
+    return _PageLookup(page, batches, snapshot.is_published(last_row))
 
 
 def _read(engine: Engine, source: Source, page: KeyPage, batches: Sequence[tuple[BatchRow, list[int]]]) -> KeyPage:
-    """Fill a page with the records of the first batches, at least one. They end before an unreadable one."""
-    log_id, size, start = source.topic.log_id(page.partition), 0, page.start
-    runs: list[tuple[tuple[int, int], list[Any]]] = []
+    """Fill a page with the records of the first batches, at least one. The page ends before an unreadable batch.
+
+    Raises `UnreadableBatchError` if that is the first one.
+    """
+    log_id = source.topic.log_id(page.partition)
+    size = 0
+    next_start = page.start
+    # Consecutive records of one kind, which is their leader epoch and timestamp type, form one part of the page.
+    parts: list[tuple[tuple[int, int], list[Any]]] = []
+    part_kind = None
+
     for row, offsets in batches:
-        if runs and (size > PAGE_BYTES or is_budget_spent()):
-            start = min(start, offsets[0])
+        if parts and (size > PAGE_BYTES or is_budget_spent()):
+            # The page may already have ended within the previous batch.
+            next_start = min(next_start, offsets[0])
             break
         try:
             envelope, records = batch.records_at(batch_reads.read(engine.journal, log_id, row), offsets)
         except CorruptRecordError as error:
-            if runs:
-                start = offsets[0]
+            if parts:
+                next_start = offsets[0]
                 break
             raise batch_reads.unreadable(log_id, row) from error
-        kind = envelope.leader_epoch, envelope.attributes & LOG_APPEND_TIME
-        if not runs or runs[-1][0] != kind:
-            runs.append((kind, []))
+
+        kind = (envelope.leader_epoch, envelope.attributes & LOG_APPEND_TIME)
+        if kind != part_kind:
+            part_kind = kind
+            part_records: list[Any] = []
+            parts.append((kind, part_records))
         for record in records:
+            offset, _, key, value, headers = record
             if size > PAGE_BYTES:
-                start = record[0]
+                next_start = offset
                 break
-            runs[-1][1].append(record)
-            size += record_size(record[2], record[3], record[4], DECODED_HEADER_BYTES)
-    fetched = [
-        Fetched(source, page.partition, Columns(*zip(*records, strict=True)), epoch, bool(is_log_append_time))
-        for (epoch, is_log_append_time), records in runs
-        if records
-    ]
-    return KeyPage(page.partition, fetched, start, page.end)
+            part_records.append(record)
+            size += record_size(key, value, headers, DECODED_HEADER_BYTES)
+
+    fetched = []
+    for (leader_epoch, is_log_append_time), records in parts:
+        if records:
+            columns = Columns(*zip(*records, strict=True))
+            fetched.append(Fetched(source, page.partition, columns, leader_epoch, bool(is_log_append_time)))
+    return KeyPage(page.partition, fetched, next_start, page.end)
 
 
 def _publish_all(engine: Engine) -> None:
@@ -157,63 +231,85 @@ def _publish_all(engine: Engine) -> None:
 
 def latest_of_all(engine: Engine, source: Source) -> LocalReader:
     """Return a reader of the current last record of each key, without tombstones, in offset order."""
-    latest = _Latest(engine, source.topic)
-    ranges = [Range(partition, keys[-1][0], keys[0][0] + 1) for partition, keys in latest.wanted.items() if keys]
-    return LocalReader(engine, [source._replace(ranges=ranges)], select=latest.choose)
+    latest = _LatestRecords(engine, source.topic)
+    ranges = []
+    for partition, unread in latest.unread.items():
+        if unread:
+            first_offset, _ = unread[-1]
+            last_offset, _ = unread[0]
+            ranges.append(Range(partition, first_offset, last_offset + 1))
+    return LocalReader(engine, [source._replace(ranges=ranges)], select=latest.select)
 
 
-class _Latest:
+class _LatestRecords:
     """The last records of all keys of a topic, to be read in the order of the log."""
 
     def __init__(self, engine: Engine, topic: TopicState) -> None:
         self._engine = engine
-        engine.current(topic)
+        engine.current(topic)  # refreshes the topic's settings and partitions in place
         require_key_index(topic)
-        self.wanted = {
-            partition: sorted(self._rows(log_id), reverse=True) for partition, log_id in enumerate(topic.log_ids)
+        self.unread = {
+            partition: sorted(self._key_offsets(log_id), reverse=True) for partition, log_id in enumerate(topic.log_ids)
         }
-        """By partition; the next one is the last of the list."""
+        """The records still to be read in each partition, by descending offset: the next is the last of the list."""
+        # The flush comes after the scan, so that it covers every record that the scan has found.
         _publish_all(engine)
 
-    def _rows(self, log_id: int) -> Iterator[Wanted]:
-        def page(snapshot: Snapshot, start: bytes) -> tuple[int, list[Wanted]]:
-            rows = list(islice(snapshot.key_offsets(log_id, start), ROWS_PER_SNAPSHOT))
+    def _key_offsets(self, log_id: int) -> Iterator[KeyOffset]:
+        """Yield the last offset of each key in a log, unless that record is a tombstone or was removed."""
+
+        def read_chunk(snapshot: Snapshot, start_token: bytes) -> tuple[int, list[KeyOffset]]:
+            rows = list(islice(snapshot.key_offsets(log_id, start_token), ROWS_PER_SNAPSHOT))
             return snapshot.log_start_offset(log_id), rows
 
-        start = b""
+        start_token = b""
         while True:
-            first, rows = self._engine.read(page, start)
-            yield from [row for row in rows if row[0] >= first]
+            log_start, rows = self._engine.read(read_chunk, start_token)
+            # A tombstone has a negative offset in the key index, so this omits tombstones too.
+            yield from [row for row in rows if row[_OFFSET] >= log_start]
             if len(rows) < ROWS_PER_SNAPSHOT:
                 return
-            start = rows[-1][1] + b"\0"
+            _, last_token = rows[-1]
+            start_token = last_token + b"\0"  # the smallest token that sorts after the last one
 
-    def choose(self, reader: PartitionReader, columns: Columns) -> Columns:
-        """Select the wanted records of one batch, and move the reader to the next wanted offset."""
-        wanted, offsets = self.wanted[reader.log.partition], columns.offsets
-        end, indexes = min(reader.log.offset, reader.end or 0), list[int]()
-        while wanted and wanted[-1][0] < end:
-            missing: list[Wanted] = []
-            while wanted and wanted[-1][0] < end:
-                offset, key = wanted.pop()
+    def select(self, reader: PartitionReader, columns: Columns) -> Columns:
+        """Return the records of a batch that are the last of their keys, and move the reader to the next such one."""
+        unread = self.unread[reader.log.partition]
+        offsets = columns.offsets
+        end = min(reader.log.offset, reader.end or 0)
+
+        indexes: list[int] = []
+        while unread and unread[-1][_OFFSET] < end:
+            missing: list[KeyOffset] = []
+            while unread and unread[-1][_OFFSET] < end:
+                offset, token = unread.pop()
                 index = bisect_left(offsets, offset)
                 if index < len(offsets) and offsets[index] == offset:
                     indexes.append(index)
                 else:
-                    missing.append((offset, key))
-            if missing:  # their newer records may be in this batch too
-                self._look_up_again(reader, wanted, missing)
-        if wanted:
-            reader.log.seek(wanted[-1][0])
+                    missing.append((offset, token))
+            if missing:
+                # The newer records of these keys may be in this batch too, which is why the outer loop repeats.
+                self._look_up_again(reader, unread, missing)
+
+        if unread:
+            reader.log.seek(unread[-1][_OFFSET])
         return pick(columns, sorted(indexes))
 
-    def _look_up_again(self, reader: PartitionReader, wanted: list[Wanted], missing: Sequence[Wanted]) -> None:
-        """Look up keys whose records compaction has removed, and read their newer records instead."""
+    def _look_up_again(self, reader: PartitionReader, unread: list[KeyOffset], missing: Sequence[KeyOffset]) -> None:
+        """Look up keys whose records compaction has removed, and add their newer records to `unread`."""
         log_id = reader.log.log_id
-        rows = self._engine.read(lambda snapshot: [next(snapshot.key_offsets(log_id, key), None) for _, key in missing])
-        for row, (old, key) in zip(rows, missing, strict=True):
-            offset = row[0] if row is not None and row[1] == key else NO_RECORD
-            if offset > old:
-                insort(wanted, (offset, key), key=lambda one: -one[0])
+
+        def find_rows(snapshot: Snapshot) -> list[KeyOffset | None]:
+            return [next(snapshot.key_offsets(log_id, token), None) for _, token in missing]
+
+        rows = self._engine.read(find_rows)
+        for row, (old_offset, token) in zip(rows, missing, strict=True):
+            # For a key that is no longer in the index, the search finds no row, or that of the next key.
+            if row is None:
+                continue
+            offset, row_token = row
+            if row_token == token and offset > old_offset:
+                insort(unread, (offset, token), key=lambda key_offset: -key_offset[_OFFSET])
                 reader.end = max(reader.end or 0, offset + 1)
         _publish_all(self._engine)

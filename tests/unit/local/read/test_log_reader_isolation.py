@@ -251,7 +251,7 @@ def test_an_interrupted_look_ahead_loses_no_record(
     one.end(control.COMMIT)
     found = LogReader(engine, topic, 0, 0)
     with monkeypatch.context() as patched:
-        patched.setattr(found, "_scan", Mock(side_effect=KeyboardInterrupt))
+        patched.setattr(found, "_scan_for_marker", Mock(side_effect=KeyboardInterrupt))
         with pytest.raises(KeyboardInterrupt):
             found.next_batch()
     assert read(found) == [b"0"]
