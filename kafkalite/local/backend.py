@@ -1,6 +1,8 @@
-"""The backend on an engine in this process.
+"""The backend on a storage engine in this process.
 
-Groups and maintenance take as long to import as everything else, so methods import them on first use.
+These classes implement the protocols of `kafkalite.backend`, which documents their methods.
+
+The modules for groups and maintenance take as long to import as everything else, so methods import them on first use.
 """
 
 # ruff: noqa: PLC0415
@@ -81,7 +83,8 @@ class LocalBackend:
     is_remote = False
 
     def __init__(self, engine: Engine, *, read_only: bool = False, is_private: bool = False) -> None:
-        self.identity = self._engine = engine
+        self.identity = engine
+        self._engine = engine
         self.try_lookup = engine.try_lookup if accelerator.is_enabled else None
         self.topics = LocalTopics(engine)
         self.admin = LocalAdmin(engine)
@@ -106,11 +109,14 @@ class LocalBackend:
         try:
             self._engine.close()
         finally:
+            # A forked child must not delete the store that its parent still uses.
             if self.is_private and self._pid == disk.process_id():
                 disk.remove_files(Path(self.location))
 
     def opener(self) -> Callable[[], Backend]:
-        path = (self._engine.current_location() if self._engine.is_open else self._engine.place).path
+        place = self._engine.current_location() if self._engine.is_open else self._engine.place
+        path = place.path
+        # A trailing separator marks the target as a directory, not a single file.
         target = str(path) if path.suffix else f"{path}{os.sep}"
         return partial(open_local, target, {}, create=False, read_only=self._read_only)
 
@@ -121,12 +127,13 @@ class LocalBackend:
             place.correct_access(place.access())
 
     def writer(self, settings: Mapping[str, Any]) -> Writer:
-        identity = None
-        if (name := settings["transactional_id"]) is not None:
+        id_claim = None
+        transactional_id = settings["transactional_id"]
+        if transactional_id is not None:
             from kafkalite.local.transactions.transactional_id import claim_of
 
-            identity = claim_of(self._engine, name, self._id_claims)
-        return LocalWriter(self._engine, settings, identity)
+            id_claim = claim_of(self._engine, transactional_id, self._id_claims)
+        return LocalWriter(self._engine, settings, id_claim)
 
     def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:
         return LocalReader(self._engine, sources, follow=follow, wait=wait)
@@ -135,9 +142,9 @@ class LocalBackend:
         return table.latest_of_all(self._engine, source)
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
-        return table.history(
-            self._engine, source, KeyRange(key, partition_of, None, INT64_MAX, 1), flushes=True
-        ).latest()
+        # The last three fields are `start`, `end` and `last`. Keyword arguments would slow down this hot path.
+        last_record = KeyRange(key, partition_of, None, INT64_MAX, 1)
+        return table.history(self._engine, source, last_record, flushes=True).latest()
 
     def history(self, source: Source, wanted: KeyRange) -> KeyPage:
         return table.history(self._engine, source, wanted)
@@ -189,11 +196,13 @@ class LocalTopics:
 
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
         alter = partial(catalog_changes.alter_topic, self._engine, topic, settings, partitions)
-        if settings.get("key_index") and not self.current(topic).settings["key_index"]:
+        enables_key_index = settings.get("key_index") and not self.current(topic).settings["key_index"]
+        if enables_key_index:
             from kafkalite.common.encoder import TopicEncoder
             from kafkalite.formats.serde import resolve, resolve_key
             from kafkalite.storage.cleaner.key_rows import build
 
+            # The existing records are indexed first. The setting changes in the transaction that indexes the last ones.
             encoder = TopicEncoder(topic, resolve_key(None), resolve(None), self.current)
             build(self._engine, topic, encoder.partition_of, lambda also: alter(also=also))
         else:
@@ -209,7 +218,8 @@ class LocalTopics:
     def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
         from kafkalite.storage.cleaner.log_start import remove_before
 
-        remove_before(self._engine, {topic.log_id(partition): offset for partition, offset in before.items()}, topic)
+        log_starts = {topic.log_id(partition): offset for partition, offset in before.items()}
+        remove_before(self._engine, log_starts, topic)
         cleaner_of(self._engine).free_space()
 
     def delete_key(self, topic: TopicState, key: bytes) -> int:
@@ -222,10 +232,11 @@ class LocalTopics:
         return log_reader.stable_bounds(self._engine, topic, partitions)
 
     def offsets_for_time(self, topic: TopicState, partitions: Sequence[int], timestamp_ms: int) -> dict[int, int]:
-        return {
-            number: min(log_reader.offset_at(self._engine, topic, number, timestamp_ms), stable_end)
-            for number, (_, stable_end) in self.stable_bounds(topic, partitions).items()
-        }
+        offsets = {}
+        for partition, (_, stable_end) in self.stable_bounds(topic, partitions).items():
+            offset = log_reader.offset_at(self._engine, topic, partition, timestamp_ms)
+            offsets[partition] = min(offset, stable_end)
+        return offsets
 
     def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
         return log_reader.replacement_ends(self._engine, topic, starts)
@@ -274,7 +285,8 @@ class LocalAdmin:
     def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]":
         from kafkalite.storage.stats import PartitionWatch
 
-        self._watch = self._watch or PartitionWatch(self._engine)
+        if self._watch is None:
+            self._watch = PartitionWatch(self._engine)
         return self._watch.poll(names)
 
     def ping(self) -> None:
@@ -285,7 +297,9 @@ class LocalAdmin:
     def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
         from kafkalite.local.groups.admin import describe_group, list_groups
 
-        return [describe_group(self._engine, one) for one in group_ids] if group_ids else list_groups(self._engine)
+        if not group_ids:
+            return list_groups(self._engine)
+        return [describe_group(self._engine, group_id) for group_id in group_ids]
 
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         from kafkalite.local.groups.admin import alter_offsets
@@ -310,13 +324,15 @@ class LocalAdmin:
     def renew_members(self, member_ids: Collection[str]) -> None:
         for member_id in member_ids:
             file = self._engine.member_files.find(member_id)
+            # A heartbeat of 0 marks a member that is away or was removed, which must stay inactive.
             if file is not None and file.words[HEARTBEAT]:
                 file.words[HEARTBEAT] = clock.awake_ms()
 
     def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
         from kafkalite.local.groups.admin import remove_dead
 
-        remove_dead(self._engine)  # the store knows which processes have exited
+        # The arguments are not needed: the members' file locks show which processes have exited.
+        remove_dead(self._engine)
 
     # Users and ACLs
 

@@ -17,7 +17,10 @@ def start_cleaner(engine: Engine) -> None:
 
 
 class LocalGroups:
-    """Groups are slow to import, and by default the cleaner does not need them."""
+    """The operations on groups that the cleaner needs. The cleaner is in a lower layer, and cannot import them.
+
+    The methods import their modules on first use: that is slow, and by default the cleaner does not need groups.
+    """
 
     def delete_unused(self, engine: Engine, oldest_ms: int) -> int:
         from kafkalite.local.groups.admin import delete_unused  # noqa: PLC0415
@@ -42,6 +45,7 @@ def delete_key(engine: Engine, topic: TopicState, key: bytes, charge: Callable[[
     from kafkalite.storage.cleaner import key_deletion  # noqa: PLC0415  (slow to import)
 
     count = key_deletion.delete_key(engine, topic, key, charge)
-    with suppress(KafkaliteError):  # the key is deleted in any case, and a retry that is left finds no record
+    # The key is deleted even if this fails. A remaining retry is harmless, because it finds no record.
+    with suppress(KafkaliteError):
         LocalGroups().forget_retries(engine, topic, range(topic.partition_count))
     return count

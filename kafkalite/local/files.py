@@ -1,4 +1,7 @@
-"""The one way past the backend's protocols, for operations on the files of a store, such as `check` and `backup`."""
+"""Access to a backend's engine, for operations on the files of a store, such as `check` and `backup`.
+
+All other operations go through the protocols of `kafkalite.backend`.
+"""
 
 from kafkalite.backend import Backend
 from kafkalite.errors import UnsupportedError

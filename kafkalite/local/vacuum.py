@@ -1,4 +1,4 @@
-"""`vacuum`, with the view of groups that the cleaner of an open store has."""
+"""The public `vacuum`: it gives the storage layer's vacuum the same access to groups that the cleaner has."""
 
 import os
 

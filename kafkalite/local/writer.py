@@ -1,4 +1,4 @@
-"""`LocalWriter`: commits directly to the engine."""
+"""`LocalWriter`: commits directly to the engine. `kafkalite.backend.Writer` documents its methods."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 class LocalWriter:
     """A `Writer` on an engine. Transactions need the groups, so their modules are imported on first use."""
 
-    def __init__(self, engine: Engine, settings: Mapping[str, Any], identity: "TransactionalIdClaim | None") -> None:
+    def __init__(self, engine: Engine, settings: Mapping[str, Any], id_claim: "TransactionalIdClaim | None") -> None:
         self.codec: int = compression.CODECS[settings["compression_type"]]
         self._engine = engine
-        self._id_claim = identity
+        self._id_claim = id_claim
         self._has_claimed = False
-        self._max_block: float = settings["max_block_ms"] / 1000
+        self._max_block_seconds: float = settings["max_block_ms"] / 1000
 
     def max_commit_bytes(self) -> int:
         return int(self._engine.settings()["max_commit_bytes"])
@@ -40,30 +40,37 @@ class LocalWriter:
     def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
         for commit in commits:
             if commit.decide is not None:
-                continue
+                continue  # this commit computes its appends under the write lock
+
+            # Decode the records now, so that this work is not done under the write lock.
             commit.appends = prepare_all(commit.appends)
-            if commit.cancellations or (commit.appends and commit.appends[0].schedule_ids):
+            has_delays = commit.cancellations or (commit.appends and commit.appends[0].schedule_ids)
+            if has_delays:
                 commit.decide = partial(
-                    _if_expected, self._engine, commit.expectations, commit.appends, commit.cancellations
+                    _check_and_schedule, self._engine, commit.expectations, commit.appends, commit.cancellations
                 )
+
         self._engine.commit_all(commits, timeout)
 
     def claim(self, timeout: float) -> None:
         if self._id_claim is not None:
             self._id_claim.claim(timeout)
-            if not self._has_claimed:  # the handle's producers share one claim
+            # The producers of a handle share one claim, so a new producer does not fence the commits of earlier ones.
+            # It waits for their outcome instead.
+            if not self._has_claimed:
                 self.resolve_in_doubt(timeout)
                 self._has_claimed = True
 
     def check_offsets(self, offsets: GroupOffsets) -> None:
         from kafkalite.local.transactions.offsets import sent_offset_records  # noqa: PLC0415
 
+        # Building the records validates the offsets. The records themselves are discarded.
         self._engine.read(lambda snapshot: sent_offset_records(self._engine, snapshot, offsets))
 
     def commit_transaction(self, commit: Commit, timeout: float) -> None:
         from kafkalite.local.transactions.commit import TransactionCommit  # noqa: PLC0415
 
-        TransactionCommit(self._engine, commit, self._id_claim, self._max_block).run(self, timeout)
+        TransactionCommit(self._engine, commit, self._id_claim, self._max_block_seconds).run(self, timeout)
 
     def resolve_in_doubt(self, timeout: float | None) -> None:
         self._engine.resolve_in_doubt(timeout)
@@ -72,13 +79,17 @@ class LocalWriter:
         """There is no connection to release."""
 
 
-def _if_expected(
+def _check_and_schedule(
     engine: Engine,
     expectations: Sequence[Expectation],
     appends: Sequence[Append],
-    canceled: Sequence[Cancellation],
+    cancellations: Sequence[Cancellation],
     snapshot: Snapshot,
 ) -> Sequence[Append]:
+    """Check a commit's preconditions, and return its appends, including those that schedule or cancel records.
+
+    The engine calls this under the write lock.
+    """
     for expectation in expectations:
         check_expectation(snapshot, expectation)
-    return delayed.schedule(engine, snapshot, appends, canceled, replicas=1)
+    return delayed.schedule(engine, snapshot, appends, cancellations, replicas=1)
