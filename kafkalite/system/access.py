@@ -4,9 +4,15 @@ import stat
 from pathlib import Path
 from typing import Final, NamedTuple
 
-READ, WRITE, SEARCH = 4, 2, 1
-"""As in a file's mode, and in access(2)."""
+# These bits have the same values as in each octal digit of a file's mode, and as in access(2).
+READ: Final = 4
+WRITE: Final = 2
+SEARCH: Final = 1
 NAMES: Final = {READ: "read", WRITE: "write", SEARCH: "search"}
+
+ROOT_UID: Final = 0
+READ_WRITE_BITS: Final = 0o666
+"""The read and write permissions of the owner, the group and others, in a file's mode."""
 
 
 class FileAccess(NamedTuple):
@@ -18,8 +24,14 @@ class FileAccess(NamedTuple):
 
     def mode_for(self, *, is_directory: bool) -> int:
         """Return the equivalent mode for a file or a directory. The owner can always read and write."""
-        mode = self.mode & 0o666 | 0o600
-        return mode | (mode & 0o444) >> 2 | self.mode & stat.S_ISGID if is_directory else mode
+        file_mode = (self.mode & READ_WRITE_BITS) | stat.S_IRUSR | stat.S_IWUSR
+        if not is_directory:
+            return file_mode
+
+        # Whoever may read a directory may also search it. Each search bit is two places below its read bit.
+        read_bits = file_mode & (stat.S_IRUSR | stat.S_IRGRP | stat.S_IROTH)
+        search_bits = read_bits >> 2
+        return file_mode | search_bits | (self.mode & stat.S_ISGID)
 
 
 class RequiredPermission(NamedTuple):
@@ -30,5 +42,7 @@ class RequiredPermission(NamedTuple):
     is_recursive: bool = False
 
     def __str__(self) -> str:
-        *others, last = (name for bit, name in NAMES.items() if self.mode & bit)
-        return f"{', '.join(others) + ' and ' if others else ''}{last} permission on {self.path}"
+        *other_names, last_name = (name for bit, name in NAMES.items() if self.mode & bit)
+        if other_names:
+            return f"{', '.join(other_names)} and {last_name} permission on {self.path}"
+        return f"{last_name} permission on {self.path}"

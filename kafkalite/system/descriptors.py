@@ -13,6 +13,7 @@ from typing import Final, Protocol, TypeVar
 from kafkalite.errors import StoreLocationError
 
 STANDARD: Final = range(3)
+"""The descriptors of standard input, output and error."""
 
 
 class _Closable(Protocol):
@@ -26,28 +27,40 @@ def fill_standard() -> None:
     """Open the null device on each standard descriptor that is free. Child processes inherit it."""
     if all(map(_occupant, STANDARD)):
         return
+
     try:
-        while (fd := os.open(os.devnull, os.O_RDWR)) in STANDARD:
+        while True:
+            fd = os.open(os.devnull, os.O_RDWR)
+            if fd not in STANDARD:
+                break
             os.set_inheritable(fd, True)
-    except FileNotFoundError as error:  # callers would take it for a missing file of the store
+    except FileNotFoundError as error:
+        # Callers would take a `FileNotFoundError` for a missing file of the store.
         raise StoreLocationError(f"a standard stream is closed, and {os.devnull} is missing: create it") from error
     os.close(fd)
 
 
 def above_standard(create: Callable[[], T]) -> T:
-    """Create an object that hides its descriptors. Start again if another thread frees a standard one meanwhile."""
+    """Return `create()`, an object that hides its descriptors, and make sure that none of them is a standard one."""
     while True:
         fill_standard()
-        before = list(map(_occupant, STANDARD))
-        created = create()
-        if before == list(map(_occupant, STANDARD)):
-            return created
-        created.close()
+        occupants_before = list(map(_occupant, STANDARD))
+        resource = create()
+        occupants_after = list(map(_occupant, STANDARD))
+        if occupants_before == occupants_after:
+            return resource
+
+        # Another thread has freed a standard descriptor meanwhile, and the new object may have taken it.
+        resource.close()
 
 
 def _occupant(fd: int) -> object:
-    """Return True for a stream, the identity of any other file that has this descriptor, or None if it is free."""
+    """Return True if a stream has this descriptor, the (inode, device) of any other file, or None if it is free."""
     try:
-        return os.get_inheritable(fd) or os.fstat(fd)[1:3]
+        # Standard streams are inheritable, whereas the files that Python opens are not.
+        if os.get_inheritable(fd):
+            return True
+        status = os.fstat(fd)
     except OSError:
         return None
+    return status.st_ino, status.st_dev

@@ -1,9 +1,9 @@
 """Files, memory maps and locks, on top of the system calls of `platform.native`.
 
-Every file operation of the engine goes through a function here, so a test can count the steps, make one fail, or kill
-the process at one. If set, `on_fault_point` is called with the step's name before each step that changes anything, and
-`on_read_fault_point` before each one that only opens, maps or reads a file. An exception from either hook is treated as
-a system error.
+Every file operation of the engine goes through a function here, and is preceded by a *fault point*: a named place where
+a test can count the operation, make it fail, or kill the process. If set, `on_fault_point` is called with that name
+before each operation that changes anything, and `on_read_fault_point` before each one that only opens, maps or reads a
+file. An exception from either hook is treated as a system error.
 
 Whoever made a store's directory may be a stranger, so nothing here opens, creates or removes a file through a symbolic
 link, or writes to one that has a second name. A store's own path may be a link, which `place.resolve` has followed.
@@ -35,13 +35,16 @@ from kafkalite.system.access import FileAccess
 from kafkalite.system.platform import native
 
 on_fault_point: Callable[[str], None] | None = None
-"""A test hook, called with the name of each step that changes the disk, before it happens."""
+"""A test hook, called with the name of each operation that changes the disk, before it happens."""
 on_read_fault_point: Callable[[str], None] | None = None
-"""A test hook, called with the name of each step that changes nothing but can still fail."""
+"""A test hook, called with the name of each operation that changes nothing but can still fail."""
 
 IOV_MAX: Final = 1024
+"""The maximum number of buffers that one `pwritev` accepts."""
 _pwritev: Callable[[int, Sequence[bytes | memoryview], int], int] = native.pwritev
+_MAX_READ_BYTES: Final = 1 << 30
 ZEROS: Final = bytes(1024 * 1024)
+"""A buffer of zeros. Its length is also the size of the chunks in which long ranges are scanned or copied."""
 PAGE: Final = mmap.PAGESIZE
 MAP_ALIGNMENT: Final = mmap.ALLOCATIONGRANULARITY
 SHARED_FILE_SYSTEMS: Final = frozenset((
@@ -57,37 +60,46 @@ SHARED_FILE_SYSTEMS: Final = frozenset((
 FILE_SYSTEMS_WITHOUT_HOLES: Final = frozenset(("hfs", "hfsplus", "msdos", "vfat", "exfat", "ramfs"))
 
 _SHARING_VIOLATION: Final = 32
+"""ERROR_SHARING_VIOLATION on Windows."""
 _READ_ONLY_ERRNOS: Final = (errno.EACCES, errno.EPERM, errno.EROFS)
 _FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
 _LINK_FIX: Final = "kafkalite follows no links inside or beside a store: remove it, or put the file itself in its place"
-_KEPT_ERRORS: Final = (KafkaliteError, FileNotFoundError, FileExistsError, NotADirectoryError, IsADirectoryError)
+_UNTRANSLATED_ERRORS: Final = (
+    KafkaliteError,
+    FileNotFoundError,
+    FileExistsError,
+    NotADirectoryError,
+    IsADirectoryError,
+)
 
 
 def fault_point(name: str) -> None:
-    """Report the next step to `on_fault_point`, if it is set."""
+    """Report the operation that is about to change the disk to `on_fault_point`, if that is set."""
     if on_fault_point is not None:
         on_fault_point(name)
 
 
 def read_fault_point(name: str) -> None:
-    """Report the next step to `on_read_fault_point`, if it is set."""
+    """Report the operation that is about to open, map or read a file to `on_read_fault_point`, if that is set."""
     if on_read_fault_point is not None:
         on_read_fault_point(name)
 
 
-def translate_error(error: OSError, doing: str) -> Exception:
-    """Translate a system error into a kafkalite error. `doing` names the action and the path.
+def translate_error(error: OSError, action: str) -> Exception:
+    """Translate a system error into a kafkalite error. `action` begins its message, as in "cannot open PATH".
 
     Errors about a missing or existing path are returned unchanged, because only the caller knows what they mean.
     """
-    if isinstance(error, _KEPT_ERRORS):
+    if isinstance(error, _UNTRANSLATED_ERRORS):
         return error
-    problem = f"{doing}: {error.strerror or error}"
+
     if getattr(error, "winerror", 0) == _SHARING_VIOLATION:
-        return StoreBusyError(f"{doing}: another program has the file open: close it there, then try again")
+        return StoreBusyError(f"{action}: another program has the file open: close it there, then try again")
     if error.errno == errno.ELOOP:
-        return StoreLocationError(f"{doing}: {error.filename} is a symbolic link, and {_LINK_FIX}")
+        return StoreLocationError(f"{action}: {error.filename} is a symbolic link, and {_LINK_FIX}")
+
+    problem = f"{action}: {error.strerror or error}"
     if error.errno in _FULL_ERRNOS:
         return StoreFullError(f"{problem}: free space, then try again")
     if error.errno in _DESCRIPTOR_ERRNOS:
@@ -102,22 +114,23 @@ def translate_error(error: OSError, doing: str) -> Exception:
 
 
 class translated:  # noqa: N801  (used like a function)
-    """Raise the translation of any `OSError` in a block.
+    """Raise the result of `translate_error` for any `OSError` in a block.
 
-    Not a generator: on Python 3.12 and 3.13 its frame would form a cycle with the error, and keep descriptors open.
+    This is a class because, on Python 3.12 and 3.13, a generator's frame would form a reference cycle with the error,
+    and keep descriptors open.
     """
 
-    __slots__ = ("_doing",)
+    __slots__ = ("_action",)
 
-    def __init__(self, doing: str) -> None:
-        self._doing = doing
+    def __init__(self, action: str) -> None:
+        self._action = action
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if isinstance(error, OSError) and not isinstance(error, _KEPT_ERRORS):
-            raise translate_error(error, self._doing) from error
+        if isinstance(error, OSError) and not isinstance(error, _UNTRANSLATED_ERRORS):
+            raise translate_error(error, self._action) from error
 
 
 def release_files(error: BaseException) -> None:
@@ -126,15 +139,17 @@ def release_files(error: BaseException) -> None:
     They may refer to an `OpenFile`, which would stay open, and keep its disk space, for as long as the error exists.
     The tracebacks still print as before.
     """
-    seen: list[BaseException] = []
+    cleared_errors: list[BaseException] = []
     cause: BaseException | None = error
-    while cause is not None and cause not in seen:
-        seen.append(cause)
-        entry = cause.__traceback__
-        while entry is not None:
-            with contextlib.suppress(RuntimeError):  # the frame is still running
-                entry.tb_frame.clear()
-            entry = entry.tb_next
+    while cause is not None and cause not in cleared_errors:
+        cleared_errors.append(cause)
+
+        traceback = cause.__traceback__
+        while traceback is not None:
+            with contextlib.suppress(RuntimeError):  # A frame that is still running cannot be cleared.
+                traceback.tb_frame.clear()
+            traceback = traceback.tb_next
+
         cause = cause.__cause__
 
 
@@ -142,7 +157,7 @@ def release_files(error: BaseException) -> None:
 
 
 def access_of(file: Path | str | int, directory: int | None = None) -> FileAccess:
-    """Return the access of a file, by path or descriptor."""
+    """Return the mode, owner and group of a file, given its path, its descriptor, or its name in an open directory."""
     status = os.stat(file) if directory is None else native.stat_entry(directory, str(file))  # noqa: PTH116
     return FileAccess(stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid)
 
@@ -152,43 +167,61 @@ grant = native.grant
 
 def refuse_links(*paths: Path) -> None:
     """Raise `StoreLocationError` if one of these paths is a link."""
-    for path in filter(native.is_link, paths):
-        raise StoreLocationError(f"{path} is a symbolic link, and {_LINK_FIX}")
+    for path in paths:
+        if native.is_link(path):
+            raise StoreLocationError(f"{path} is a symbolic link, and {_LINK_FIX}")
 
 
 def open_file(
-    path: Path, *, write: bool, create: bool | FileAccess = False, directory: int | None = None, mode: int = 0o600,
+    path: Path,
+    *,
+    write: bool,
+    create: bool | FileAccess = False,
+    directory: int | None = None,
+    mode: int = 0o600,
     is_known: bool = False,
-) -> int:  # fmt: skip
+) -> int:
     """Open a regular file, and return a descriptor that is closed on exec.
 
     With `create`, a missing file is created with that access, or else with `mode`. With `directory`, a descriptor, the
     file's name is resolved in that directory, even if it was moved. The same applies to `unlink` and `flush_directory`.
     A file with several hard links is opened for writing only if it `is_known`, by its contents, to be the store's.
     """
-    flags, may_have_links = os.O_RDWR if write else os.O_RDONLY, is_known or not write
+    flags = os.O_RDWR if write else os.O_RDONLY
+    may_have_links = is_known or not write
     if directory is None:
         refuse_links(path.parent)
+
     with translated(f"cannot open {path}"):
         if not create:
             read_fault_point(f"open {path.name}")
-            return _verified(native.open_file(path, flags, mode, directory), path, may_have_links)
+            fd = native.open_file(path, flags, mode, directory)
+            return _require_regular_file(fd, path, may_have_links)
+
         fault_point(f"create {path.name}")
         if isinstance(create, FileAccess):
+            # Only a file that this call has created gets the access. An existing one is opened below.
             with contextlib.suppress(FileExistsError):
                 fd = native.open_file(path, flags | os.O_CREAT | os.O_EXCL, mode, directory)
                 grant(fd, create)
                 return fd
-        return _verified(native.open_file(path, flags | os.O_CREAT, mode, directory), path, may_have_links)
+
+        fd = native.open_file(path, flags | os.O_CREAT, mode, directory)
+        return _require_regular_file(fd, path, may_have_links)
 
 
-def _verified(fd: int, path: Path, may_have_links: bool) -> int:
-    """Return the descriptor, unless it is of a device or a pipe, or a write would also change another name's file."""
+def _require_regular_file(fd: int, path: Path, may_have_links: bool) -> int:
+    """Return the descriptor if it refers to a regular file. Otherwise close it, and raise `StoreLocationError`.
+
+    Unless it `may_have_links`, the file must also have no second name, whose contents a write would change too.
+    """
     status = os.fstat(fd)
-    if stat.S_ISREG(status.st_mode) and (may_have_links or status.st_nlink <= 1):
+    is_regular = stat.S_ISREG(status.st_mode)
+    if is_regular and (may_have_links or status.st_nlink <= 1):
         return fd
+
     close(fd)
-    if not stat.S_ISREG(status.st_mode):
+    if not is_regular:
         raise StoreLocationError(f"{path} is not a regular file: remove it, or copy the store")
     raise StoreLocationError(f"{path} has {status.st_nlink} hard links: remove the others, or copy the store")
 
@@ -212,28 +245,33 @@ def opened(
 
 def write(fd: int, buffers: Sequence[bytes | memoryview], position: int, size: int) -> None:
     """Write all buffers, `size` bytes in total, at `position`. Continue after partial writes."""
-    if on_fault_point is not None:
+    if on_fault_point is not None:  # `fault_point` is inlined, because every commit passes here.
         on_fault_point("write")
-    written = _pwritev(fd, buffers if len(buffers) <= IOV_MAX else buffers[:IOV_MAX], position)
-    if written != size:
-        _write_rest(fd, buffers, position, written)
+
+    first_buffers = buffers if len(buffers) <= IOV_MAX else buffers[:IOV_MAX]
+    written_bytes = _pwritev(fd, first_buffers, position)
+    if written_bytes != size:
+        _write_rest(fd, buffers, position, written_bytes)
 
 
 PLAIN_WRITE: Final = (write, _pwritev) if native.NAME == "Linux" else None
-"""Unless a test has replaced one of these or set `on_fault_point`, the accelerator makes their system call by itself."""
+"""Unless a test has replaced one of these or set `on_fault_point`, the accelerator makes their system call itself."""
 
 
-def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, written: int) -> None:
-    rest = deque(memoryview(buffer) for buffer in buffers)
+def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, written_bytes: int) -> None:
+    """Finish a write of `buffers` at `position` that has stopped after `written_bytes`."""
+    pending_buffers = deque(memoryview(buffer) for buffer in buffers)
     while True:
-        position += written
-        while rest and written >= len(rest[0]):
-            written -= len(rest.popleft())
-        if not rest:
+        # Skip what the last call has written: whole buffers first, and then the start of the next one.
+        position += written_bytes
+        while pending_buffers and written_bytes >= len(pending_buffers[0]):
+            written_bytes -= len(pending_buffers.popleft())
+        if not pending_buffers:
             return
-        rest[0] = rest[0][written:]
+        pending_buffers[0] = pending_buffers[0][written_bytes:]
+
         fault_point("write on")
-        written = _pwritev(fd, list(islice(rest, IOV_MAX)), position)
+        written_bytes = _pwritev(fd, list(islice(pending_buffers, IOV_MAX)), position)
 
 
 def read(fd: int, size: int, position: int) -> bytes:
@@ -242,7 +280,7 @@ def read(fd: int, size: int, position: int) -> bytes:
         parts = []
         while size > 0:
             read_fault_point("read")
-            part = native.pread(fd, min(size, 1 << 30), position)
+            part = native.pread(fd, min(size, _MAX_READ_BYTES), position)
             if not part:
                 break
             parts.append(part)
@@ -270,6 +308,7 @@ def flush_directory(path: Path, directory: int | None = None) -> None:
         if directory is not None:
             native.flush_directory(directory)
             return
+
         fd = native.open_directory(path.resolve(), None)
         try:
             native.flush_directory(fd)
@@ -290,18 +329,27 @@ def fill_with_zeros(fd: int, start: int, end: int) -> None:
 
 def is_zeros(fd: int, start: int, end: int) -> bool:
     """Return whether [start, end) has only zeros, as far as the file goes."""
-    return not any(read(fd, min(len(ZEROS), end - at), at).strip(b"\0") for at in range(start, end, len(ZEROS)))
+    for position in range(start, end, len(ZEROS)):
+        chunk = read(fd, min(len(ZEROS), end - position), position)
+        if chunk.strip(b"\0"):
+            return False
+    return True
 
 
 def erase(fd: int, start: int, end: int) -> bool:
     """Zero [start, end), without filling its holes; return whether it had other bytes."""
-    changed = False
-    for at in range(start, end, len(ZEROS)):
-        data = read(fd, min(len(ZEROS), end - at), at)
-        if data != ZEROS[: len(data)]:
-            fill_with_zeros(fd, at + len(data) - len(data.lstrip(b"\0")), at + len(data.rstrip(b"\0")))
-            changed = True
-    return changed
+    has_erased = False
+    for position in range(start, end, len(ZEROS)):
+        chunk = read(fd, min(len(ZEROS), end - position), position)
+        if chunk == ZEROS[: len(chunk)]:
+            continue
+
+        # The zeros at both ends of the chunk may be holes, so only the bytes between them are overwritten.
+        data_start = len(chunk) - len(chunk.lstrip(b"\0"))
+        data_end = len(chunk.rstrip(b"\0"))
+        fill_with_zeros(fd, position + data_start, position + data_end)
+        has_erased = True
+    return has_erased
 
 
 def preallocate(fd: int, start: int, end: int) -> None:
@@ -334,7 +382,7 @@ def truncate(fd: int, size: int) -> None:
 file_size = native.file_size
 known_path = native.known_path
 is_linked = accelerator.c.is_linked if accelerator.is_enabled and native.NAME == "Linux" else None
-"""A cheap test that an open file has a name, if there is one. False may also mean that this is unknown."""
+"""A cheap test of whether an open file still has a name, or None if there is no such test. False may mean "unknown"."""
 
 
 class OpenFile:
@@ -352,9 +400,9 @@ class OpenFile:
 
 
 class _Closer:
-    """Closes the descriptor of an `OpenFile`, after the weak references to that have been cleared.
+    """Closes the descriptor of an `OpenFile`, after the weak references to the `OpenFile` have been cleared.
 
-    They would still work during its own `__del__`, so another thread could get a file whose descriptor is closed.
+    They would still work during an `OpenFile.__del__`, so another thread could get a file whose descriptor is closed.
     """
 
     __slots__ = ("fd",)
@@ -363,14 +411,17 @@ class _Closer:
         self.fd = fd
 
     def __del__(self) -> None:
-        if hasattr(self, "fd"):  # not if Ctrl-C interrupted `__init__`
+        if hasattr(self, "fd"):  # The attribute is missing if Ctrl-C interrupted `__init__`.
             close(self.fd)
 
 
 def _identity(status: os.stat_result) -> tuple[int, int]:
-    """Return 64 bits of each number, as in the superblock. ReFS has 128-bit file ids."""
+    """Return a file's (device, inode), reduced to 64 bits each, as the superblock stores them."""
     mask = (1 << 64) - 1
-    return status.st_dev & mask, (status.st_ino ^ status.st_ino >> 64 << 32) & mask
+    # ReFS has 128-bit file ids. Their upper half is folded into the lower one.
+    upper_half = status.st_ino >> 64
+    inode = status.st_ino ^ (upper_half << 32)
+    return status.st_dev & mask, inode & mask
 
 
 def identity(fd: int) -> tuple[int, int]:
@@ -419,6 +470,7 @@ def link_count(fd: int) -> int:
 
 
 def rename(source: Path, target: Path) -> None:
+    """Rename a file or a directory, replacing the target."""
     refuse_links(source, source.parent, target.parent)
     with translated(f"cannot rename {source}"):
         fault_point(f"rename {source.name}")
@@ -435,6 +487,7 @@ def unlink(path: Path, directory: int | None = None) -> None:
 
 
 def make_directory(path: Path, mode: int = 0o775) -> None:
+    """Create a directory and its parents, unless they exist."""
     refuse_links(path)
     with translated(f"cannot create the directory {path}"):
         fault_point(f"mkdir {path.name}")
@@ -442,7 +495,8 @@ def make_directory(path: Path, mode: int = 0o775) -> None:
             path.mkdir(mode=mode, parents=True, exist_ok=True)
         except (NotADirectoryError, FileExistsError) as error:
             raise NotAStoreError(f"{error.filename} is a file, not a directory: choose another path") from error
-        except FileNotFoundError as error:  # a missing drive or share, or too long a path for Windows
+        except FileNotFoundError as error:
+            # The drive or the share is missing, or the path is too long for Windows.
             raise StoreLocationError(f"cannot create {path}: {error.strerror}: choose another path") from error
 
 
@@ -452,8 +506,10 @@ def remove_files(path: Path, keep: str = "", directory: int | None = None) -> No
         try:
             fd = native.open_directory(path, directory)
         except OSError:
+            # The path is a file or a link, or else a directory that cannot be removed.
             native.unlink(path, directory)
             return
+
         try:
             for name in set(native.names_in(fd)) - {keep}:
                 remove_files(path / name, directory=fd)
@@ -487,7 +543,7 @@ def names_in(directory: int) -> list[str]:
 
 def exists(path: Path) -> bool:
     """Like `Path.exists`, but return False if access is denied."""
-    return os.path.exists(path)  # noqa: PTH110  (see above)
+    return os.path.exists(path)  # noqa: PTH110  (`Path.exists` raises if access is denied)
 
 
 def may_write(path: Path) -> bool:
@@ -500,12 +556,14 @@ is_read_only_mount = native.is_read_only_mount
 
 def free_bytes(path: Path) -> int:
     """Return the bytes available to this user on the file system of `path`."""
-    return native.space(path)[0]
+    available_bytes, _ = native.space(path)
+    return available_bytes
 
 
 def total_bytes(path: Path) -> int:
     """Return the size of the file system of `path`, in bytes."""
-    return native.space(path)[1]
+    _, size = native.space(path)
+    return size
 
 
 def used_bytes(path: Path) -> int:
@@ -525,14 +583,14 @@ address_space_limit = native.address_space_limit
 
 
 def map_read_only(fd: int, start: int, size: int) -> memoryview:
-    """Return a read-only view of [start, start + size). The map is aligned to as much as 64 KiB."""
+    """Return a read-only view of [start, start + size). The map is aligned, so it may begin up to 64 KiB earlier."""
     with translated("cannot map a file of the store"):
         read_fault_point("map")
-        before = start % MAP_ALIGNMENT
-        mapped = descriptors.above_standard(
-            lambda: mmap.mmap(fd, before + size, access=mmap.ACCESS_READ, offset=start - before)
+        padding = start % MAP_ALIGNMENT
+        file_map = descriptors.above_standard(
+            lambda: mmap.mmap(fd, padding + size, access=mmap.ACCESS_READ, offset=start - padding)
         )
-        return memoryview(mapped)[before:]
+        return memoryview(file_map)[padding:]
 
 
 def map_of(view: memoryview) -> Map:
@@ -546,9 +604,13 @@ def find(data: bytes | memoryview, pattern: bytes, start: int) -> int:
     Python before 3.11.5 reads one byte more than it searches (python/cpython#105235), which causes SIGSEGV at the end
     of a map.
     """
-    whole = data if isinstance(data, bytes) else map_of(data)
-    before = len(whole) - len(data)
-    return max(-1, whole.find(pattern, before + start, len(whole) - 1) - before)
+    # A view has no `find`, so its map is searched. That may begin before the view, and ends at the same byte.
+    buffer = data if isinstance(data, bytes) else map_of(data)
+    padding = len(buffer) - len(data)
+    index = buffer.find(pattern, padding + start, len(buffer) - 1)
+    if index < padding:
+        return -1
+    return index - padding
 
 
 def map_shared(fd: int, size: int) -> Map:
@@ -567,7 +629,7 @@ is_locked = native.is_locked
 
 
 def is_taken(take: Callable[[], object]) -> bool:
-    """Call a `lock_call`. Return False if another open file description holds the lock."""
+    """Try to acquire a lock with a function from `lock_call`. Return False if another open file holds the lock."""
     try:
         take()
     except OSError as error:
@@ -617,25 +679,29 @@ def random_bytes(size: int) -> bytes:
 
 def abandon(fd: int) -> None:
     """Detach from the parent's socket in a forked child. The descriptor stays allocated, since its owner closes it."""
-    nothing = os.open(os.devnull, os.O_RDWR)
-    os.dup2(nothing, fd, inheritable=False)
-    os.close(nothing)
+    null_fd = os.open(os.devnull, os.O_RDWR)
+    os.dup2(null_fd, fd, inheritable=False)
+    os.close(null_fd)
 
 
 # Copies
 
 
-def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
-    """Copy up to `size` bytes from `source` at `start` to `target` at `at`. Return the count, or 0 at end of file.
+def copy_range(source: int, source_start: int, target: int, target_start: int, size: int) -> int:
+    """Copy up to `size` bytes between two open files. Return the count, or 0 at the end of the source.
 
     The kernel copies the data, and shares the blocks if it can. If it cannot copy between these file systems, the data
     goes through memory.
     """
     fault_point("copy")
-    if copied := native.copy_range(source, start, target, at, size):
-        return copied
-    data = native.pread(source, min(size, len(ZEROS)), start)
-    return native.pwritev(target, [data], at) if data else 0
+    copied_bytes = native.copy_range(source, source_start, target, target_start, size)
+    if copied_bytes:
+        return copied_bytes
+
+    chunk = native.pread(source, min(size, len(ZEROS)), source_start)
+    if not chunk:
+        return 0
+    return native.pwritev(target, [chunk], target_start)
 
 
 def rename_new(source: Path, target: Path) -> None:
@@ -644,6 +710,8 @@ def rename_new(source: Path, target: Path) -> None:
     fault_point(f"rename {source.name}")
     if native.rename_new(source, target):
         return
+
+    # The file system cannot refuse an existing target atomically, so check for one first.
     if target.exists():
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), os.fspath(target))
     source.rename(target)

@@ -22,14 +22,17 @@ def starting_tls() -> Iterator[None]:
         yield
     except OSError as error:
         for frame, _ in traceback.walk_tb(error.__traceback__):
-            if frame.f_code.co_name == "_create" and isinstance(created := frame.f_locals.get("self"), socket.socket):
-                created.close()
+            if frame.f_code.co_name == "_create":  # `ssl.SSLSocket._create` has the new socket in its variable `self`.
+                tls_socket = frame.f_locals.get("self")
+                if isinstance(tls_socket, socket.socket):
+                    tls_socket.close()
         raise
 
 
-def wake_listener(listening: socket.socket) -> None:
+def wake_listener(listener: socket.socket) -> None:
     """Wake a thread that waits in `accept`, by connecting. Only Linux can shut a listening socket down."""
-    host, port = listening.getsockname()[:2]
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104  (it does not bind)
+    host, port = listener.getsockname()[:2]
+    loopback_by_wildcard = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  (nothing is bound here)
+    host = loopback_by_wildcard.get(host, host)
     with contextlib.suppress(OSError):
-        socket.create_connection((host, port), 1).close()
+        socket.create_connection((host, port), timeout=1).close()

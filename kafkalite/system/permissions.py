@@ -2,10 +2,15 @@
 
 import stat
 from pathlib import Path
+from typing import Final
 
 from kafkalite.system import disk
-from kafkalite.system.access import NAMES, FileAccess, RequiredPermission
+from kafkalite.system.access import NAMES, READ_WRITE_BITS, ROOT_UID, FileAccess, RequiredPermission
 from kafkalite.system.platform import native
+
+_GROUP_AND_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
+_DEFAULT_DIRECTORY_BITS: Final = 0o055
+"""The permissions of the group and of others on a directory that was created with the usual umask, 022."""
 
 user_name = native.user_name
 how_to_grant = native.how_to_grant
@@ -13,7 +18,11 @@ how_to_grant = native.how_to_grant
 
 def missing_permissions(need: RequiredPermission) -> RequiredPermission:
     """Return those of the permissions that this user does not have."""
-    return need._replace(mode=sum(bit for bit in NAMES if need.mode & bit and not disk.may_access(need.path, bit)))
+    missing_bits = 0
+    for bit in NAMES:
+        if need.mode & bit and not disk.may_access(need.path, bit):
+            missing_bits |= bit
+    return need._replace(mode=missing_bits)
 
 
 def apply_access(path: Path, access: FileAccess) -> None:
@@ -22,28 +31,42 @@ def apply_access(path: Path, access: FileAccess) -> None:
 
 
 def is_foreign(path: Path, access: FileAccess) -> bool:
-    """Return whether a file belongs to another user, and is either not writable or too widely accessible."""
+    """Return whether a file belongs to another user, and is either not writable or more accessible than `access`."""
     try:
-        found = disk.access_of(path)
+        file_access = disk.access_of(path)
     except FileNotFoundError:
         return False
-    if native.user_id() in (0, found.uid):
+    if native.user_id() in (ROOT_UID, file_access.uid):
         return False
-    return not disk.may_write(path) or bool(found.mode & ~access.mode & 0o066)
+
+    if not disk.may_write(path):
+        return True
+    extra_bits = file_access.mode & ~access.mode
+    return bool(extra_bits & READ_WRITE_BITS & _GROUP_AND_OTHERS)
 
 
 def of_directory_store(directory: FileAccess, superblock: FileAccess) -> FileAccess:
-    """Return the access of a directory store.
+    """Return the access for the files of a directory store, from that of its directory and of its superblock's file.
 
     Users may change the permissions of the directory, of its files, or both. The superblock's permissions win, so that
     files that were made private never become readable. But while the superblock is still world-readable, a directory
     that was made private or shared with a group passes on its mode and group.
     """
-    mode, gid = superblock.mode, superblock.gid
-    is_chosen = directory.mode & 0o077 != 0o055 and not directory.mode & stat.S_IWOTH
-    if is_chosen and mode & stat.S_IROTH:
-        mode, gid = directory.mode, directory.gid
-    for users in (0o070, 0o007):
-        if not directory.mode & users & 0o111:
-            mode &= ~users
-    return FileAccess(mode & 0o666, superblock.uid or directory.uid, gid)
+    has_default_mode = directory.mode & _GROUP_AND_OTHERS == _DEFAULT_DIRECTORY_BITS
+    is_private_or_shared = not has_default_mode and not directory.mode & stat.S_IWOTH
+    if is_private_or_shared and superblock.mode & stat.S_IROTH:
+        mode = directory.mode
+        gid = directory.gid
+    else:
+        mode = superblock.mode
+        gid = superblock.gid
+
+    # Users who cannot search the directory get no access to its files.
+    if not directory.mode & stat.S_IXGRP:
+        mode &= ~stat.S_IRWXG
+    if not directory.mode & stat.S_IXOTH:
+        mode &= ~stat.S_IRWXO
+
+    # A store that root has created in another user's directory belongs to that user.
+    uid = directory.uid if superblock.uid == ROOT_UID else superblock.uid
+    return FileAccess(mode & READ_WRITE_BITS, uid, gid)

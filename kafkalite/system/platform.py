@@ -49,9 +49,9 @@ class Platform(Protocol):
     OPEN_FILE_LIMIT: str
     """What `open_file_limit` is called in messages."""
     LISTS_PROCESSES: bool
-    """Whether `processes_with` can find any."""
+    """Whether `processes_with` can find processes on this platform."""
     CAN_REPLICATE: bool
-    """Whether it can run a host of a replicated store."""
+    """Whether this platform can run a host of a replicated store."""
     LMDB_USES_SEMAPHORES: bool
     """Whether LMDB's locks are POSIX semaphores, which the kernel does not release for a killed process."""
 
@@ -88,16 +88,19 @@ class Platform(Protocol):
         """Allocate a range that reads as zeros, or return False if the caller has to write them."""
 
     def punch_hole(self, fd: int, start: int, end: int, /) -> bool:
-        """Return False if the file system cannot. Raises `BlockingIOError` if a memory map prevents it now."""
+        """Deallocate a range, which then reads as zeros, or return False if the file system cannot.
 
-    def copy_range(self, source: int, start: int, target: int, at: int, size: int, /) -> int:
+        Raises `BlockingIOError` if a memory map prevents it now.
+        """
+
+    def copy_range(self, source: int, source_start: int, target: int, target_start: int, size: int, /) -> int:
         """Copy up to `size` bytes in the kernel. Return the count, or 0 if the caller has to read and write them."""
 
     def rename(self, source: Path, target: Path, /) -> None:
         """Rename, replacing the target."""
 
     def rename_new(self, source: Path, target: Path, /) -> bool:
-        """Rename, or raise `FileExistsError`. Return False if the file system cannot do that in one step."""
+        """Rename, or raise `FileExistsError`. Return False if the file system cannot do that atomically."""
 
     def unlink(self, path: Path, directory: int | None, /) -> None:
         """Free the name now, and the space when the file is no longer open or mapped."""
@@ -140,7 +143,10 @@ class Platform(Protocol):
         """Return a function that releases a lock, if it is held. It is C code, so that Ctrl-C cannot interrupt it."""
 
     def is_locked(self, fd: int, byte: int, /, *, also_shared: bool = False) -> bool:
-        """Return whether another open file holds a lock. The check may make `lock_call` fail for a moment."""
+        """Return whether another open file holds a lock exclusively, or with `also_shared` in any way.
+
+        The check may make `lock_call` fail for a moment.
+        """
 
     # Wake-ups
 
@@ -164,16 +170,16 @@ class Platform(Protocol):
         """Return how many files and sockets an event loop of this process can use."""
 
     def raise_open_file_limit(self) -> None:
-        """Raise that limit as far as permitted."""
+        """Raise `open_file_limit` as far as permitted."""
 
     def is_running(self, pid: int, /) -> bool:
-        """Return whether a process has this pid. It may be a later one."""
+        """Return whether a process has this pid. That may be a later process, because pids are reused."""
 
     def how_to_resume(self, pid: int, /) -> str:
         """Return the command that resumes a suspended process, in parentheses after a space, or ""."""
 
     def process_state(self, pid: int, /) -> str:
-        """Describe a process for error messages. That of a suspended process begins with "stopped"."""
+        """Describe a process for error messages. The description of a suspended process begins with "stopped"."""
 
     def processes_with(self, file: Path, /) -> list[tuple[int, str]]:
         """Return the pid and command of each process that is known to have a file open."""
@@ -217,4 +223,5 @@ class Platform(Protocol):
 
 
 if TYPE_CHECKING:
+    # This assignment makes the type checker verify that the chosen module implements the protocol.
     _checked: Platform = native

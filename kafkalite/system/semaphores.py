@@ -14,10 +14,15 @@ _libc.sem_close.argtypes = (ctypes.c_void_p,)
 def create(name: bytes) -> None:
     """Create an unlocked semaphore, in place of any that has this name. Raises `OSError`."""
     remove(name)
-    semaphore = _libc.sem_open(name, os.O_CREAT | os.O_EXCL, ctypes.c_uint(0o600), ctypes.c_uint(1))
-    number = ctypes.get_errno()
-    if _libc.sem_close(semaphore):  # it is `SEM_FAILED`, whose value differs between systems
-        raise OSError(number, os.strerror(number))
+
+    mode = ctypes.c_uint(0o600)
+    initial_value = ctypes.c_uint(1)
+    semaphore = _libc.sem_open(name, os.O_CREAT | os.O_EXCL, mode, initial_value)
+    open_errno = ctypes.get_errno()
+
+    # A failed `sem_open` returns `SEM_FAILED`, whose value differs between systems. Closing it fails on all of them.
+    if _libc.sem_close(semaphore):
+        raise OSError(open_errno, os.strerror(open_errno))
 
 
 def remove(name: bytes) -> None:

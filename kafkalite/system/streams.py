@@ -20,6 +20,7 @@ def prepare() -> None:
 
 def is_broken_pipe(error: OSError) -> bool:
     """Return whether the reader of an output has exited. The C runtime of Windows reports that as EINVAL."""
+    # An error of the C runtime has a `winerror` of None. On other platforms, the attribute is missing.
     is_from_the_runtime = getattr(error, "winerror", 0) is None and error.filename is None
     return isinstance(error, BrokenPipeError) or (is_from_the_runtime and error.errno == errno.EINVAL)
 
@@ -28,8 +29,11 @@ def lines(stream: Iterable[bytes]) -> Iterator[bytes]:
     """Yield lines without their endings. On Windows, also drop carriage returns and a byte order mark."""
     if sys.platform == "win32":
         for number, line in enumerate(stream):
-            content = line[:-2] if line.endswith(b"\r\n") else line.removesuffix(b"\n")
-            yield content if number else content.removeprefix(BOM_UTF8)
+            ending = b"\r\n" if line.endswith(b"\r\n") else b"\n"
+            content = line.removesuffix(ending)
+            if number == 0:
+                content = content.removeprefix(BOM_UTF8)
+            yield content
     else:
         for line in stream:
             yield line.removesuffix(b"\n")

@@ -27,17 +27,33 @@ PROCESSES: Final = Path("/proc")
 LISTS_PROCESSES = PROCESSES.joinpath("self").is_dir()
 CAN_REPLICATE = True
 LMDB_USES_SEMAPHORES = False
-_SET_LOCK, _GET_LOCK = 37, 36
-"""F_OFD_SETLK and F_OFD_GETLK. A Python that was built with old headers lacks the names."""
-_PUNCH_HOLE: Final = 0x02 | 0x01
-"""FALLOC_FL_PUNCH_HOLE, which requires FALLOC_FL_KEEP_SIZE."""
+
+# A Python that was built with old headers lacks these two names in `fcntl`.
+_F_OFD_GETLK: Final = 36
+_F_OFD_SETLK: Final = 37
+_FALLOC_FL_KEEP_SIZE: Final = 0x01
+_FALLOC_FL_PUNCH_HOLE: Final = 0x02
 _NOT_COPIED_BY_THE_KERNEL: Final = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM)
 _RENAME_NOREPLACE: Final = 1
 _AT_FDCWD: Final = -100
 _MADV_WIPEONFORK: Final = 18
-_TCP_ESTABLISHED, _TCP_LISTEN = "01", "0A"
-_OCTAL: Final = re.compile(rb"\\([0-7]{3})")
 _BTRFS_IOC_FS_INFO: Final = 0x8400941F
+_BTRFS_INFO_BYTES: Final = 1024
+_BTRFS_INFO_FSID: Final = slice(16, 32)
+"""Where `struct btrfs_ioctl_fs_info_args` has the UUID of the file system."""
+
+# The formats of files in /proc, from proc(5).
+_PROCESS_STATES: Final = {"T": "stopped", "t": "stopped by a debugger", "Z": "ended", "D": "waiting for its disk"}
+_TCP_ADDRESS_COLUMN: Final = 1
+_TCP_STATE_COLUMN: Final = 3
+_TCP_UID_COLUMN: Final = 7
+_TCP_ESTABLISHED: Final = "01"
+_TCP_LISTEN: Final = "0A"
+_MOUNT_POINT_COLUMN: Final = 4
+_OCTAL_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
+
+_TCP_TABLE_ATTEMPTS: Final = 3
+"""How often the table of sockets is read at most. The kernel may skip a row while other sockets come and go."""
 
 _set_lock = accelerator.c.set_lock if accelerator.is_enabled else fcntl.fcntl
 pwritev = os.pwritev
@@ -56,15 +72,21 @@ def preallocate(fd: int, start: int, end: int) -> bool:
 
 
 def punch_hole(fd: int, start: int, end: int) -> bool:
+    """Deallocate [start, end), or return False if the file system cannot."""
     from ctypes import c_int64  # noqa: PLC0415  (rarely used, and not cheap to import)
 
-    name = "fallocate64" if hasattr(posix.c_library(), "fallocate64") else "fallocate"  # musl has only the latter
-    return posix.is_supported(name, fd, _PUNCH_HOLE, c_int64(start), c_int64(end - start))
+    # musl has only `fallocate`.
+    name = "fallocate64" if hasattr(posix.c_library(), "fallocate64") else "fallocate"
+    mode = _FALLOC_FL_PUNCH_HOLE | _FALLOC_FL_KEEP_SIZE
+    return posix.call_if_supported(name, fd, mode, c_int64(start), c_int64(end - start))
 
 
-def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
+def copy_range(source: int, source_start: int, target: int, target_start: int, size: int) -> int:
+    """Copy up to `size` bytes in the kernel. Return the count, or 0 if the caller has to read and write them."""
+    if not hasattr(os, "copy_file_range"):
+        return 0
     try:
-        return os.copy_file_range(source, target, size, start, at) if hasattr(os, "copy_file_range") else 0
+        return os.copy_file_range(source, target, size, source_start, target_start)
     except OSError as error:
         if error.errno not in _NOT_COPIED_BY_THE_KERNEL:
             raise
@@ -72,12 +94,19 @@ def copy_range(source: int, start: int, target: int, at: int, size: int) -> int:
 
 
 def rename_new(source: Path, target: Path) -> bool:
-    old, new = os.fsencode(source), os.fsencode(target)
-    return posix.is_supported("renameat2", _AT_FDCWD, old, _AT_FDCWD, new, _RENAME_NOREPLACE, path=target)
+    """Rename, or raise `FileExistsError`. Return False if the file system cannot do that atomically."""
+    old_path = os.fsencode(source)
+    new_path = os.fsencode(target)
+    return posix.call_if_supported(
+        "renameat2", _AT_FDCWD, old_path, _AT_FDCWD, new_path, _RENAME_NOREPLACE, path=target
+    )
 
 
 def known_path(fd: int) -> str:
-    """This reads no timestamps, so unlike `fstat` it does not slow the next flush (see `file_size`)."""
+    """Return the current path of an open file, or "" if it is unknown.
+
+    This reads no timestamps, so unlike `fstat` it does not slow the next flush (see `posix.file_size`).
+    """
     try:
         return os.readlink(f"/proc/self/fd/{fd}")  # noqa: PTH115  (for every flush: a Path takes twice as long)
     except OSError:
@@ -88,60 +117,68 @@ def known_path(fd: int) -> str:
 
 
 def _flock(kind: int, byte: int, count: int = 1) -> bytes:
-    """Return a `struct flock` for `count` bytes."""
+    """Return a `struct flock` for `count` bytes. Its fields are the type, whence, start, length and pid."""
     return struct.pack("@hhqqi4x", kind, os.SEEK_SET, byte, count, 0)
 
 
 def lock_call(fd: int, byte: int, *, exclusive: bool = True, count: int = 1) -> Callable[[], object]:
-    return functools.partial(
-        _set_lock, fd, _SET_LOCK, _flock(fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK, byte, count)
-    )
+    kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
+    return functools.partial(_set_lock, fd, _F_OFD_SETLK, _flock(kind, byte, count))
 
 
 def unlock_call(fd: int, byte: int, *, count: int = 1) -> Callable[[], object]:
-    return functools.partial(_set_lock, fd, _SET_LOCK, _flock(fcntl.F_UNLCK, byte, count))
+    """Return a function that releases a lock. A `partial` runs no Python code, so Ctrl-C cannot interrupt it."""
+    return functools.partial(_set_lock, fd, _F_OFD_SETLK, _flock(fcntl.F_UNLCK, byte, count))
 
 
 def is_locked(fd: int, byte: int, *, also_shared: bool = False) -> bool:
-    result = fcntl.fcntl(fd, _GET_LOCK, _flock(fcntl.F_WRLCK if also_shared else fcntl.F_RDLCK, byte))
-    return bool(struct.unpack_from("@h", result)[0] != fcntl.F_UNLCK)
+    """Return whether another open file holds a lock exclusively, or with `also_shared` in any way."""
+    # The kernel returns a lock that would conflict with the described one, or the type F_UNLCK if there is none.
+    kind = fcntl.F_WRLCK if also_shared else fcntl.F_RDLCK
+    conflict = fcntl.fcntl(fd, _F_OFD_GETLK, _flock(kind, byte))
+    (conflicting_kind,) = struct.unpack_from("@h", conflict)
+    return bool(conflicting_kind != fcntl.F_UNLCK)
 
 
 # Processes
 
 
 def process_state(pid: int) -> str:
+    """Describe the state of a process, for error messages."""
     try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        status_line = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
         return "exited or owned by another user"
-    return {"T": "stopped", "t": "stopped by a debugger", "Z": "ended", "D": "waiting for its disk"}.get(
-        fields[0], "running"
-    )
+
+    # The line begins with "PID (COMMAND) STATE", and the command may itself contain parentheses.
+    _, _, after_command = status_line.rpartition(")")
+    state_letter = after_command.split()[0]
+    return _PROCESS_STATES.get(state_letter, "running")
 
 
 def processes_with(file: Path) -> list[tuple[int, str]]:
+    """Return the pid and command of each process that is known to have a file open."""
     try:
-        wanted = file.stat()
+        file_status = file.stat()
     except OSError:
         return []
-    pids = sorted(int(each.name) for each in PROCESSES.glob("[0-9]*"))
-    return [(pid, _command(pid)) for pid in pids if _has_open(pid, (wanted.st_dev, wanted.st_ino))]
+    pids = sorted(int(directory.name) for directory in PROCESSES.glob("[0-9]*"))
+    return [(pid, _command_line(pid)) for pid in pids if _has_open(pid, file_status)]
 
 
-def _has_open(pid: int, wanted: tuple[int, int]) -> bool:
+def _has_open(pid: int, file_status: os.stat_result) -> bool:
+    """Return whether a process is known to have a descriptor of the file with this status."""
     try:
         for descriptor in (PROCESSES / str(pid) / "fd").iterdir():
-            with contextlib.suppress(OSError):  # closed in the meantime
-                found = descriptor.stat()
-                if (found.st_dev, found.st_ino) == wanted:
+            with contextlib.suppress(OSError):  # The descriptor may have been closed in the meantime.
+                if os.path.samestat(descriptor.stat(), file_status):
                     return True
-    except OSError:  # the process belongs to another user, or has exited
+    except OSError:  # The process belongs to another user, or has exited.
         pass
     return False
 
 
-def _command(pid: int) -> str:
+def _command_line(pid: int) -> str:
     try:
         words = (PROCESSES / str(pid) / "cmdline").read_bytes().split(b"\0")
     except OSError:
@@ -150,14 +187,24 @@ def _command(pid: int) -> str:
 
 
 def tcp_owners(address: bytes, port: int, *, is_listening: bool) -> set[int]:
-    words = [address[at : at + 4] for at in range(0, len(address), 4)]
-    name = "".join(f"{int.from_bytes(word, sys.byteorder):08X}" for word in words)
-    names = {f"{one}:{port:04X}" for one in (name, "0" * len(name))}
+    """Return the users who have a listening, or else a connected, socket at a local address or the wildcard address."""
+    # The kernel prints an address as 32-bit words, each in hexadecimal and in the machine's byte order.
+    words = [address[start : start + 4] for start in range(0, len(address), 4)]
+    host = "".join(f"{int.from_bytes(word, sys.byteorder):08X}" for word in words)
+    wildcard_host = "0" * len(host)
+    local_addresses = {f"{host}:{port:04X}", f"{wildcard_host}:{port:04X}"}
+
     state = _TCP_LISTEN if is_listening else _TCP_ESTABLISHED
-    table = Path("/proc/self/net", "tcp" if len(words) == 1 else "tcp6")
-    for _ in range(3):  # the kernel may skip a row while other sockets come and go
-        rows = map(str.split, table.read_text(encoding="ascii").splitlines())
-        if owners := {int(row[7]) for row in rows if row[1] in names and row[3] == state}:
+    table_name = "tcp" if len(words) == 1 else "tcp6"
+    table = Path("/proc/self/net", table_name)
+
+    owners = set()
+    for _ in range(_TCP_TABLE_ATTEMPTS):
+        for line in table.read_text(encoding="ascii").splitlines():
+            row = line.split()
+            if row[_TCP_ADDRESS_COLUMN] in local_addresses and row[_TCP_STATE_COLUMN] == state:
+                owners.add(int(row[_TCP_UID_COLUMN]))
+        if owners:
             break
     return owners
 
@@ -173,6 +220,7 @@ def pid_namespace() -> int:
 
 
 def boot_id() -> bytes:
+    """Return 16 bytes that change with every boot, or zeros if they are unknown."""
     try:
         return _read_boot_id()
     except (OSError, ValueError):
@@ -181,7 +229,9 @@ def boot_id() -> bytes:
 
 @cache
 def _read_boot_id() -> bytes:
-    return bytes.fromhex(Path("/proc/sys/kernel/random/boot_id").read_text().strip().replace("-", ""))
+    """Read the boot id. This is separate from `boot_id`, so that a failure is not cached."""
+    uuid = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return bytes.fromhex(uuid.replace("-", ""))
 
 
 def file_system_type(path: Path) -> str:
@@ -193,19 +243,29 @@ def file_system_type(path: Path) -> str:
 
 
 def type_in_mounts(mounts: bytes, path: Path) -> str:
-    """Return `file_system_type` from the contents of /proc/self/mountinfo.
+    """Return the type of the file system that contains a path, given the contents of /proc/self/mountinfo.
 
     Mount points there are bytes in any encoding, with spaces and backslashes escaped in octal. If several mounts have
     the same mount point, the last one wins.
     """
+    # The path and the mount points all get a final slash, so that only whole names match.
     target = os.fsencode(path) + b"/"
-    longest, found = 0, b""
+    longest_match = 0
+    type_name = b""
+
     for line in mounts.split(b"\n")[:-1]:
-        before, _, after = line.partition(b" - ")
-        mount_point = _OCTAL.sub(lambda code: bytes([int(code[1], 8)]), before.split(b" ")[4]).rstrip(b"/") + b"/"
-        if len(mount_point) >= longest and target.startswith(mount_point):
-            longest, found = len(mount_point), after.split(b" ")[0]
-    return os.fsdecode(found)
+        mount_fields, _, file_system_fields = line.partition(b" - ")
+        escaped_mount_point = mount_fields.split(b" ")[_MOUNT_POINT_COLUMN]
+        mount_point = _OCTAL_ESCAPE.sub(_unescape_octal, escaped_mount_point).rstrip(b"/") + b"/"
+        if len(mount_point) >= longest_match and target.startswith(mount_point):
+            longest_match = len(mount_point)
+            type_name, _, _ = file_system_fields.partition(b" ")
+    return os.fsdecode(type_name)
+
+
+def _unescape_octal(escape: re.Match[bytes]) -> bytes:
+    digits = escape[1]
+    return bytes([int(digits, 8)])
 
 
 def mount_number(fd: int) -> int:
@@ -225,24 +285,36 @@ def _directories_in_sysfs(fd: int) -> list[Path]:
     device = os.fstat(fd).st_dev
     try:
         block_device = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
-    except OSError:  # btrfs files have no block device number, so find the file system by its id
-        try:
-            found = fcntl.ioctl(fd, _BTRFS_IOC_FS_INFO, bytes(1024))[16:32].hex()
-        except OSError:
-            return []
-        return [Path(f"/sys/fs/btrfs/{found[:8]}-{found[8:12]}-{found[12:16]}-{found[16:20]}-{found[20:]}")]
+    except OSError:
+        # Files on btrfs have no block device number.
+        return _btrfs_directories_in_sysfs(fd)
     return [Path("/sys/fs", kind, block_device) for kind in ("ext4", "xfs", "f2fs")]
 
 
+def _btrfs_directories_in_sysfs(fd: int) -> list[Path]:
+    """Return the directory that is named after the UUID of an open file's btrfs, or none on other file systems."""
+    try:
+        info = fcntl.ioctl(fd, _BTRFS_IOC_FS_INFO, bytes(_BTRFS_INFO_BYTES))
+    except OSError:
+        return []
+    digits = info[_BTRFS_INFO_FSID].hex()
+    uuid = f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+    return [Path("/sys/fs/btrfs", uuid)]
+
+
 def wiped_by_fork() -> mmap.mmap | None:
+    """Return a private page that the kernel zeroes in every forked child, or None if the kernel cannot."""
     try:
         page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
         page.madvise(_MADV_WIPEONFORK)
-    except OSError:  # before Linux 4.14
+    except OSError:  # MADV_WIPEONFORK is new in Linux 4.14.
         return None
     return page
 
 
 def memory_directory() -> Path | None:
+    """Return a writable directory whose files are kept in memory, or None if there is none."""
     directory = Path("/dev/shm")  # noqa: S108  (the caller creates a private directory in it)
-    return directory if directory.is_dir() and os.access(directory, os.W_OK) else None
+    if directory.is_dir() and os.access(directory, os.W_OK):
+        return directory
+    return None

@@ -1,4 +1,7 @@
-"""The part of `platform.Platform` that Linux and macOS share."""
+"""The part of `platform.Platform` that Linux and macOS share.
+
+Where a function takes `directory`, a descriptor, the last name of its path is resolved in that directory.
+"""
 
 import contextlib
 import errno
@@ -19,12 +22,16 @@ from pathlib import Path
 from typing import Any, Final
 
 from kafkalite.system import descriptors
-from kafkalite.system.access import FileAccess, RequiredPermission
+from kafkalite.system.access import ROOT_UID, FileAccess, RequiredPermission
 
 assert sys.platform != "win32"
 
 _OPEN_MAX: Final = 10240
 """The open files that macOS allows a process whose limit is "unlimited". On Linux the limit is always a number."""
+_STAT_BLOCK_BYTES: Final = 512
+"""The unit of `st_blocks`, whatever the block size of the file system."""
+_PERMISSION_BITS: Final = 0o777
+_CHMOD_LETTERS: Final = {os.R_OK: "r", os.W_OK: "w", os.X_OK: "X"}
 
 OPEN_FILE_LIMIT = "the limit of open files (ulimit -n)"
 pread = os.pread
@@ -43,19 +50,24 @@ def c_library() -> Any:
     return ctypes.CDLL(None, use_errno=True)
 
 
-def is_supported(name: str, *arguments: object, path: Path | None = None) -> bool:
-    """Call a C function that returns 0 on success. Return False if the system or the file system lacks it."""
-    import ctypes  # noqa: PLC0415  (as above)
+def call_if_supported(name: str, *arguments: object, path: Path | None = None) -> bool:
+    """Call a C function that returns 0 on success. Return False if the system or the file system lacks it.
 
-    call: Callable[..., int] | None = getattr(c_library(), name, None)
-    if call is None:
+    Any other failure raises an `OSError` that names `path`.
+    """
+    import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
+
+    function: Callable[..., int] | None = getattr(c_library(), name, None)
+    if function is None:
         return False
-    if not call(*arguments):
+    if function(*arguments) == 0:
         return True
-    number = ctypes.get_errno()
-    if number in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
+
+    error_number = ctypes.get_errno()
+    if error_number in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
         return False
-    raise OSError(number, os.strerror(number), path and os.fspath(path))
+    filename = None if path is None else os.fspath(path)
+    raise OSError(error_number, os.strerror(error_number), filename)
 
 
 # Files
@@ -66,17 +78,25 @@ def path_problem(text: str) -> str:
 
 
 def open_file(path: Path, flags: int, mode: int, directory: int | None) -> int:
-    return _open(path if directory is None else path.name or ".", flags, mode, directory)
+    if directory is None:
+        return _open(path, flags, mode, None)
+    return _open(path.name or ".", flags, mode, directory)
 
 
 def _open(name: Path | str, flags: int, mode: int, directory: int | None) -> int:
-    """Waking a reader passes a plain name: parsing a `Path` would take longer than the system call."""
-    flags |= os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY  # opening a named pipe would wait for its other end
+    """Open a file without following a link, on a descriptor above the standard ones.
+
+    Waking a reader passes the name as a string, because parsing a `Path` would take longer than the system call.
+    """
+    # Without O_NONBLOCK, opening a named pipe would wait for its other end.
+    flags |= os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
     descriptors.fill_standard()
     fd = os.open(name, flags, mode, dir_fd=directory)
     if fd not in descriptors.STANDARD:
         return fd
-    try:  # another thread has just freed it
+
+    # Another thread has freed this standard descriptor since `fill_standard`. Move the file to a higher one.
+    try:
         return fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, descriptors.STANDARD.stop)
     finally:
         os.close(fd)
@@ -91,8 +111,9 @@ def stat_entry(directory: int, name: str) -> os.stat_result:
 
 
 def names_in(directory: int) -> list[str]:
+    # The directory is opened again, because concurrent listings of one descriptor would share its position.
     fd = _open(".", os.O_RDONLY | os.O_DIRECTORY, 0, directory)
-    try:  # on a separate descriptor, because concurrent listings would share its position
+    try:
         return os.listdir(fd)  # noqa: PTH208  (a Path has no descriptor)
     finally:
         os.close(fd)
@@ -112,33 +133,38 @@ def rename(source: Path, target: Path) -> None:
 
 
 def unlink(path: Path, directory: int | None) -> None:
-    os.unlink(path if directory is None else path.name, dir_fd=directory)
+    name = path if directory is None else path.name
+    os.unlink(name, dir_fd=directory)
 
 
 def used_bytes(path: Path) -> int:
-    return path.stat().st_blocks * 512
+    return path.stat().st_blocks * _STAT_BLOCK_BYTES
 
 
 def space(path: Path) -> tuple[int, int]:
     status = os.statvfs(path)
-    return status.f_bavail * status.f_frsize, status.f_blocks * status.f_frsize
+    available_bytes = status.f_bavail * status.f_frsize
+    total_bytes = status.f_blocks * status.f_frsize
+    return available_bytes, total_bytes
 
 
 # Permissions
 
 
 def user_name() -> str:
-    return _name(pwd.getpwuid, os.geteuid())
+    return _name_of_id(pwd.getpwuid, os.geteuid())
 
 
-def _name(look_up: Callable[[int], Sequence[Any]], number: int) -> str:
+def _name_of_id(get_entry: Callable[[int], Sequence[Any]], number: int) -> str:
+    """Return the name of a user or a group, from `getpwuid` or `getgrgid`, or its number if it has no name."""
     try:
-        return str(look_up(number)[0])
+        name, *_ = get_entry(number)
     except KeyError:
         return str(number)
+    return str(name)
 
 
-def _groups() -> list[int]:
+def _own_group_ids() -> list[int]:
     return [os.getegid(), *os.getgroups()]
 
 
@@ -147,57 +173,99 @@ def is_read_only_mount(path: Path) -> bool:
 
 
 def how_to_grant(needs: Sequence[RequiredPermission]) -> str:
-    group, uid, note = _name(grp.getgrgid, os.getegid()), os.geteuid(), ""
-    commands: dict[str, list[str]] = {}
+    """Return a sentence with the `chgrp` and `chmod` commands that give this user these permissions."""
+    group = _name_of_id(grp.getgrgid, os.getegid())
+    uid = os.geteuid()
+    extra_advice = ""
+    paths_by_command: dict[str, list[str]] = {}
+
     for path, mode, is_recursive in needs:
-        status, option = path.stat(), " -R" if is_recursive else ""
-        letters = "".join(letter for letter, bit in zip("rwX", (os.R_OK, os.W_OK, os.X_OK), strict=True) if mode & bit)
-        who = "u" if status.st_uid == uid else "g"
-        if who == "g" and status.st_gid not in _groups():
-            if mode == os.X_OK:  # a directory on the way keeps its group
-                who = "o"
-            else:
-                commands.setdefault(f"chgrp{option} {shlex.quote(group)}", []).append(str(path))
-                if status.st_uid and mode & os.W_OK:  # the owner must be able to use the files that this user creates
-                    note = f", and add user {_name(pwd.getpwuid, status.st_uid)} to group {group}"
-        commands.setdefault(f"chmod{option} {who}+{letters}", []).append(str(path))
-    script = " && ".join(f"{command} {shlex.join(paths)}" for command, paths in commands.items())
-    return f"As root, run `{script}`{note}"
+        status = path.stat()
+        option = " -R" if is_recursive else ""
+
+        if status.st_uid == uid:
+            user_class = "u"
+        elif status.st_gid in _own_group_ids():
+            user_class = "g"
+        elif mode == os.X_OK:
+            # A directory that only leads to the store keeps its group, and becomes searchable for others.
+            user_class = "o"
+        else:
+            user_class = "g"
+            paths_by_command.setdefault(f"chgrp{option} {shlex.quote(group)}", []).append(str(path))
+            if status.st_uid != ROOT_UID and mode & os.W_OK:
+                # The owner must be able to use the files that this user creates.
+                owner = _name_of_id(pwd.getpwuid, status.st_uid)
+                extra_advice = f", and add user {owner} to group {group}"
+
+        letters = "".join(letter for bit, letter in _CHMOD_LETTERS.items() if mode & bit)
+        paths_by_command.setdefault(f"chmod{option} {user_class}+{letters}", []).append(str(path))
+
+    script = " && ".join(f"{command} {shlex.join(paths)}" for command, paths in paths_by_command.items())
+    return f"As root, run `{script}`{extra_advice}"
 
 
 def grant(fd: int, access: FileAccess) -> None:
-    """A filter such as systemd's `~@privileged` kills a process for any `fchown`, so no useless one is attempted."""
-    status, user = os.fstat(fd), os.geteuid()
-    wanted = status.st_uid if user else access.uid, access.gid
-    if wanted != status[4:6] and (not user or (user == status.st_uid and access.gid in _groups())):
-        with contextlib.suppress(OSError):
-            os.fchown(fd, *wanted)
-        status = os.fstat(fd)
-    mode = access.mode_for(is_directory=stat.S_ISDIR(status.st_mode))
-    if stat.S_ISDIR(status.st_mode):
-        mode |= status.st_mode & stat.S_ISGID  # its new files then need no `fchown`
-    if status.st_gid != access.gid:  # the group's permissions were not meant for this group
-        mode = mode & ~0o070 | (mode & 0o007) << 3
-    with contextlib.suppress(OSError):  # another user's file, or a file system without permissions
+    """Set the mode and group of an open file or directory, and as root its owner, as far as permitted."""
+    status = os.fstat(fd)
+    own_uid = os.geteuid()
+    is_root = own_uid == ROOT_UID
+
+    # A filter such as systemd's `~@privileged` kills a process for any `fchown`, so no useless one is attempted.
+    new_uid = access.uid if is_root else status.st_uid
+    if new_uid != status.st_uid or access.gid != status.st_gid:
+        may_change = is_root or (own_uid == status.st_uid and access.gid in _own_group_ids())
+        if may_change:
+            with contextlib.suppress(OSError):
+                os.fchown(fd, new_uid, access.gid)
+            status = os.fstat(fd)
+
+    is_directory = stat.S_ISDIR(status.st_mode)
+    mode = access.mode_for(is_directory=is_directory)
+    if is_directory:
+        # Keep the set-group-ID bit: new files then inherit the directory's group, and need no `fchown`.
+        mode |= status.st_mode & stat.S_ISGID
+    if status.st_gid != access.gid:
+        # The group's permissions were meant for another group. This one gets the same as all other users.
+        group_bits = (mode & stat.S_IRWXO) << 3
+        mode = (mode & ~stat.S_IRWXG) | group_bits
+
+    with contextlib.suppress(OSError):  # The file may be another user's, or the file system may lack permissions.
         os.fchmod(fd, mode)
 
 
 def grant_all(path: Path, access: FileAccess, directory: int | None = None) -> None:
-    with contextlib.suppress(OSError):  # gone, or another user's
+    """Apply `grant` to a file or a directory tree. Follow no link: another user may control the directory."""
+    with contextlib.suppress(OSError):  # The file may be gone, or belong to another user.
         status = os.stat(path, dir_fd=directory, follow_symlinks=False)
         is_directory = stat.S_ISDIR(status.st_mode)
-        wanted = access.mode_for(is_directory=is_directory), access.uid, access.gid
-        if not is_directory and (status.st_nlink > 1 or (status.st_mode & 0o777, *status[4:6]) == wanted):
+        if not is_directory and not _needs_grant(status, access):
             return
-        if is_directory or stat.S_ISREG(status.st_mode) or stat.S_ISFIFO(status.st_mode):
-            fd = open_file(path, os.O_RDONLY, 0, directory)
-            try:
-                if os.path.samestat(status, os.fstat(fd)):
-                    grant(fd, access)
-                    for name in os.listdir(fd) if is_directory else ():  # noqa: PTH208  (a Path has no descriptor)
-                        grant_all(Path(name), access, fd)
-            finally:
-                os.close(fd)
+
+        fd = open_file(path, os.O_RDONLY, 0, directory)
+        try:
+            if not os.path.samestat(status, os.fstat(fd)):
+                # Another file has taken the name since it was checked.
+                return
+            grant(fd, access)
+            if is_directory:
+                for name in os.listdir(fd):  # noqa: PTH208  (a Path has no descriptor)
+                    grant_all(Path(name), access, fd)
+        finally:
+            os.close(fd)
+
+
+def _needs_grant(status: os.stat_result, access: FileAccess) -> bool:
+    """Return whether this is a regular file or a named pipe that lacks this access, and is safe to change."""
+    if not stat.S_ISREG(status.st_mode) and not stat.S_ISFIFO(status.st_mode):
+        return False
+    if status.st_nlink > 1:
+        # The file's other name may be outside the store.
+        return False
+
+    has_mode = status.st_mode & _PERMISSION_BITS == access.mode_for(is_directory=False)
+    has_owners = status.st_uid == access.uid and status.st_gid == access.gid
+    return not (has_mode and has_owners)
 
 
 # Wake-ups
@@ -208,9 +276,13 @@ class Fifo:
 
     def __init__(self, directory: int, name: str) -> None:
         self._file = io.FileIO(open_file(Path(name), os.O_RDWR, 0, directory), "r+")
-        self.fileno, self.close, self.send = self._file.fileno, self._file.close, self._file.write
+        self.fileno = self._file.fileno
+        self.close = self._file.close
+        self.send = self._file.write
+
+        # Another user may control the directory, and may have put a different file under this name.
         status = os.fstat(self.fileno())
-        if not stat.S_ISFIFO(status.st_mode) or status.st_nlink > 1:  # another user may control the directory
+        if not stat.S_ISFIFO(status.st_mode) or status.st_nlink > 1:
             self.close()
             raise OSError(errno.EINVAL, "not a named pipe of the store", name)
 
@@ -219,6 +291,7 @@ class Fifo:
 
 
 def listen(directory: int, name: str, access: FileAccess) -> Fifo:
+    """Create a named pipe in a directory, through which other processes can `notify` this one."""
     os.mkfifo(name, 0o600, dir_fd=directory)
     fifo = Fifo(directory, name)
     grant(fifo.fileno(), access)
@@ -234,16 +307,20 @@ def notify(directory: int, name: str, message: bytes) -> None:
 
 
 def open_file_limit() -> int:
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return _OPEN_MAX if soft == resource.RLIM_INFINITY else soft
+    soft_limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return _OPEN_MAX if soft_limit == resource.RLIM_INFINITY else soft_limit
 
 
 def raise_open_file_limit() -> None:
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    soft = max(open_file_limit(), _OPEN_MAX) if hard == resource.RLIM_INFINITY else hard
+    """Raise the soft limit of open files to the hard limit, or if there is none, to what macOS allows."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    soft_limit = hard_limit
+    if hard_limit == resource.RLIM_INFINITY:
+        soft_limit = max(open_file_limit(), _OPEN_MAX)
+
     with contextlib.suppress(OSError, ValueError):
-        if soft != open_file_limit():
-            resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+        if soft_limit != open_file_limit():
+            resource.setrlimit(resource.RLIMIT_NOFILE, (soft_limit, hard_limit))
 
 
 def how_to_resume(pid: int) -> str:
@@ -251,6 +328,7 @@ def how_to_resume(pid: int) -> str:
 
 
 def is_running(pid: int) -> bool:
+    # Signal 0 only tests for the process. EPERM means that it exists, and belongs to another user.
     try:
         os.kill(pid, 0)
     except OSError as error:
@@ -267,8 +345,10 @@ def address_space_limit() -> int:
 
 
 def can_map(size: int) -> bool:
+    """Return whether this process has `size` bytes of address space left."""
     try:
-        mmap.mmap(-1, size, mmap.MAP_PRIVATE, mmap.PROT_READ).close()  # not writable, so it reserves no memory
+        # The trial map is not writable, so it reserves no memory.
+        mmap.mmap(-1, size, mmap.MAP_PRIVATE, mmap.PROT_READ).close()
     except OSError:
         return False
     return True

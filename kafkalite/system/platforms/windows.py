@@ -2,6 +2,8 @@
 
 Descriptors are the C runtime's, around handles that are opened here, so that other processes may rename or delete the
 file. Files inherit the access control list of their directory; kafkalite does not change it.
+
+Where a function takes `directory`, a descriptor, the last name of its path is resolved in that directory.
 """
 
 import contextlib
@@ -38,10 +40,12 @@ CAN_REPLICATE = False
 LMDB_USES_SEMAPHORES = False
 RETRY_SECONDS: Final = 2.0
 """How long a rename is retried. Virus scanners and indexers hold a file for a moment after it was written."""
+_MIN_RETRY_PAUSE_SECONDS: Final = 0.001
+_MAX_RETRY_PAUSE_SECONDS: Final = 0.1
 
 
-class _At(ctypes.Structure):
-    """OVERLAPPED. On a synchronous handle it only gives a position."""
+class _Overlapped(ctypes.Structure):
+    """The structure OVERLAPPED. On a synchronous handle, it only gives the position of a read, a write or a lock."""
 
     _fields_ = (("status", c_void_p), ("count", c_void_p), ("position", c_uint64), ("event", HANDLE))
 
@@ -49,120 +53,190 @@ class _At(ctypes.Structure):
 _kernel: Final = ctypes.WinDLL("kernel32", use_last_error=True)
 
 
-def _function(name: str, result: Any, *arguments: Any) -> Any:
+def _declare(name: str, result_type: Any, *argument_types: Any) -> Any:
+    """Return a function of kernel32, with its signature declared."""
     function = getattr(_kernel, name)
-    function.restype, function.argtypes = result, arguments
+    function.restype = result_type
+    function.argtypes = argument_types
     return function
 
 
-_COUNT: Final = POINTER(DWORD)
-_create: Final = _function("CreateFileW", HANDLE, LPCWSTR, DWORD, DWORD, c_void_p, DWORD, DWORD, HANDLE)
-_reopen: Final = _function("ReOpenFile", HANDLE, HANDLE, DWORD, DWORD, DWORD)
-_close: Final = _function("CloseHandle", BOOL, HANDLE)
-_read: Final = _function("ReadFile", BOOL, HANDLE, c_void_p, DWORD, _COUNT, POINTER(_At))
-_write: Final = _function("WriteFile", BOOL, HANDLE, c_void_p, DWORD, _COUNT, POINTER(_At))
-_flush: Final = _function("FlushFileBuffers", BOOL, HANDLE)
-_size: Final = _function("GetFileSizeEx", BOOL, HANDLE, POINTER(c_int64))
-_lock: Final = _function("LockFileEx", BOOL, HANDLE, DWORD, DWORD, DWORD, DWORD, POINTER(_At))
-_unlock: Final = _function("UnlockFileEx", BOOL, HANDLE, DWORD, DWORD, DWORD, POINTER(_At))
-_final_path: Final = _function("GetFinalPathNameByHandleW", DWORD, HANDLE, LPWSTR, DWORD, DWORD)
-_control: Final = _function("DeviceIoControl", BOOL, HANDLE, DWORD, c_void_p, DWORD, c_void_p, DWORD, _COUNT, c_void_p)
-_information: Final = _function("GetFileInformationByHandleEx", BOOL, HANDLE, DWORD, c_void_p, DWORD)
-_space: Final = _function("GetDiskFreeSpaceExW", BOOL, LPCWSTR, POINTER(c_uint64), POINTER(c_uint64), c_void_p)
-_drive_type: Final = _function("GetDriveTypeW", DWORD, LPCWSTR)
-_open_process: Final = _function("OpenProcess", HANDLE, DWORD, BOOL, DWORD)
-_wait: Final = _function("WaitForSingleObject", DWORD, HANDLE, DWORD)
-_handle: Final = msvcrt.get_osfhandle
+_LPDWORD: Final = POINTER(DWORD)
+_create_file: Final = _declare("CreateFileW", HANDLE, LPCWSTR, DWORD, DWORD, c_void_p, DWORD, DWORD, HANDLE)
+_reopen_file: Final = _declare("ReOpenFile", HANDLE, HANDLE, DWORD, DWORD, DWORD)
+_close_handle: Final = _declare("CloseHandle", BOOL, HANDLE)
+_read_file: Final = _declare("ReadFile", BOOL, HANDLE, c_void_p, DWORD, _LPDWORD, POINTER(_Overlapped))
+_write_file: Final = _declare("WriteFile", BOOL, HANDLE, c_void_p, DWORD, _LPDWORD, POINTER(_Overlapped))
+_flush_file_buffers: Final = _declare("FlushFileBuffers", BOOL, HANDLE)
+_get_file_size: Final = _declare("GetFileSizeEx", BOOL, HANDLE, POINTER(c_int64))
+_lock_file: Final = _declare("LockFileEx", BOOL, HANDLE, DWORD, DWORD, DWORD, DWORD, POINTER(_Overlapped))
+_unlock_file: Final = _declare("UnlockFileEx", BOOL, HANDLE, DWORD, DWORD, DWORD, POINTER(_Overlapped))
+_get_final_path: Final = _declare("GetFinalPathNameByHandleW", DWORD, HANDLE, LPWSTR, DWORD, DWORD)
+_device_io_control: Final = _declare(
+    "DeviceIoControl", BOOL, HANDLE, DWORD, c_void_p, DWORD, c_void_p, DWORD, _LPDWORD, c_void_p
+)
+_get_file_information: Final = _declare("GetFileInformationByHandleEx", BOOL, HANDLE, DWORD, c_void_p, DWORD)
+_get_disk_free_space: Final = _declare(
+    "GetDiskFreeSpaceExW", BOOL, LPCWSTR, POINTER(c_uint64), POINTER(c_uint64), c_void_p
+)
+_get_drive_type: Final = _declare("GetDriveTypeW", DWORD, LPCWSTR)
+_open_process: Final = _declare("OpenProcess", HANDLE, DWORD, BOOL, DWORD)
+_wait_for_object: Final = _declare("WaitForSingleObject", DWORD, HANDLE, DWORD)
+_handle_of: Final = msvcrt.get_osfhandle
 
-_INVALID_HANDLE: Final = HANDLE(-1).value
-_READ, _WRITE, _DELETE, _SYNCHRONIZE, _MAXIMUM_ALLOWED = 0x8000_0000, 0x4000_0000, 0x1_0000, 0x10_0000, 0x200_0000
+_INVALID_HANDLE_VALUE: Final = HANDLE(-1).value
+
+# Access rights
+_GENERIC_READ: Final = 0x8000_0000
+_GENERIC_WRITE: Final = 0x4000_0000
+_DELETE: Final = 0x1_0000
+_SYNCHRONIZE: Final = 0x10_0000
+_MAXIMUM_ALLOWED: Final = 0x200_0000
+
+# The other arguments of CreateFileW
 _SHARE_ALL: Final = 7
-_CREATE_NEW, _OPEN_EXISTING, _OPEN_ALWAYS = 1, 3, 4
-_BACKUP_SEMANTICS, _DELETE_ON_CLOSE = 0x0200_0000, 0x0400_0000
-_FAIL_IMMEDIATELY, _EXCLUSIVE = 1, 2
-_SET_SPARSE, _SET_ZERO_DATA = 0x900C4, 0x980C8
-_ACCESS_DENIED, _SHARING_VIOLATION, _HANDLE_EOF, _USER_MAPPED_FILE = 5, 32, 38, 1224
-_WRITE_PROTECT: Final = 19
+"""FILE_SHARE_READ, FILE_SHARE_WRITE and FILE_SHARE_DELETE."""
+_CREATE_NEW: Final = 1
+_OPEN_EXISTING: Final = 3
+_OPEN_ALWAYS: Final = 4
+_FILE_FLAG_BACKUP_SEMANTICS: Final = 0x0200_0000
+"""Without this flag, a directory cannot be opened."""
+_FILE_FLAG_DELETE_ON_CLOSE: Final = 0x0400_0000
+
+# Locks and holes
+_LOCKFILE_FAIL_IMMEDIATELY: Final = 1
+_LOCKFILE_EXCLUSIVE_LOCK: Final = 2
+_FSCTL_SET_SPARSE: Final = 0x900C4
+_FSCTL_SET_ZERO_DATA: Final = 0x980C8
+
+# Errors
+_ERROR_ACCESS_DENIED: Final = 5
+_ERROR_WRITE_PROTECT: Final = 19
+_ERROR_SHARING_VIOLATION: Final = 32
+_ERROR_HANDLE_EOF: Final = 38
+_ERROR_USER_MAPPED_FILE: Final = 1224
+_UNSUPPORTED_ERRORS: Final = (1, 50, 87)
+"""ERROR_INVALID_FUNCTION, ERROR_NOT_SUPPORTED and ERROR_INVALID_PARAMETER."""
+_ERRNOS: Final = {
+    8: errno.ENOMEM,  # ERROR_NOT_ENOUGH_MEMORY
+    39: errno.ENOSPC,  # ERROR_HANDLE_DISK_FULL
+    223: errno.EFBIG,  # ERROR_FILE_TOO_LARGE
+    1295: errno.EDQUOT,  # ERROR_DISK_QUOTA_EXCEEDED
+}
+"""The `errno` for errors that Python reports as EINVAL."""
+
+# Information about files and the system
 _NAME_SURROGATE: Final = 0x2000_0000
 """Set in the reparse tags of symbolic links and junctions, and not in those of compressed or deduplicated files."""
-_CANNOT_PUNCH: Final = (1, 50, 87)
-"""ERROR_INVALID_FUNCTION, ERROR_NOT_SUPPORTED and ERROR_INVALID_PARAMETER."""
-_ERRNOS: Final = {8: errno.ENOMEM, 39: errno.ENOSPC, 223: errno.EFBIG, 1295: errno.EDQUOT}
-"""Errors that Python reports as EINVAL."""
 _STANDARD_INFO: Final = 1
+_STANDARD_INFO_LAYOUT: Final = struct.Struct("<Q16x")
+"""FILE_STANDARD_INFO: the allocation size."""
 _DRIVE_REMOTE: Final = 4
-_VOLUME_NAME_DOS, _VOLUME_NAME_NT = 0, 2
+_VOLUME_NAME_DOS: Final = 0
+_VOLUME_NAME_NT: Final = 2
 _SYSTEM_TIME_OF_DAY: Final = 3
-_MAX_TRANSFER: Final = 1 << 30
-_DELETED: Final = re.compile(r"[0-9a-f]{16}\.deleted")
+_TIME_OF_DAY_LAYOUT: Final = struct.Struct("q24xq8x")
+"""SYSTEM_TIMEOFDAY_INFORMATION: the time of the boot, and how far setting the clock has moved that."""
+_NANOSECONDS_PER_TICK: Final = 100
+
+_INITIAL_PATH_LENGTH: Final = 512
+_LARGE_READ_BYTES: Final = 1 << 20
+_MAX_TRANSFER_BYTES: Final = 1 << 30
+_PORT_BYTES: Final = 2
+_DELETED_NAME: Final = re.compile(r"[0-9a-f]{16}\.deleted")
 """The name of a file that was deleted while it was open."""
 
 boot_ns = time.perf_counter_ns
 _clocks: Final = ctypes.PyDLL("kernelbase")
-"""Its calls keep the GIL. Old versions of Wine lack the precise clock; the other advances only every 15.6 ms."""
-_unbiased: Final = getattr(_clocks, "QueryUnbiasedInterruptTimePrecise", None) or _kernel.QueryUnbiasedInterruptTime
+"""This library is loaded as a `PyDLL`, so that reading the clock keeps the GIL."""
+# Old versions of Wine lack the precise clock. The other one advances only every 15.6 ms.
+_query_awake_ticks: Final = (
+    getattr(_clocks, "QueryUnbiasedInterruptTimePrecise", None) or _kernel.QueryUnbiasedInterruptTime
+)
 
 
 def awake_ns() -> int:
-    """All of Python's own clocks count suspended time on Windows."""
-    _unbiased(ctypes.byref(ticks := c_uint64()))
-    return ticks.value * 100
+    """Return the nanoseconds since boot without suspended time, which all of Python's own clocks count on Windows."""
+    ticks = c_uint64()
+    _query_awake_ticks(ctypes.byref(ticks))
+    return ticks.value * _NANOSECONDS_PER_TICK
 
 
 def monotonic() -> float:
     return awake_ns() / 1e9
 
 
-def _error(path: Path | None = None) -> OSError:
-    """Return the last error. Raise it directly: in a variable it forms a cycle that keeps the callers' files open."""
-    number = ctypes.get_last_error()
-    arguments = _ERRNOS.get(number), ctypes.FormatError(number).rstrip("."), path and os.fspath(path)
-    return OSError(*arguments) if number in _ERRNOS else OSError(*arguments, number)
+def _last_error(path: Path | None = None) -> OSError:
+    """Return the error of this thread's last call of kernel32.
+
+    Raise it directly. In a variable, it would form a reference cycle that keeps the callers' files open.
+    """
+    winerror = ctypes.get_last_error()
+    message = ctypes.FormatError(winerror).rstrip(".")
+    filename = None if path is None else os.fspath(path)
+
+    if winerror in _ERRNOS:
+        return OSError(_ERRNOS[winerror], message, filename)
+    # Python derives the `errno` from the fourth argument.
+    return OSError(None, message, filename, winerror)
 
 
-def _opened(path: Path, access: int, how: int = _OPEN_EXISTING, flags: int = 0) -> int:
+def _open_handle(path: Path, access: int, disposition: int = _OPEN_EXISTING, flags: int = 0) -> int:
+    """Open a handle that lets others read, write, rename and delete the file. Refuse a link, as O_NOFOLLOW does."""
     if is_link(path):
         raise OSError(errno.ELOOP, "it is a link", os.fspath(path))
-    handle: int = _create(os.fspath(path), access, _SHARE_ALL, None, how, flags, None)
-    if handle == _INVALID_HANDLE:
-        if ctypes.get_last_error() == _ACCESS_DENIED and not flags and path.is_dir():
+
+    handle: int = _create_file(os.fspath(path), access, _SHARE_ALL, None, disposition, flags, None)
+    if handle == _INVALID_HANDLE_VALUE:
+        # Windows reports an attempt to open a directory as a file as a denial of access.
+        if ctypes.get_last_error() == _ERROR_ACCESS_DENIED and not flags and path.is_dir():
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), os.fspath(path))
-        raise _error(path)
+        raise _last_error(path)
     return handle
 
 
-def _descriptor(handle: int, flags: int) -> int:
+def _wrap_in_descriptor(handle: int, flags: int) -> int:
+    """Return a new descriptor that owns the handle. If that fails, close the handle."""
     try:
         descriptors.fill_standard()
         return msvcrt.open_osfhandle(handle, flags | os.O_NOINHERIT)
     except OSError:
-        _close(handle)
+        _close_handle(handle)
         raise
 
 
-def _path_of(fd: int, kind: int = _VOLUME_NAME_DOS) -> str:
-    length = 512
+def _path_of(fd: int, volume_format: int = _VOLUME_NAME_DOS) -> str:
+    """Return the current path of an open file. Raises `OSError`."""
+    length = _INITIAL_PATH_LENGTH
     while True:
-        text = ctypes.create_unicode_buffer(length)
-        length = _final_path(_handle(fd), text, len(text), kind)
+        buffer = ctypes.create_unicode_buffer(length)
+        # If the buffer is too small, the call returns the length that it needs.
+        length = _get_final_path(_handle_of(fd), buffer, len(buffer), volume_format)
         if not length:
-            raise _error()
-        if length < len(text):
-            return text.value
+            raise _last_error()
+        if length < len(buffer):
+            return buffer.value
 
 
-def _entry(path: Path, directory: int | None) -> Path:
+def _resolve_entry(path: Path, directory: int | None) -> Path:
     """Resolve a name in an open directory. Windows does not move a directory while a file in it is open."""
-    return path if directory is None else Path(_path_of(directory), path.name)
+    if directory is None:
+        return path
+    return Path(_path_of(directory), path.name)
 
 
 # Files
 
 
 def path_problem(text: str) -> str:
-    for name in re.split(r"[\\/]", os.path.splitdrive(text)[1]):
-        if found := re.search(r'[<>:"|?*\0-\x1f]', name):  # after ':' comes the name of a stream
-            return f"file names on Windows cannot contain {found[0]!r}"
+    """Say why a path cannot name a file, or would name another one than it seems to. Otherwise return ""."""
+    _, path_without_drive = os.path.splitdrive(text)
+    for name in re.split(r"[\\/]", path_without_drive):
+        # Windows accepts a colon, but takes what follows it for the name of an alternate data stream.
+        forbidden_character = re.search(r'[<>:"|?*\0-\x1f]', name)
+        if forbidden_character:
+            return f"file names on Windows cannot contain {forbidden_character.group()!r}"
+
         if name.endswith((" ", ".")) and name not in (".", ".."):
             return f"Windows ignores the {name[-1]!r} at the end of {name!r}"
         if re.fullmatch(r"(?i)(con|prn|aux|nul|com[1-9]|lpt[1-9]) *(\..*)?", name):
@@ -171,9 +245,20 @@ def path_problem(text: str) -> str:
 
 
 def open_file(path: Path, flags: int, _mode: int, directory: int | None) -> int:
-    how = _CREATE_NEW if flags & os.O_EXCL else _OPEN_ALWAYS if flags & os.O_CREAT else _OPEN_EXISTING
-    access = _READ | _WRITE if flags & os.O_RDWR else _READ
-    return _descriptor(_opened(_entry(path, directory), access, how), flags & os.O_RDWR)
+    """Open a file. Of the flags of `os.open`, only O_RDWR, O_CREAT and O_EXCL have an effect."""
+    if flags & os.O_EXCL:
+        disposition = _CREATE_NEW
+    elif flags & os.O_CREAT:
+        disposition = _OPEN_ALWAYS
+    else:
+        disposition = _OPEN_EXISTING
+
+    access = _GENERIC_READ
+    if flags & os.O_RDWR:
+        access |= _GENERIC_WRITE
+
+    handle = _open_handle(_resolve_entry(path, directory), access, disposition)
+    return _wrap_in_descriptor(handle, flags & os.O_RDWR)
 
 
 def is_link(path: Path) -> bool:
@@ -184,21 +269,22 @@ def is_link(path: Path) -> bool:
 
 
 def open_directory(path: Path, directory: int | None) -> int:
-    path = _entry(path, directory)
+    path = _resolve_entry(path, directory)
     if path.is_file():
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), os.fspath(path))
-    return _descriptor(_opened(path, _READ, flags=_BACKUP_SEMANTICS), os.O_RDONLY)
+    handle = _open_handle(path, _GENERIC_READ, flags=_FILE_FLAG_BACKUP_SEMANTICS)
+    return _wrap_in_descriptor(handle, os.O_RDONLY)
 
 
 def stat_entry(directory: int, name: str) -> os.stat_result:
-    return _entry(Path(name), directory).stat()
+    return _resolve_entry(Path(name), directory).stat()
 
 
 def names_in(directory: int) -> list[str]:
-    """Omit deleted files, and finish their deletion if a killed process left them."""
+    """List a directory. Omit deleted files, and finish their deletion if a killed process left them."""
     names = []
     for path in Path(_path_of(directory)).iterdir():
-        if _DELETED.fullmatch(path.name):
+        if _DELETED_NAME.fullmatch(path.name):
             _delete(path)
         else:
             names.append(path.name)
@@ -206,112 +292,151 @@ def names_in(directory: int) -> list[str]:
 
 
 def pread(fd: int, size: int, position: int) -> bytes:
-    if size > 1 << 20:  # callers pass generous limits
-        size = max(0, min(size, file_size(fd) - position, _MAX_TRANSFER))
-    data, count = bytearray(size or 1), DWORD()
-    address = ctypes.byref(ctypes.c_char.from_buffer(data))
-    if not _read(_handle(fd), address, size, count, _At(position=position)) and ctypes.get_last_error() != _HANDLE_EOF:
-        raise _error()
-    return bytes(memoryview(data)[: count.value])
+    # Callers pass generous limits, so a large buffer is cut to what the file can fill.
+    if size > _LARGE_READ_BYTES:
+        available_bytes = max(0, file_size(fd) - position)
+        size = min(size, available_bytes, _MAX_TRANSFER_BYTES)
+
+    buffer = bytearray(size or 1)  # `from_buffer` refuses an empty buffer.
+    address = ctypes.byref(ctypes.c_char.from_buffer(buffer))
+    read_bytes = DWORD()
+    has_succeeded = _read_file(_handle_of(fd), address, size, read_bytes, _Overlapped(position=position))
+    if not has_succeeded and ctypes.get_last_error() != _ERROR_HANDLE_EOF:
+        raise _last_error()
+    return bytes(memoryview(buffer)[: read_bytes.value])
 
 
 def pwritev(fd: int, buffers: Sequence[bytes | memoryview], position: int) -> int:
-    data, count = b"".join(buffers), DWORD()
-    if not _write(_handle(fd), data, min(len(data), _MAX_TRANSFER), count, _At(position=position)):
-        raise _error()
-    return count.value
+    data = b"".join(buffers)
+    size = min(len(data), _MAX_TRANSFER_BYTES)
+    written_bytes = DWORD()
+    if not _write_file(_handle_of(fd), data, size, written_bytes, _Overlapped(position=position)):
+        raise _last_error()
+    return written_bytes.value
 
 
 def file_size(fd: int) -> int:
     size = c_int64()
-    if not _size(_handle(fd), size):
-        raise _error()
+    if not _get_file_size(_handle_of(fd), size):
+        raise _last_error()
     return size.value
 
 
 def flush(fd: int) -> None:
-    """Use a second handle: a synchronous handle does one thing at a time, so appends would wait for the flush."""
-    second = _reopen(_handle(fd), _WRITE, _SHARE_ALL, 0)
-    if second != _INVALID_HANDLE:
-        _flush_and_close(second)
-    elif not _flush(_handle(fd)):  # a deleted file cannot be opened again
-        raise _error()
+    """Flush through a second handle. A synchronous one does one thing at a time, so appends would have to wait."""
+    second_handle = _reopen_file(_handle_of(fd), _GENERIC_WRITE, _SHARE_ALL, 0)
+    if second_handle != _INVALID_HANDLE_VALUE:
+        _flush_and_close(second_handle)
+        return
+
+    # A deleted file cannot be opened again.
+    if not _flush_file_buffers(_handle_of(fd)):
+        raise _last_error()
 
 
 def flush_directory(directory: int) -> None:
-    """A flush needs the right to add either files or directories. The caller has used one of them."""
-    _flush_and_close(_opened(Path(_path_of(directory)), _MAXIMUM_ALLOWED, flags=_BACKUP_SEMANTICS))
+    # A flush needs the right to add either files or directories. The caller has just used one of them, so asking for
+    # all the rights that this user has is enough.
+    handle = _open_handle(Path(_path_of(directory)), _MAXIMUM_ALLOWED, flags=_FILE_FLAG_BACKUP_SEMANTICS)
+    _flush_and_close(handle)
 
 
 def _flush_and_close(handle: int) -> None:
     try:
-        if not _flush(handle):
-            raise _error()
+        if not _flush_file_buffers(handle):
+            raise _last_error()
     finally:
-        _close(handle)
+        _close_handle(handle)
 
 
 def preallocate(_fd: int, _start: int, _end: int) -> bool:
-    """Extending a sparse file allocates nothing."""
+    """Return False, so that the caller writes zeros. Extending a sparse file would allocate nothing."""
     return False
 
 
 def punch_hole(fd: int, start: int, end: int) -> bool:
-    for code, argument in ((_SET_SPARSE, b""), (_SET_ZERO_DATA, struct.pack("qq", start, end))):
-        if not _control(_handle(fd), code, argument or None, len(argument), None, 0, DWORD(), None):
-            if (number := ctypes.get_last_error()) in _CANNOT_PUNCH:
-                return False
-            raise BlockingIOError(errno.EAGAIN, _error().strerror) if number == _USER_MAPPED_FILE else _error()
-    return True
+    """Deallocate [start, end), or return False if the file system cannot.
+
+    Raises `BlockingIOError` if a memory map of the file prevents it now.
+    """
+    # Zeroing a range frees its space only in a sparse file.
+    if not _control_if_supported(fd, _FSCTL_SET_SPARSE, b""):
+        return False
+    return _control_if_supported(fd, _FSCTL_SET_ZERO_DATA, struct.pack("qq", start, end))
 
 
-def copy_range(_source: int, _start: int, _target: int, _at: int, _size: int) -> int:
+def _control_if_supported(fd: int, code: int, argument: bytes) -> bool:
+    """Send a control code for an open file to its file system. Return False if the file system lacks it."""
+    input_buffer = argument or None
+    output_bytes = DWORD()
+    if _device_io_control(_handle_of(fd), code, input_buffer, len(argument), None, 0, output_bytes, None):
+        return True
+
+    winerror = ctypes.get_last_error()
+    if winerror in _UNSUPPORTED_ERRORS:
+        return False
+    if winerror == _ERROR_USER_MAPPED_FILE:
+        raise BlockingIOError(errno.EAGAIN, _last_error().strerror)
+    raise _last_error()
+
+
+def copy_range(_source: int, _source_start: int, _target: int, _target_start: int, _size: int) -> int:
+    """Return 0, so that the caller reads and writes the bytes."""
     return 0
 
 
-def _retried(move: Callable[[Path], object], target: Path) -> None:
-    end, pause = monotonic() + RETRY_SECONDS, 0.001
+def _move_with_retries(move: Callable[[Path], object], target: Path) -> None:
+    """Call `move(target)`. Retry for up to `RETRY_SECONDS` while another program may be holding one of the files."""
+    deadline = monotonic() + RETRY_SECONDS
+    pause = _MIN_RETRY_PAUSE_SECONDS
+
     while True:
         try:
             move(target)
         except OSError as error:
-            if error.winerror not in (_ACCESS_DENIED, _SHARING_VIOLATION) or monotonic() >= end:
+            may_be_in_use = error.winerror in (_ERROR_ACCESS_DENIED, _ERROR_SHARING_VIOLATION)
+            if not may_be_in_use or monotonic() >= deadline:
                 raise
             time.sleep(pause)
-            pause = min(2 * pause, 0.1)
+            pause = min(2 * pause, _MAX_RETRY_PAUSE_SECONDS)
         else:
             return
 
 
 def rename(source: Path, target: Path) -> None:
-    _retried(source.replace, target)
+    _move_with_retries(source.replace, target)
 
 
 def rename_new(source: Path, target: Path) -> bool:
-    _retried(source.rename, target)
+    """Rename, or raise `FileExistsError`, as `Path.rename` does on Windows. That is always supported."""
+    _move_with_retries(source.rename, target)
     return True
 
 
 def unlink(path: Path, directory: int | None) -> None:
-    """Rename first: a plain deletion refuses a mapped file, and may leave the name of an open one taken."""
-    path = _entry(path, directory)
+    """Free a file's name now, and its space when the file is no longer open or mapped."""
+    path = _resolve_entry(path, directory)
     if path.is_dir() and not is_link(path):
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), os.fspath(path))
-    deleted = path.with_name(f"{os.urandom(8).hex()}.deleted")
-    rename_new(path, deleted)
-    _delete(deleted)
+
+    # Rename first: a plain deletion refuses a mapped file, and may leave the name of an open one taken.
+    deleted_path = path.with_name(f"{os.urandom(8).hex()}.deleted")
+    rename_new(path, deleted_path)
+    _delete(deleted_path)
 
 
 def _delete(path: Path) -> None:
-    with contextlib.suppress(OSError):  # its deletion is already pending
+    """Delete a link now, or a file as soon as its last handle is closed."""
+    with contextlib.suppress(OSError):  # The file's deletion may be pending already.
         if is_link(path):
             path.unlink()
             return
-        path.chmod(0o666)  # a file with the read-only attribute cannot be deleted
-        _close(_opened(path, _DELETE, flags=_DELETE_ON_CLOSE))
+        path.chmod(0o666)  # A file with the read-only attribute cannot be deleted.
+        _close_handle(_open_handle(path, _DELETE, flags=_FILE_FLAG_DELETE_ON_CLOSE))
 
 
 def known_path(fd: int) -> str:
+    """Return the current path of an open file, without the prefix for long paths, or "" if it is unknown."""
     try:
         return _path_of(fd).removeprefix("\\\\?\\")
     except OSError:
@@ -319,20 +444,26 @@ def known_path(fd: int) -> str:
 
 
 def used_bytes(path: Path) -> int:
-    handle, found = _opened(path, 0, flags=_BACKUP_SEMANTICS), ctypes.create_string_buffer(24)
+    info = ctypes.create_string_buffer(_STANDARD_INFO_LAYOUT.size)
+    handle = _open_handle(path, access=0, flags=_FILE_FLAG_BACKUP_SEMANTICS)
     try:
-        if not _information(handle, _STANDARD_INFO, found, len(found)):
-            raise _error(path)
+        if not _get_file_information(handle, _STANDARD_INFO, info, len(info)):
+            raise _last_error(path)
     finally:
-        _close(handle)
-    return int.from_bytes(found.raw[:8], "little")  # AllocationSize
+        _close_handle(handle)
+
+    (allocation_size,) = _STANDARD_INFO_LAYOUT.unpack(info.raw)
+    return int(allocation_size)
 
 
 def space(path: Path) -> tuple[int, int]:
-    available, total = c_uint64(), c_uint64()
-    if not _space(os.fspath(path.parent if path.is_file() else path), available, total, None):
-        raise _error(path)
-    return available.value, total.value
+    """Return the bytes that are available to this user on a file system, and its size."""
+    directory = path.parent if path.is_file() else path
+    available_bytes = c_uint64()
+    total_bytes = c_uint64()
+    if not _get_disk_free_space(os.fspath(directory), available_bytes, total_bytes, None):
+        raise _last_error(path)
+    return available_bytes.value, total_bytes.value
 
 
 # Permissions
@@ -347,27 +478,39 @@ def user_name() -> str:
 
 
 def may_access(path: Path, mode: int) -> bool:
-    access = (_READ if mode & os.R_OK else 0) | (_WRITE if mode & os.W_OK else 0)
-    try:  # `os.access` ignores access control lists
-        _close(_opened(path, access, flags=_BACKUP_SEMANTICS))
+    """Test this user's permissions by opening the file, because `os.access` ignores access control lists."""
+    access = 0
+    if mode & os.R_OK:
+        access |= _GENERIC_READ
+    if mode & os.W_OK:
+        access |= _GENERIC_WRITE
+
+    try:
+        _close_handle(_open_handle(path, access, flags=_FILE_FLAG_BACKUP_SEMANTICS))
     except OSError as error:
-        return error.winerror == _SHARING_VIOLATION
+        # A sharing violation means only that another program has the file open.
+        return error.winerror == _ERROR_SHARING_VIOLATION
     return True
 
 
 def is_read_only_mount(path: Path) -> bool:
     try:
-        _close(_opened(path, _WRITE, flags=_BACKUP_SEMANTICS))
+        _close_handle(_open_handle(path, _GENERIC_WRITE, flags=_FILE_FLAG_BACKUP_SEMANTICS))
     except OSError as error:
-        return error.winerror == _WRITE_PROTECT
+        return error.winerror == _ERROR_WRITE_PROTECT
     return False
 
 
 def how_to_grant(needs: Sequence[RequiredPermission]) -> str:
+    """Return a sentence with the commands that give this user these permissions."""
     commands = []
     for path, mode, _ in needs:
-        rights = ("(OI)(CI)" if path.is_dir() else "") + ("M" if mode & os.W_OK else "RX")
-        commands.append(f'icacls "{path}" /grant "{user_name()}:{rights}"')
+        # For icacls, (OI)(CI) passes the rights on to a directory's contents. M is "modify", RX "read and execute".
+        inheritance = "(OI)(CI)" if path.is_dir() else ""
+        rights = "M" if mode & os.W_OK else "RX"
+        commands.append(f'icacls "{path}" /grant "{user_name()}:{inheritance}{rights}"')
+
+        # On Windows, `os.access` tests only the read-only attribute.
         if path.is_file() and mode & os.W_OK and not os.access(path, os.W_OK):
             commands.append(f'attrib -R "{path}"')
     return f"As an administrator, run `{' & '.join(commands)}`"
@@ -385,33 +528,48 @@ def grant_all(_path: Path, _access: FileAccess) -> None:
 
 
 def lock_call(fd: int, byte: int, *, exclusive: bool = True, count: int = 1) -> Callable[[], object]:
-    flags = _FAIL_IMMEDIATELY | (_EXCLUSIVE if exclusive else 0)
-    lock = functools.partial(_lock, _handle(fd), flags, 0, count, 0, _At(position=byte))
+    """Return a function that locks `count` bytes without waiting, or raises `OSError`."""
+    flags = _LOCKFILE_FAIL_IMMEDIATELY
+    if exclusive:
+        flags |= _LOCKFILE_EXCLUSIVE_LOCK
+    # The zeros are a reserved argument, and the upper 32 bits of the count.
+    lock = functools.partial(_lock_file, _handle_of(fd), flags, 0, count, 0, _Overlapped(position=byte))
 
     def take() -> None:
         if not lock():
-            raise _error()  # Python reports ERROR_LOCK_VIOLATION as EACCES
+            raise _last_error()  # Python reports ERROR_LOCK_VIOLATION as EACCES.
 
     return take
 
 
 def unlock_call(fd: int, byte: int, *, count: int = 1) -> Callable[[], object]:
-    return functools.partial(_unlock, _handle(fd), 0, count, 0, _At(position=byte))
+    """Return a function that releases a lock. A `partial` runs no Python code, so Ctrl-C cannot interrupt it."""
+    return functools.partial(_unlock_file, _handle_of(fd), 0, count, 0, _Overlapped(position=byte))
 
 
 def is_locked(fd: int, byte: int, *, also_shared: bool = False) -> bool:
-    """Windows has no query, so this takes the lock for a moment.
+    """Return whether another open file holds a lock exclusively, or with `also_shared` in any way.
 
-    A shared lock covers two bytes here. An unlock matches the exact range, so it cannot release a lock that another
-    thread has taken on this handle meanwhile.
+    Windows has no query, so this takes a conflicting lock for a moment.
     """
-    flags, length = (_FAIL_IMMEDIATELY | _EXCLUSIVE, 1) if also_shared else (_FAIL_IMMEDIATELY, 2)
-    handle, at, is_taken = _handle(fd), _At(position=byte), True
+    if also_shared:
+        flags = _LOCKFILE_FAIL_IMMEDIATELY | _LOCKFILE_EXCLUSIVE_LOCK
+        length = 1
+    else:
+        # This shared lock covers two bytes. An unlock matches the exact range, so the one below cannot release a lock
+        # that another thread has taken on this handle meanwhile.
+        flags = _LOCKFILE_FAIL_IMMEDIATELY
+        length = 2
+    handle = _handle_of(fd)
+    start = _Overlapped(position=byte)
+
+    # Assume success, so that the lock is released if Ctrl-C arrives before the call's result is assigned.
+    is_taken = True
     try:
-        is_taken = _lock(handle, flags, 0, length, 0, at)
+        is_taken = _lock_file(handle, flags, 0, length, 0, start)
     finally:
         if is_taken:
-            _unlock(handle, 0, length, 0, at)
+            _unlock_file(handle, 0, length, 0, start)
     return not is_taken
 
 
@@ -419,23 +577,27 @@ def is_locked(fd: int, byte: int, *, also_shared: bool = False) -> bool:
 
 
 def listen(directory: int, name: str, _access: FileAccess) -> "socket.socket":
+    """Return a socket for wake-ups, and write its port to a new file, where `notify` finds it."""
     import socket  # noqa: PLC0415  (needed only for waiting and waking)
 
     with contextlib.ExitStack() as on_error:
         receiver = on_error.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
         receiver.bind(("127.0.0.1", 0))
         receiver.setblocking(False)
+
         with open(open_file(Path(name), os.O_RDWR | os.O_CREAT | os.O_EXCL, 0, directory), "wb") as file:
-            file.write(receiver.getsockname()[1].to_bytes(2))
+            _, port = receiver.getsockname()
+            file.write(port.to_bytes(_PORT_BYTES))
         on_error.pop_all()
     return receiver
 
 
 def notify(directory: int, name: str, message: bytes) -> None:
-    import socket  # noqa: PLC0415  (as above)
+    """Send a message to the socket whose port `listen` has written to this file."""
+    import socket  # noqa: PLC0415  (needed only for waiting and waking)
 
     with open(open_file(Path(name), os.O_RDONLY, 0, directory), "rb") as file:
-        port = int.from_bytes(file.read(2))
+        port = int.from_bytes(file.read(_PORT_BYTES))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         sender.setblocking(False)
         sender.sendto(message, ("127.0.0.1", port))
@@ -449,7 +611,10 @@ def at_fork(**_: Callable[[], object]) -> None:
 
 
 def open_file_limit() -> int:
-    """`select` takes 512 sockets. Files do not count, so this includes a server's allowance for them."""
+    """Return a limit that keeps a server within the 512 sockets that `select` accepts.
+
+    Files do not count toward those, so the limit includes the share that a server sets aside for files.
+    """
     return 960
 
 
@@ -460,11 +625,14 @@ def raise_open_file_limit() -> None:
 def is_running(pid: int) -> bool:
     handle = _open_process(_SYNCHRONIZE, False, pid)
     if not handle:
-        return ctypes.get_last_error() == _ACCESS_DENIED
+        # Access can be denied only to a process that exists.
+        return ctypes.get_last_error() == _ERROR_ACCESS_DENIED
+
     try:
-        return bool(_wait(handle, 0))
+        # A wait with a timeout of 0 returns 0 (WAIT_OBJECT_0) only if the process has exited.
+        return bool(_wait_for_object(handle, 0))
     finally:
-        _close(handle)
+        _close_handle(handle)
 
 
 def how_to_resume(_pid: int) -> str:
@@ -491,24 +659,28 @@ def pid_namespace() -> int:
 
 
 def boot_id() -> bytes:
-    """Return the time of the boot, without the changes that setting the clock has made to it."""
-    found = ctypes.create_string_buffer(48)
-    if ctypes.WinDLL("ntdll").NtQuerySystemInformation(_SYSTEM_TIME_OF_DAY, found, len(found), None):
+    """Return 16 bytes with the time of the boot, unaffected by setting the clock, or zeros if it is unknown."""
+    info = ctypes.create_string_buffer(_TIME_OF_DAY_LAYOUT.size)
+    status = ctypes.WinDLL("ntdll").NtQuerySystemInformation(_SYSTEM_TIME_OF_DAY, info, len(info), None)
+    if status != 0:
         return bytes(16)
-    boot, bias = struct.unpack("q24xq8x", found.raw)
-    return struct.pack("q8x", boot - bias)
+    boot_time, boot_time_bias = _TIME_OF_DAY_LAYOUT.unpack(info.raw)
+    return struct.pack("q8x", boot_time - boot_time_bias)
 
 
 def mount_number(fd: int) -> int:
     """Return a digest of the volume's device name, whose number increases when a drive is connected again."""
     try:
-        return zlib.crc32(_path_of(fd, _VOLUME_NAME_NT).split("\\")[2].encode())
+        # The path has the form \Device\HarddiskVolume3\directory\file.
+        device_name = _path_of(fd, _VOLUME_NAME_NT).split("\\")[2]
+        return zlib.crc32(device_name.encode())
     except (OSError, IndexError):
         return 0
 
 
 def file_system_type(path: Path) -> str:
-    return "smbfs" if _drive_type(path.anchor) == _DRIVE_REMOTE else ""
+    """Return "smbfs" for any network drive, and otherwise "", which means unknown."""
+    return "smbfs" if _get_drive_type(path.anchor) == _DRIVE_REMOTE else ""
 
 
 def address_space_limit() -> int:
