@@ -8,8 +8,8 @@ task. Delivery callbacks run in their producer's own thread, so that a slow one 
 callers may start two threads; the second runs nothing until the first has exited. Under gevent the thread is a
 `greenlets.GreenletWorker`.
 
-The process in which uWSGI loads the application runs no task. It forks at any time, and without Python's hooks, so a
-child would wait forever for the GIL if another thread had it then.
+The *loader*, the process in which uWSGI loads the application, postpones its tasks. It forks at any time, and without
+Python's hooks, so a child would wait forever for the GIL if another thread had it then.
 """
 
 import contextlib
@@ -26,6 +26,7 @@ from kafkalite.system import clock, disk, greenlets
 
 IDLE_SECONDS: Final = 5.0
 HANDOVER_SECONDS: Final = 0.001
+"""How often a greenlet checks whether the previous thread has exited."""
 MAX_WAIT_SECONDS: Final = 3600.0
 """Longer delays are split into several waits, because the system rejects very long timeouts."""
 
@@ -37,10 +38,12 @@ _Task = tuple[float, int, Callable[[], object]]
 def hidden_interrupt(error: Exception) -> BaseException | None:
     """Return the Ctrl-C that caused `error`, if any.
 
-    If it arrives as a wait of `threading` ends, for example in `Thread.start`, the wait fails to release its lock.
+    If Ctrl-C arrives as a wait of `threading` ends, for example in `Thread.start`, the wait fails to release its lock.
+    The `RuntimeError` of that failure then replaces the `KeyboardInterrupt`.
     """
-    is_hidden = "release unlocked lock" in str(error) and isinstance(error.__context__, KeyboardInterrupt)
-    return error.__context__ if is_hidden else None
+    if "release unlocked lock" in str(error) and isinstance(error.__context__, KeyboardInterrupt):
+        return error.__context__
+    return None
 
 
 def _interruptible(wait: Callable[[], T]) -> T:
@@ -65,20 +68,32 @@ def get_within(queue: "SimpleQueue[T]", seconds: float | None) -> T:
 
 
 class BackgroundThread:
-    """Runs tasks in the order in which they are due."""
+    """Runs tasks in the order in which they are due.
+
+    If it `lingers`, the thread waits `IDLE_SECONDS` for another task before it exits. Otherwise it exits at once.
+    """
 
     def __init__(self, name: str = "kafkalite-background", *, lingers: bool = True) -> None:
-        self._name, self._lingers = name, lingers
+        self._name = name
+        self._lingers = lingers
         self._submitted: SimpleQueue[_Task] = SimpleQueue()
-        self._numbers = itertools.count()
+        self._sequence_numbers = itertools.count()
+        """They keep tasks with the same due time in the order of their submission."""
+
         self._thread: threading.Thread | greenlets.GreenletWorker | greenlets.NativeThread | None = None
-        self._starting: threading.Thread | None = None
-        self._running = threading.Lock()
-        self._running_ident = 0
+        self._starting_thread: threading.Thread | None = None
+        """The thread whose `start` has not returned yet."""
+        self._runner_lock = threading.Lock()
+        """Held by the thread that runs tasks, until it exits."""
+        self._runner_ident = 0
 
     def after(self, seconds: float, task: Callable[[], object]) -> None:
         """Run `task` once, `seconds` from now."""
-        self._submitted.put((clock.monotonic() + seconds, next(self._numbers), task))
+        # Queue the task before checking the thread. An exiting thread clears `_thread` before its last check of the
+        # queue, so either it finds this task, or this call starts a new thread.
+        due_time = clock.monotonic() + seconds
+        self._submitted.put((due_time, next(self._sequence_numbers), task))
+
         thread = self._thread
         if thread is not None and thread.is_alive():
             if isinstance(thread, greenlets.GreenletWorker):
@@ -95,86 +110,116 @@ class BackgroundThread:
         """Whether a thread of the operating system runs the tasks at present."""
         return self._thread is not None and not isinstance(self._thread, greenlets.GreenletWorker)
 
-    def _start(self, thread: object) -> None:
-        if thread is self._starting and thread in threading.enumerate():  # launched, and `start` waits for it
+    def _start(self, previous_thread: object) -> None:
+        """Start a thread in place of one that is missing or not alive, unless that one is still starting."""
+        if previous_thread is self._starting_thread and previous_thread in threading.enumerate():
+            # The thread has been launched, and another call is waiting in `Thread.start` for it to become alive.
             return
+
         try:
-            self._thread = self._starting = thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+            thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+            self._thread = self._starting_thread = thread
             _interruptible(thread.start)
         finally:
-            self._starting = None
+            self._starting_thread = None
 
     def finish(self, timeout: float | None) -> bool:
         """Wait until the tasks that are due by now have run; return False after `timeout` seconds.
 
         A task that calls this does not wait for itself.
         """
-        if self._thread is None or self._running_ident == threading.get_ident():
+        if self._thread is None or self._runner_ident == threading.get_ident():
             return True
-        done = threading.Event()
-        self.after(0, done.set)
-        return _interruptible(lambda: done.wait(timeout))
+
+        completion = threading.Event()
+        self.after(0, completion.set)
+        return _interruptible(lambda: completion.wait(timeout))
 
     def _run(self, worker: greenlets.GreenletWorker | None = None) -> None:
-        tasks: list[_Task] = []
-        while worker is not None and self._running.locked():
+        """Run tasks until the thread is idle. Under gevent, `worker` is the greenlet that makes this call."""
+        heap: list[_Task] = []
+
+        # A greenlet polls the lock. If that is older than gevent's patching, waiting for it would block all greenlets.
+        while worker is not None and self._runner_lock.locked():
             worker.wait(HANDOVER_SECONDS)
-        with self._running:  # a second thread waits here until the first one ends, which keeps the order
-            self._running_ident = threading.get_ident()
-            while self._wait_for_task(tasks, worker):
-                task = heapq.heappop(tasks)[2]
+
+        # A second thread waits here until the first one ends, which keeps the tasks in order.
+        with self._runner_lock:
+            self._runner_ident = threading.get_ident()
+            while self._wait_for_task(heap, worker):
+                _, _, task = heapq.heappop(heap)
                 try:
                     task()
                 except BaseException:  # noqa: BLE001  (the thread outlives whatever its tasks raise)
-                    with contextlib.suppress(Exception):  # without a free descriptor `logging` cannot be imported
+                    # Logging can fail too: without a free descriptor, `logging` cannot be imported.
+                    with contextlib.suppress(Exception):
                         rarely.exception("a background task failed")
-                del task  # it may be the last reference to a producer
-            self._running_ident = 0
+                # The task may hold the last reference to a producer, which must not stay alive during the next wait.
+                del task
+            self._runner_ident = 0
 
-    def _wait_for_task(self, tasks: list[_Task], worker: greenlets.GreenletWorker | None) -> bool:
-        """Return True when the first task is due, False after `IDLE_SECONDS` without a task."""
+    def _wait_for_task(self, heap: list[_Task], worker: greenlets.GreenletWorker | None) -> bool:
+        """Move submitted tasks to the heap. Return True when its first task is due, or False if the thread is idle."""
         while True:
-            remaining = max(0.0, tasks[0][0] - clock.monotonic()) if tasks else IDLE_SECONDS * self._lingers
+            if heap:
+                first_due_time = heap[0][0]
+                wait_seconds = max(0.0, first_due_time - clock.monotonic())
+            else:
+                wait_seconds = IDLE_SECONDS if self._lingers else 0.0
+
             try:
-                heapq.heappush(tasks, self._next(min(remaining, MAX_WAIT_SECONDS), worker))
+                heapq.heappush(heap, self._next_submitted(min(wait_seconds, MAX_WAIT_SECONDS), worker))
             except Empty:
-                if remaining > MAX_WAIT_SECONDS:
+                if wait_seconds > MAX_WAIT_SECONDS:
                     continue
-                if tasks:
+                if heap:
                     return True
-                self._thread = None  # set this first: later calls of `after` then start another thread
+
+                # Clear `_thread` before the last check of the queue: a later call of `after` starts another thread.
+                self._thread = None
                 if self._submitted.empty():
                     return False
 
-    def _next(self, seconds: float, worker: greenlets.GreenletWorker | None) -> _Task:
+    def _next_submitted(self, seconds: float, worker: greenlets.GreenletWorker | None) -> _Task:
         """Return the next submitted task; raises `Empty` after `seconds`."""
         if worker is None:
             return get_within(self._submitted, seconds)
+
+        # A wait inside the queue would block all greenlets.
         deadline = clock.Deadline(seconds)
-        while self._submitted.empty() and worker.wait(deadline.left()) and not deadline.passed():
-            pass
+        while self._submitted.empty():
+            is_woken = worker.wait(deadline.left())
+            if not is_woken or deadline.passed():
+                break
         return self._submitted.get_nowait()
 
 
 _background = BackgroundThread()
 _postponed: Final[list[tuple[float, Callable[[], object]]]] = []
+"""The tasks that were submitted in uWSGI's loader, each after its due time."""
 
 
 def _is_uwsgi_loader() -> bool:
+    """Return whether this is the process in which uWSGI loads the application, and from which it forks its workers."""
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "masterpid"):
         return False
+    # Workers are numbered from 1. The master's pid is 0 if uWSGI runs without a master.
     return not uwsgi.worker_id() and uwsgi.masterpid() in (0, disk.process_id())
 
 
 def resume() -> bool:
-    """Submit the postponed tasks, or return False if it is too early. Without a master, the loader becomes a worker."""
+    """Submit the postponed tasks, or return False if this process is still uWSGI's loader.
+
+    If uWSGI runs without a master, the loader itself becomes a worker after it has forked the others.
+    """
     if _is_uwsgi_loader():
         return False
+
     while _postponed:
-        with contextlib.suppress(IndexError):  # another thread took the last one
-            due, task = _postponed.pop(0)
-            after(due - clock.monotonic(), task)
+        with contextlib.suppress(IndexError):  # Another thread may have taken the last task.
+            due_time, task = _postponed.pop(0)
+            after(due_time - clock.monotonic(), task)
     return True
 
 
@@ -183,8 +228,11 @@ def after(seconds: float, task: Callable[[], object]) -> None:
     if _is_uwsgi_loader():
         _postponed.append((clock.monotonic() + seconds, task))
         return
-    if _background.is_native and greenlets.is_active():  # it finishes its tasks, which are older than gevent's locks
-        _replace()
+
+    if _background.is_native and greenlets.is_active():
+        # gevent has patched the process, so new tasks run in a greenlet. The native thread finishes its own tasks,
+        # which are older than gevent's locks.
+        _replace_thread()
     _background.after(seconds, task)
 
 
@@ -197,9 +245,9 @@ def forget() -> None:
     """Start without a thread and tasks in a forked child, which does not run the parent's."""
     greenlets.forget()
     _postponed.clear()
-    _replace()
+    _replace_thread()
 
 
-def _replace() -> None:
-    global _background  # noqa: PLW0603  (one for a process)
+def _replace_thread() -> None:
+    global _background  # noqa: PLW0603  (a process has one background thread)
     _background = BackgroundThread()

@@ -28,7 +28,7 @@ boot_ns: Callable[[], int] = native.boot_ns
 awake_ns: Callable[[], int] = native.awake_ns
 """The nanoseconds since boot, without suspended time."""
 holds_native_lock: Callable[[], bool] = never
-"""Set by `lifecycle`, which knows the locks."""
+"""Returns whether the caller holds a lock that gevent has not patched. `lifecycle`, which knows the locks, sets it."""
 
 
 def sleep(seconds: float) -> None:
@@ -67,19 +67,27 @@ def elapsed() -> float:
 def advance(seconds: float) -> Callable[[], None]:
     """Move this process's wall, boot and awake clocks ahead, for a test. Return a function that undoes it."""
     global wall_ns, boot_ns, awake_ns
-    before, shift_ns = (wall_ns, boot_ns, awake_ns), round(seconds * 1e9)
-    wall_ns, boot_ns, awake_ns = (partial(lambda read: read() + shift_ns, one) for one in before)
+    original_clocks = (wall_ns, boot_ns, awake_ns)
+    shift_ns = round(seconds * 1e9)
+
+    def read_shifted(read_ns: Callable[[], int]) -> int:
+        return read_ns() + shift_ns
 
     def undo() -> None:
         global wall_ns, boot_ns, awake_ns
-        wall_ns, boot_ns, awake_ns = before
+        wall_ns, boot_ns, awake_ns = original_clocks
 
+    # One assignment moves all three clocks, so that no other thread runs while only some of them have moved.
+    wall_ns, boot_ns, awake_ns = (partial(read_shifted, read_ns) for read_ns in original_clocks)
     return undo
 
 
 def check_timeout(timeout: object) -> None:
     """Raise `ConfigError` unless a timeout is None or a number of seconds that is not negative."""
-    if timeout is not None and (isinstance(timeout, bool) or not isinstance(timeout, int | float) or not timeout >= 0):
+    if timeout is None:
+        return
+    # Unlike `timeout < 0`, the last test also rejects NaN.
+    if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not timeout >= 0:
         raise ConfigError(f"timeout={timeout!r} is not valid: pass seconds, 0 or more, or None for no limit")
 
 
@@ -92,8 +100,10 @@ class Deadline:
         self._end = None if seconds is None else monotonic() + seconds
 
     def left(self) -> float:
-        """Return the seconds until the deadline, or 0 if it has passed."""
-        return float("inf") if self._end is None else max(0.0, self._end - monotonic())
+        """Return the seconds until the deadline: 0 if it has passed, and infinity if there is none."""
+        if self._end is None:
+            return float("inf")
+        return max(0.0, self._end - monotonic())
 
     def timeout(self) -> float | None:
         """Return the remaining seconds, or None if there is no deadline."""

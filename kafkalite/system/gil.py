@@ -20,30 +20,41 @@ SHORT_SECONDS: Final = 0.0004
 
 
 class _Sharing:
+    """Counts the working threads, and keeps the switch interval short while there are any."""
+
     def __init__(self) -> None:
-        self._lock, self._count, self._is_changed = threading.Lock(), 0, False
+        self._lock = threading.Lock()
+        self._thread_count = 0
+        self._is_shortened = False
         lifecycle.reset_in_child(self._reset)
 
     def run(self, work: Callable[[], T]) -> T:
         """Call a function with the short switch interval."""
-        self._add(1)
+        self._change_thread_count(1)
         try:
             return work()
         finally:
-            self._add(-1)
+            self._change_thread_count(-1)
 
-    def _add(self, threads: int) -> None:
+    def _change_thread_count(self, difference: int) -> None:
+        """Shorten the interval when the first thread starts its work, and restore it when the last one finishes."""
         with self._lock:
-            self._count += threads
-            if (self._count > 0) != self._is_changed:
-                old, new = (SHORT_SECONDS, DEFAULT_SECONDS) if self._is_changed else (DEFAULT_SECONDS, SHORT_SECONDS)
-                if is_ours := math.isclose(sys.getswitchinterval(), old):
-                    sys.setswitchinterval(new)
-                self._is_changed = is_ours and self._count > 0
+            self._thread_count += difference
+
+            # An interval other than the expected one is the application's choice, and is left alone.
+            if self._thread_count > 0:
+                if not self._is_shortened and math.isclose(sys.getswitchinterval(), DEFAULT_SECONDS):
+                    sys.setswitchinterval(SHORT_SECONDS)
+                    self._is_shortened = True
+            elif self._is_shortened:
+                if math.isclose(sys.getswitchinterval(), SHORT_SECONDS):
+                    sys.setswitchinterval(DEFAULT_SECONDS)
+                self._is_shortened = False
 
     def _reset(self) -> None:
+        """Restore the interval in a forked child. It lacks the working threads, one of which may have held the lock."""
         self._lock = threading.Lock()
-        self._add(-self._count)
+        self._change_thread_count(-self._thread_count)
 
 
 sharing: Final = _Sharing().run

@@ -17,7 +17,9 @@ from typing import Any, Final
 def is_patched(module: str = "threading") -> bool:
     """Return whether gevent has patched a module of the standard library."""
     monkey = sys.modules.get("gevent.monkey")
-    return hasattr(monkey, "is_module_patched") and bool(monkey and monkey.is_module_patched(module))
+    if monkey is None or not hasattr(monkey, "is_module_patched"):
+        return False
+    return bool(monkey.is_module_patched(module))
 
 
 def is_active() -> bool:
@@ -33,14 +35,14 @@ def original(module: str, name: str) -> Any:
 def late_lock() -> Callable[[], threading.RLock]:
     """Return a function that returns one lock before patching, and another after it.
 
-    It is for a lock whose holder may wait, and that outlives the opening of a store.
+    Use it for a lock whose holder may wait, and that outlives the opening of a store.
     """
     locks: dict[bool, threading.RLock] = {}
     return lambda: locks.setdefault(is_patched(), threading.RLock())
 
 
 _running: Final[set["GreenletWorker"]] = set()
-"""Also keeps a parent's workers alive in a child: collecting a greenlet would run its `finally` blocks."""
+"""The unfinished workers. A child keeps its parent's here: collecting a greenlet would run its `finally` blocks."""
 
 
 class GreenletWorker:
@@ -56,17 +58,32 @@ class GreenletWorker:
         hub = gevent.get_hub()
         self._run = run
         self._is_inherited = False
+
+        # An async watcher may be triggered from any thread. It then sets the event from within the event loop.
         self._woken = gevent.event.Event()
         self._watcher = hub.loop.async_()
         self._watcher.start(self._woken.set)
-        # gevent resumes a greenlet only through these two methods.
-        methods = {name: self._unless_inherited(getattr(greenlet.greenlet, name)) for name in ("switch", "throw")}
-        self._greenlet = type("Greenlet", (greenlet.greenlet,), methods)(self._main, hub)
+
+        # gevent resumes a greenlet only through these two methods, so overriding them stops it in a forked child.
+        overrides = {
+            "switch": self._unless_inherited(greenlet.greenlet.switch),
+            "throw": self._unless_inherited(greenlet.greenlet.throw),
+        }
+        greenlet_class = type("Greenlet", (greenlet.greenlet,), overrides)
+        self._greenlet = greenlet_class(self._main, hub)
+
         _running.add(self)
         hub.loop.run_callback(self._greenlet.switch)
 
     def _unless_inherited(self, resume: Callable[..., object]) -> Callable[..., object]:
-        return lambda *arguments: None if self._is_inherited else resume(*arguments)
+        """Wrap a method that resumes the greenlet, so that it does nothing after `abandon`."""
+
+        def resume_unless_inherited(*arguments: object) -> object:
+            if self._is_inherited:
+                return None
+            return resume(*arguments)
+
+        return resume_unless_inherited
 
     def _main(self) -> None:
         try:
@@ -84,7 +101,7 @@ class GreenletWorker:
 
     def wake(self) -> None:
         """End the current or the next `wait`. Safe in any thread, and in a signal handler."""
-        with contextlib.suppress(ValueError):  # the watcher is closed
+        with contextlib.suppress(ValueError):  # The watcher is closed if the worker has finished.
             self._watcher.send()
 
     def wait(self, seconds: float) -> bool:
@@ -95,7 +112,7 @@ class GreenletWorker:
 
 
 class NativeThread:
-    """Runs a function in a thread of the operating system, for a caller that is not `is_active`."""
+    """Runs a function in a thread of the operating system, for a caller outside the patched main thread."""
 
     def __init__(self, run: Callable[[], None]) -> None:
         original("_thread", "start_new_thread")(run, ())

@@ -13,34 +13,42 @@ from typing import Final
 from kafkalite.log import log
 
 PREFIX: Final = "kafkalite-"
-_dead: set[str] = set()
+_dead_services: set[str] = set()
 
 
-class _Handler(logging.Handler):
+class _DeathRecorder(logging.Handler):
+    """Records a service as dead when its thread logs a message. `watching` installs it for the level CRITICAL."""
+
     def emit(self, record: logging.LogRecord) -> None:
-        if (name := record.threadName or "").startswith(PREFIX):
-            _dead.add(name.split("-")[1])  # the rest may name a host or a query
+        thread_name = record.threadName or ""
+        if thread_name.startswith(PREFIX):
+            # The first word after the prefix is the service. The rest may name a host or a query.
+            service, _, _ = thread_name.removeprefix(PREFIX).partition("-")
+            _dead_services.add(service)
 
 
 def failure() -> str:
-    """Return which services have died while `watching`; empty if none has."""
-    dead = ", ".join(sorted(_dead.copy()))
-    return dead and f"a background service has died ({dead}): see the log, and restart the process"
+    """Return a message that names the services that have died while `watching`, or "" if none has."""
+    names = ", ".join(sorted(_dead_services.copy()))
+    if not names:
+        return ""
+    return f"a background service has died ({names}): see the log, and restart the process"
 
 
 @contextlib.contextmanager
 def watching() -> Iterator[None]:
     """Watch the threads of this process during the block."""
-    handler, before = _Handler(logging.CRITICAL), threading.excepthook
+    handler = _DeathRecorder(logging.CRITICAL)
+    previous_hook = threading.excepthook
 
-    def on_exception(failed: threading.ExceptHookArgs) -> None:
-        log().critical("the thread %s has died", threading.current_thread().name, exc_info=failed.exc_value)
+    def on_exception(details: threading.ExceptHookArgs) -> None:
+        log().critical("the thread %s has died", threading.current_thread().name, exc_info=details.exc_value)
 
     log().addHandler(handler)
     threading.excepthook = on_exception
     try:
         yield
     finally:
-        threading.excepthook = before
+        threading.excepthook = previous_hook
         log().removeHandler(handler)
-        _dead.clear()
+        _dead_services.clear()

@@ -48,14 +48,17 @@ Action = Callable[[], object]
 EXIT_TIMEOUT_SECONDS: Final = 10.0
 _LIBRARIES: Final = sys.stdlib_module_names | {"kafkalite", "confluent_kafka", "msgpack", "msgspec", "zstandard"}
 """Packages whose frames are not user code."""
-_keys: Final = itertools.count()
+_CO_VARARGS: Final = 0x04
+"""`inspect.CO_VARARGS`, the flag of a function that has `*args`. That module is slow to import."""
+_registry_keys: Final = itertools.count()
+"""Provides unique keys for `_registered_locks` and `_child_resets`."""
 
 
 class Closable(Protocol):
     """An object that is closed with its store, or at exit."""
 
     def close(self) -> None:
-        """Close it, unless it is closed already."""
+        """Close the object, unless it is closed already."""
 
 
 # Signal handlers
@@ -71,7 +74,7 @@ class MainThread:
         self.call: tuple[list[Action], bool] | None = None
         """The call in progress: the closes that are deferred until it ends, and whether it is resumable."""
         self.wake: Action | None = None
-        """Interrupts that call's sleep."""
+        """A function that interrupts the sleep of the call in progress."""
 
 
 class _Woken(BaseException):
@@ -79,13 +82,13 @@ class _Woken(BaseException):
 
 
 main: Final = MainThread()
-_locks: Final[dict[int, "weakref.ref[threading.RLock]"]] = {}
+_registered_locks: Final[dict[int, "weakref.ref[threading.RLock]"]] = {}
 _is_owned: Final = operator.methodcaller("_is_owned")
 """`RLock` has no public way to ask for its owner. `threading.Condition` relies on this method too."""
 
 
 def guarded(*, exempt: tuple[str, ...] = ()) -> Callable[[C], C]:
-    """Register a class: its public methods and properties become a `call`, and its `close` becomes `closing`.
+    """Decorate a class: wrap its public methods and properties with `call`, and its `close` with `closing`.
 
     Args:
         exempt: Names to leave unchanged, in addition to `stop`. They must hold no lock outside a `call`.
@@ -93,19 +96,26 @@ def guarded(*, exempt: tuple[str, ...] = ()) -> Callable[[C], C]:
 
     def register(cls: C) -> C:
         for name, member in list(vars(cls).items()):
-            if name in ("stop", *exempt) or (name.startswith("_") and name not in ("__enter__", "__exit__")):
+            is_private = name.startswith("_") and name not in ("__enter__", "__exit__")
+            if is_private or name == "stop" or name in exempt:
                 continue
+
             if isinstance(member, property) and member.fget is not None:
                 setattr(cls, name, member.getter(call(member.fget)))
             elif isinstance(member, FunctionType) and member.__code__ is not _GUARD_CODE:
-                setattr(cls, name, closing(member) if name == "close" else call(member))
+                wrapper = closing(member) if name == "close" else call(member)
+                setattr(cls, name, wrapper)
         return cls
 
     return register
 
 
 def call(method: F, *, is_resumable: bool = False) -> F:
-    """Make a method one call: a handler that interrupts it cannot use kafkalite, and cannot close anything under it."""
+    """Guard a method: a signal handler that interrupts it cannot use kafkalite, and cannot close anything under it.
+
+    The wrapper also notices forks, and converts NumPy scalars among the arguments. It runs for nearly every call of the
+    API, so it calls no helper function in the common case.
+    """
 
     @functools.wraps(method)
     def guard(*args: Any, **kwargs: Any) -> Any:
@@ -113,46 +123,63 @@ def call(method: F, *, is_resumable: bool = False) -> F:
             notice_fork()
         if "numpy" in sys.modules and (kwargs or len(args) > 1):
             args, kwargs = plain_arguments(method, args, kwargs)
+
+        # Signal handlers run only in the main thread.
         if threading.get_ident() != main.ident:
             return method(*args, **kwargs)
-        outer = main.call
-        if outer is not None and _refuse_handler(sys._getframe(1)) == "kafkalite":
+
+        # A call that kafkalite itself makes is part of the outer call.
+        outer_call = main.call
+        if outer_call is not None and _check_caller(sys._getframe(1)) == "kafkalite":
             return method(*args, **kwargs)
-        closes: list[Action] = []
+
+        deferred_closes: list[Action] = []
         while True:
             try:
-                main.call = closes, is_resumable
-                # After a call with `*`, Python checks for signals. Ctrl-C there would drop an iterator's next batch.
-                return method(*args, **kwargs) if kwargs else method(*args) if len(args) != 1 else method(args[0])
+                main.call = (deferred_closes, is_resumable)
+                if kwargs:
+                    return method(*args, **kwargs)
+                if len(args) != 1:
+                    return method(*args)
+                # Python checks for signals after a call with `*`, and Ctrl-C there would drop an iterator's next batch.
+                # So a method whose only argument is `self` is called without `*`.
+                return method(args[0])
             except _Woken:
+                # A `close()` was deferred during a wait. It runs below, and then the method starts again.
                 continue
             finally:
-                main.call, main.wake = outer, None
-                while closes:
-                    _close_deferred(closes.pop(0))
+                # Restore the state before calling anything, because Ctrl-C can arrive in any call.
+                main.call = outer_call
+                main.wake = None
+                while deferred_closes:
+                    _close_deferred(deferred_closes.pop(0))
 
     return cast("F", guard)
 
 
 def resumable(method: F) -> F:
-    """Make a method a `call` that waits for records. It must be safe to start it again from `before_waiting`."""
+    """Like `call`, for a method that waits for records. It must be safe to restart it if `before_waiting` raises."""
     return call(method, is_resumable=True)
 
 
 def closing(method: F) -> F:
-    """Make a method a `close()`, which is deferred if it interrupts kafkalite."""
+    """Guard a `close` method: it is deferred if it interrupts kafkalite, as a signal handler or a finalizer may."""
     close_now = call(method)
 
     @functools.wraps(method)
     def close(self: object) -> None:
         notice_fork()
-        current = main.call if threading.get_ident() == main.ident else None
-        if not _held_locks() and (current is None or _caller(sys._getframe(1)) != "handler"):
+        current_call = main.call if threading.get_ident() == main.ident else None
+        is_safe_now = not _held_locks() and (current_call is None or _identify_caller(sys._getframe(1)) != "handler")
+
+        if is_safe_now:
             close_now(self)
-        elif current is None:  # outside a call, for example during a fork
+        elif current_call is None:
+            # This thread holds a lock outside a call, for example during a fork, so no call's end can run the close.
             background.after(0, functools.partial(close_now, self))
         else:
-            current[0].append(functools.partial(close, self))
+            deferred_closes, _ = current_call
+            deferred_closes.append(functools.partial(close, self))
             if main.wake is not None:
                 main.wake()
 
@@ -160,10 +187,10 @@ def closing(method: F) -> F:
 
 
 def refuse_handler() -> None:
-    """Raise `InterruptedCallError` in a handler that interrupts a call. For methods too hot to be a `call`."""
+    """Raise `InterruptedCallError` in a handler that interrupts a call. Methods too hot for `call` use this instead."""
     notice_fork()
     if main.call is not None and threading.get_ident() == main.ident:
-        _refuse_handler(sys._getframe(1))
+        _check_caller(sys._getframe(1))
 
 
 def before_waiting(wake: Action | None = None) -> None:
@@ -172,17 +199,23 @@ def before_waiting(wake: Action | None = None) -> None:
     Args:
         wake: Ends the sleep, and takes no lock. A short sleep needs none.
     """
-    current = main.call
-    if current is not None and current[1] and threading.get_ident() == main.ident:
+    current_call = main.call
+    if current_call is None:
+        return
+
+    deferred_closes, is_resumable = current_call
+    if is_resumable and threading.get_ident() == main.ident:
+        # Set `wake` before the check: a handler that defers a close after the check then ends the sleep.
         main.wake = wake
-        if current[0]:
+        if deferred_closes:
             raise _Woken
 
 
 def register_lock(lock: threading.RLock) -> None:
     """Defer every `close()` in a thread that holds this lock. That covers finalizers, and code outside a `call`."""
-    key = next(_keys)
-    _locks[key] = weakref.ref(lock, functools.partial(_locks.pop, key))
+    key = next(_registry_keys)
+    unregister = functools.partial(_registered_locks.pop, key)
+    _registered_locks[key] = weakref.ref(lock, unregister)
 
 
 def is_own(lock: threading.RLock) -> bool:
@@ -199,70 +232,112 @@ def interrupted_call() -> InterruptedCallError:
 
 
 def _held_locks() -> list[threading.RLock]:
-    references = list(_locks.values())  # atomic; `dict.copy` is not, if the garbage collector removes an entry
-    return [lock for reference in references if (lock := reference()) is not None and is_own(lock)]
+    """Return the registered locks that the calling thread holds."""
+    # `list` makes this copy atomically. `dict.copy` does not, if the garbage collector removes an entry meanwhile.
+    references = list(_registered_locks.values())
+
+    locks = []
+    for reference in references:
+        lock = reference()
+        if lock is not None and is_own(lock):
+            locks.append(lock)
+    return locks
 
 
-clock.holds_native_lock = lambda: any(type(lock).__module__ == "_thread" for lock in _held_locks())
+def _holds_native_lock() -> bool:
+    """Return whether the calling thread holds a registered lock that is Python's own, rather than gevent's."""
+    return any(type(lock).__module__ == "_thread" for lock in _held_locks())
+
+
+clock.holds_native_lock = _holds_native_lock
 
 
 def _close_deferred(close: Action) -> None:
-    """Print a failure instead of raising it: the interrupted call may have committed, and must report that."""
+    """Run a deferred `close()`.
+
+    A failure is printed instead of raised: the interrupted call may have committed, and must report that.
+    """
     try:
         close()
-    except Exception as error:  # noqa: BLE001  (see above)
+    except Exception as error:  # noqa: BLE001  (no error may replace the interrupted call's outcome)
         sys.excepthook(type(error), error, error.__traceback__)
 
 
 _Caller = Literal["kafkalite", "user", "handler"]
 
 
-def _refuse_handler(frame: FrameType) -> _Caller:
-    caller = _caller(frame)
+def _check_caller(frame: FrameType) -> _Caller:
+    """Return who is calling from this frame, but raise `InterruptedCallError` if that is a signal handler."""
+    caller = _identify_caller(frame)
     if caller == "handler":
         raise interrupted_call()
     return caller
 
 
-def _caller(frame: FrameType | None) -> _Caller:
-    """Return who is calling, from the frames up to the enclosing call. The outermost foreign frame decides."""
+def _identify_caller(frame: FrameType | None) -> _Caller:
+    """Return who is calling, judging by the frames from this one outward to the enclosing guarded call.
+
+    The outermost frame of a handler or of user code decides. So a handler that interrupts the user's callback counts as
+    user code, and a function that a handler calls counts as that handler.
+    """
     caller: _Caller = "kafkalite"
     has_handler = False
     while frame is not None:
         if frame.f_code is _GUARD_CODE:
             return caller
+
         module = str(frame.f_globals.get("__name__"))
         if module.startswith("kafkalite."):
-            if has_handler and module.startswith("kafkalite.system."):  # it calls test hooks, but never user code
+            # `system` calls test hooks, but never user code. A handler that interrupts a hook interrupts kafkalite.
+            if has_handler and module.startswith("kafkalite.system."):
                 caller = "handler"
         elif _is_handler(frame):
-            caller, has_handler = "handler", True
-        elif module.partition(".")[0] not in _LIBRARIES:
-            caller = "user"
+            caller = "handler"
+            has_handler = True
+        else:
+            package, _, _ = module.partition(".")
+            if package not in _LIBRARIES:
+                caller = "user"
         frame = frame.f_back
+
+    # No guarded call encloses the frame, so it interrupts none.
     return "user"
 
 
 def _is_handler(frame: FrameType) -> bool:
     """Return whether a signal started this frame. Python passes a handler the frame that it interrupts."""
-    code, values = frame.f_code, frame.f_locals
-    has_varargs = bool(code.co_flags & 0x04)  # `inspect.CO_VARARGS`; that module is slow to import
-    names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount + has_varargs]
-    arguments: list[Any] = [values.get(name) for name in names]
+    code = frame.f_code
+    variables = frame.f_locals
+
+    # The names of a function's variables begin with its named parameters, followed by that of its `*args`.
+    has_varargs = bool(code.co_flags & _CO_VARARGS)
+    parameter_count = code.co_argcount + code.co_kwonlyargcount
+    if has_varargs:
+        parameter_count += 1
+    parameters = code.co_varnames[:parameter_count]
+
+    arguments: list[Any] = [variables.get(name) for name in parameters]
     if has_varargs and type(arguments[-1]) is tuple:
-        arguments += arguments.pop()
+        varargs = arguments.pop()
+        arguments += varargs
     if any(argument is frame.f_back for argument in arguments):
         return True
-    return any(name not in values for name in names) and _is_installed(code)  # after `del signum, frame`
+
+    # A handler that has executed `del signum, frame` can be recognized only by its code.
+    has_deleted_parameter = any(name not in variables for name in parameters)
+    return has_deleted_parameter and _is_installed_handler(code)
 
 
-def _is_installed(code: CodeType) -> bool:
+def _is_installed_handler(code: CodeType) -> bool:
+    """Return whether this is the code of the current handler of any signal."""
     import signal  # noqa: PLC0415  (slow to import, and already imported if there is a handler)
 
-    return any(getattr(signal.getsignal(number), "__code__", None) is code for number in signal.valid_signals())
+    handlers = map(signal.getsignal, signal.valid_signals())
+    return any(getattr(handler, "__code__", None) is code for handler in handlers)
 
 
-_GUARD_CODE: Final = call(_caller).__code__
+_GUARD_CODE: Final = call(do_nothing).__code__
+"""The code object that all wrappers from `call` share. It identifies them, and their frames."""
 
 
 # Fork
@@ -272,43 +347,63 @@ forks = 0
 was_fork_unprepared = False
 """Whether the last fork bypassed Python's hooks, so that the parent did not hold the registered locks."""
 _wiped: Final = disk.wiped_by_fork()
+"""Memory that the kernel zeroes in every forked child, or None if the system has no such memory."""
 same_process: Final = bytearray(1) if _wiped is None else _wiped
 """If its first byte is set, `notice_fork` has nothing to do. Reading it is cheaper than asking for the process id."""
-_process_id = _starting_id = disk.process_id()
-_starting: Final[dict[int, threading.RLock]] = {}
+_reset_started_pid = disk.process_id()
+"""The last process that has begun to reset what it inherited. At first, it is the one that imported kafkalite."""
+_reset_finished_pid = _reset_started_pid
+"""The last process that has finished that reset."""
+_reset_locks: Final[dict[int, threading.RLock]] = {}
+"""The lock under which `notice_fork` resets a process, by pid, so that a child never waits for its parent's."""
 
 
-class _Markable(Protocol):
+class _LockOwner(Protocol):
+    """An object that shows whether its lock is held, such as a `locks.ProcessLock`."""
+
     is_held: bool
 
 
-_held: Final[dict[int, list[tuple[threading.RLock, _Markable | None]]]] = {}
-"""By forking thread. A `threading.local` would be shared by greenlets, if gevent patches after the import."""
-_before_fork: Final[list[Action]] = []
-_in_child: Final[list[Action]] = []
-_resets: Final[dict[int, tuple["weakref.ref[object]", Callable[[object], object]]]] = {}
+_held_for_fork: Final[dict[int, list[tuple[threading.RLock, _LockOwner | None]]]] = {}
+"""The locks from `hold_for_fork`, by the identity of the forking thread.
+
+A `threading.local` would be shared by greenlets, if gevent patches after the import.
+"""
+_before_fork_hooks: Final[list[Action]] = []
+_child_hooks: Final[list[Action]] = []
+_child_resets: Final[dict[int, tuple["weakref.ref[object]", Callable[[object], object]]]] = {}
+"""The methods from `reset_in_child`, each as a weak reference to its object and its plain function."""
 
 
 def at_fork(*, before: Action = do_nothing, in_child: Action) -> None:
-    """Register a module's functions. `before` must be safe to repeat. `in_child` runs before objects are reset."""
-    _before_fork.insert(0, before)
-    _in_child.append(in_child)
+    """Register a module's functions for every fork.
+
+    Args:
+        before: Runs in the parent, before the functions that were registered earlier. It must be safe to repeat.
+        in_child: Runs in the child, before the objects from `reset_in_child` are reset.
+    """
+    _before_fork_hooks.insert(0, before)
+    _child_hooks.append(in_child)
 
 
 def reset_in_child(reset: Action) -> None:
     """Call a bound method in every forked child, as long as its object exists."""
     assert isinstance(reset, MethodType)
-    key = next(_keys)
-    _resets[key] = weakref.ref(reset.__self__, functools.partial(_resets.pop, key)), reset.__func__
+    key = next(_registry_keys)
+    unregister = functools.partial(_child_resets.pop, key)
+    _child_resets[key] = (weakref.ref(reset.__self__, unregister), reset.__func__)
 
 
-def hold_for_fork(lock: threading.RLock, owner: _Markable | None = None) -> None:
+def hold_for_fork(lock: threading.RLock, owner: _LockOwner | None = None) -> None:
     """Hold a lock until the fork is over, and set `owner.is_held` meanwhile. Call it from a `before` function."""
-    held = _held.setdefault(threading.get_ident(), [])
+    entries = _held_for_fork.setdefault(threading.get_ident(), [])
     if not is_own(lock):
-        held.append((lock, owner))
+        # List the lock first, so that it is released even if Ctrl-C arrives right after `acquire`.
+        entries.append((lock, owner))
         lock.acquire()
-    if owner is not None and (lock, owner) in held:
+
+    # A lock that this thread held before the fork began is not listed, and its holder maintains `is_held`.
+    if owner is not None and (lock, owner) in entries:
         owner.is_held = True
 
 
@@ -316,53 +411,74 @@ def notice_fork() -> None:
     """Reset what this process has inherited, if it was forked without Python's hooks. Other threads wait for that."""
     if same_process[0]:
         return
-    if (pid := disk.process_id()) != _process_id:
-        with _starting.setdefault(pid, threading.RLock()):
-            if pid != _starting_id:
-                _start_child(is_unprepared=threading.get_ident() not in _held)  # else an earlier hook is calling
+
+    pid = disk.process_id()
+    if pid != _reset_finished_pid:
+        with _reset_locks.setdefault(pid, threading.RLock()):
+            if pid != _reset_started_pid:
+                # If this thread holds locks for a fork, Python's hooks are running, and an earlier one is calling.
+                is_unprepared = threading.get_ident() not in _held_for_fork
+                _start_child(is_unprepared=is_unprepared)
     elif background.resume():
+        # No task is postponed any longer. Later calls may skip this function, but only if a fork clears the byte.
         same_process[0] = _wiped is not None
 
 
 def _prepare_fork() -> None:
     notice_fork()
-    for before in _before_fork:
-        before()
+    for hook in _before_fork_hooks:
+        hook()
 
 
-def _release_held() -> None:
-    for lock, owner in reversed(_held.get(threading.get_ident(), [])):
+def _release_fork_locks() -> None:
+    """Release the locks that this thread took with `hold_for_fork`. This is safe to repeat after an interruption."""
+    entries = _held_for_fork.get(threading.get_ident(), [])
+    for lock, owner in reversed(entries):
         if is_own(lock):
             if owner is not None:
                 owner.is_held = False
             lock.release()
-    _held.pop(threading.get_ident(), None)
+    _held_for_fork.pop(threading.get_ident(), None)
 
 
 def _start_child(*, is_unprepared: bool = False) -> None:
-    global forks, was_fork_unprepared, _starting_id, _process_id  # noqa: PLW0603  (this is a new process)
-    if _starting_id == disk.process_id():  # an earlier hook has called kafkalite
+    """Reset what a forked child has inherited. The fork `is_unprepared` if it bypassed Python's hooks."""
+    global forks, was_fork_unprepared, _reset_started_pid, _reset_finished_pid  # noqa: PLW0603  (this is a new process)
+    if _reset_started_pid == disk.process_id():
+        # An earlier fork hook has called kafkalite, so `notice_fork` has already reset this process.
         return
-    forks, was_fork_unprepared, _starting_id = forks + 1, is_unprepared, disk.process_id()
-    main.call, main.wake = None, None
+
+    # No call may come between these assignments: a signal handler must see all of them or none.
+    _reset_started_pid = disk.process_id()
+    forks += 1
+    was_fork_unprepared = is_unprepared
+    main.call = None
+    main.wake = None
+
     if is_unprepared:
-        _locks.clear()  # a new thread may get the identity of their owner
+        # A thread of the parent may have held one of these locks, and a new thread may get that thread's identity.
+        _registered_locks.clear()
     else:
+        # Python makes the forking thread the child's main thread.
         main.ident = threading.get_ident()
+
     background.forget()
-    for in_child in _in_child:
-        in_child()
-    for reference, reset in list(_resets.values()):
-        if (target := reference()) is not None:
+    for hook in _child_hooks:
+        hook()
+    for reference, reset in list(_child_resets.values()):
+        target = reference()
+        if target is not None:
             reset(target)
-    _release_held()
-    _process_id = _starting_id
+
+    _release_fork_locks()
+    # This comes last, because from now on other threads pass `notice_fork` without waiting.
+    _reset_finished_pid = _reset_started_pid
 
 
 # If a signal handler raises, Python abandons the interrupted function, drops the exception, and continues to fork. So
 # the parent's functions are registered twice: the second call finishes what Ctrl-C interrupted.
-disk.at_fork(before=_prepare_fork, after_in_parent=_release_held)
-disk.at_fork(before=_prepare_fork, after_in_parent=_release_held, after_in_child=_start_child)
+disk.at_fork(before=_prepare_fork, after_in_parent=_release_fork_locks)
+disk.at_fork(before=_prepare_fork, after_in_parent=_release_fork_locks, after_in_child=_start_child)
 
 
 def keep_forever(inherited: object) -> None:
@@ -377,7 +493,7 @@ def keep_forever(inherited: object) -> None:
 closed_at_exit: Final[weakref.WeakSet[Closable]] = weakref.WeakSet()
 """The open stores."""
 after_stores_close: Final[list[Action]] = []
-"""What else must end before the interpreter shuts down."""
+"""Functions that run at exit, after the stores are closed, to end whatever must not outlive the interpreter."""
 
 
 def leaked(resource: object, close: Action | None, *, warns: bool = True) -> None:
@@ -395,6 +511,8 @@ def _close_all() -> None:
     for resource in list(closed_at_exit):
         with contextlib.suppress(Exception):
             resource.close()
-    background.finish(EXIT_TIMEOUT_SECONDS)  # the thread may be closing a store that was dropped just before
+
+    # The background thread may be closing a store that was dropped just before the exit.
+    background.finish(EXIT_TIMEOUT_SECONDS)
     for action in after_stores_close:
         action()

@@ -48,16 +48,23 @@ from kafkalite.system.shared_page import SharedPage
 FIRST_BYTE: Final = 1 << 61
 OPEN, RECOVER, CLEANER, FLUSH, SPARE, WRITE, SERVER = range(7)
 NAMES: Final = ("open", "recover", "cleaner", "flush", "spare", "write", "server")
-CHECKPOINT, INDEXING = 8, 10
-"""With gaps: on Windows, testing a lock also tests the next byte."""
+# These numbers leave gaps, because on Windows testing a lock also tests the next byte.
+CHECKPOINT: Final = 8
+INDEXING: Final = 10
 TASK_NAMES: Final = {CLEANER: "cleaner", CHECKPOINT: "checkpoint", INDEXING: "indexing"}
 FIRST_SEGMENT: Final = FIRST_BYTE + (1 << 32)
 SEGMENTS_END: Final = (1 << 32) - 1
+"""The exclusive bound of the segment numbers that can be locked."""
 FREEING_TIMEOUT: Final = 60.0
+"""The seconds that a copy waits for a segment that is being freed."""
 FIRST_MEMBER: Final = 1 << 60
+"""Where the members' locks begin, relative to `FIRST_BYTE`."""
+
+# A thread that polls a lock first yields the processor a few times. Then it sleeps, for a growing number of seconds.
 YIELDS: Final = 4
 MIN_SLEEP: Final = 20e-6
 MAX_SLEEP: Final = 2e-4
+SLEEP_GROWTH_FACTOR: Final = 1.5
 
 T = TypeVar("T")
 
@@ -70,9 +77,14 @@ def is_free_within(threads: "threading.Lock | threading.RLock", timeout: float |
     The caller then acquires it using `with`. Only C code runs between the acquire and the release here, so Ctrl-C
     cannot leave it held, as it could after a timed `acquire` in Python.
     """
-    acquire = functools.partial(threads.acquire, True, -1 if timeout is None else timeout)
+    acquire_timeout = -1 if timeout is None else timeout
+    acquire = functools.partial(threads.acquire, True, acquire_timeout)
     calls: Iterable[Callable[[], object]] = (acquire, threads.release)
-    return bool(list(itertools.takewhile(bool, map(_call, calls))))
+
+    # This is `if acquire(): release()`, driven by C. `map` is lazy, and `takewhile` stops at the first false result.
+    # So the list is empty after a timeout, and `[True]` otherwise, because `release` returns None.
+    results = list(itertools.takewhile(bool, map(_call, calls)))
+    return bool(results)
 
 
 def _unknown_holder() -> int:
@@ -106,8 +118,9 @@ class ProcessLock:
         self.is_closed = False
         """Set under `threads` when the store is closed. The descriptor may then belong to another file."""
         self._take = take
+        """Acquires the lock between processes without waiting, or raises `OSError`."""
         self.release = release
-        """Harmless when the lock is not held."""
+        """Releases the lock between processes. That is harmless when the lock is not held."""
         self._record_holder = record_holder
         self.holder = holder
         """Returns the pid of the last process that acquired the lock."""
@@ -116,18 +129,24 @@ class ProcessLock:
         """Call a function while holding the lock. Raises `StoreBusyError` after `timeout` seconds."""
         if self.is_held and not is_free_within(self.threads, timeout):
             raise StoreBusyError(f"another thread of this process holds the {self.name} lock: allow more time")
+
         with self.threads:
+            # Other threads are excluded here, so `is_held` means that this call interrupts the holder.
             if self.is_held or self.is_closed:
                 self._refuse()
+
+            # The lock is taken inside the `try`, so that it is released even if Ctrl-C arrives right afterward.
             self.is_held = True
             try:
-                try:  # `take`, inlined
+                # This is the method `take`, inlined because commits and flushes pass here.
+                try:
                     self._take()
                 except OSError:
                     self._poll(Deadline(timeout))
                 self._record_holder()
                 return call(*arguments)
             finally:
+                # Clear the flag first: Python checks for signals when `release` returns.
                 self.is_held = False
                 self.release()
 
@@ -136,6 +155,7 @@ class ProcessLock:
         with self.threads:
             if self.is_held or self.is_closed:
                 self._refuse()
+
             self.is_held = True
             try:
                 if not self._try_acquire():
@@ -144,13 +164,18 @@ class ProcessLock:
                 call(*arguments)
                 return True
             finally:
+                # Clear the flag first: Python checks for signals when `release` returns.
                 self.is_held = False
                 self.release()
 
     def parts(self) -> tuple[object, ...] | None:
-        """Return what `accelerator/locks.c` needs to hold the lock. None under gevent, whose locks are Python code."""
-        parts = self, self.threads.acquire, self.threads.release, self._take, self._record_holder, self.release
-        return parts if type(self.threads).__module__ == "_thread" else None
+        """Return what `accelerator/locks.c` needs to hold the lock, or None under gevent, whose locks are Python code.
+
+        The C code reads the tuple by position, so the order must match its enumeration.
+        """
+        if type(self.threads).__module__ != "_thread":
+            return None
+        return self, self.threads.acquire, self.threads.release, self._take, self._record_holder, self.release
 
     def take(self, timeout: float | None) -> None:
         """Exclude other processes until `release`, or until the descriptor is closed. Raises `StoreBusyError`."""
@@ -161,6 +186,7 @@ class ProcessLock:
         self._record_holder()
 
     def _refuse(self) -> NoReturn:
+        """Raise the error for a lock that is closed, or that the calling thread already holds."""
         if self.is_closed:
             raise ClosedError("the store was closed during the call: open it again")
         raise lifecycle.interrupted_call()
@@ -176,16 +202,18 @@ class ProcessLock:
         return True
 
     def _poll(self, deadline: Deadline) -> None:
+        """Try to acquire the lock until that succeeds. Raises `StoreBusyError` at the deadline."""
         for _ in range(YIELDS):
             if self._try_acquire():
                 return
             clock.sleep(0)
+
         pause = MIN_SLEEP
         while not self._try_acquire():
             if deadline.passed():
                 raise StoreBusyError(self.busy_message())
             clock.sleep(min(pause, deadline.left()))
-            pause = min(pause * 1.5, MAX_SLEEP)
+            pause = min(pause * SLEEP_GROWTH_FACTOR, MAX_SLEEP)
 
     def busy_message(self) -> str:
         """Return an error message that names the holder."""
@@ -200,37 +228,38 @@ class ProcessLock:
 def shared_lock(fd: int, number: int) -> ProcessLock:
     """Return one of a store's locks for a process that may only read: it excludes exclusive holders only."""
     byte = FIRST_BYTE + number
-    return ProcessLock(
-        f"store's {NAMES[number]}", disk.lock_call(fd, byte, exclusive=False), disk.unlock_call(fd, byte)
-    )
+    take = disk.lock_call(fd, byte, exclusive=False)
+    release = disk.unlock_call(fd, byte)
+    return ProcessLock(f"store's {NAMES[number]}", take, release)
 
 
 class OpenLock:
-    """The OPEN lock: shared while the store is open, exclusive for sole access. Used under RECOVER."""
+    """The OPEN lock: shared while the store is open, exclusive for sole access. Its callers hold RECOVER."""
 
     def __init__(self, fd: int) -> None:
-        self._share = disk.lock_call(fd, FIRST_BYTE + OPEN, exclusive=False)
-        self._exclusive = disk.lock_call(fd, FIRST_BYTE + OPEN)
+        self._take_shared = disk.lock_call(fd, FIRST_BYTE + OPEN, exclusive=False)
+        self._take_exclusive = disk.lock_call(fd, FIRST_BYTE + OPEN)
         self._unlock = disk.unlock_call(fd, FIRST_BYTE + OPEN)
         self._is_shared = False
 
     def try_exclusive(self) -> bool:
-        """Make the lock exclusive, if no other process shares it.
+        """Make the lock exclusive. If another process holds it, leave it as it was, and return False.
 
         Windows cannot convert a lock, so it is released first. RECOVER hides that from other processes.
         """
         was_shared = self._is_shared
         self.release()
-        if disk.is_taken(self._exclusive):
+        if disk.is_taken(self._take_exclusive):
             return True
+
         if was_shared:
             self.share()
         return False
 
     def share(self) -> bool:
-        """Share the lock, also after holding it exclusively."""
+        """Share the lock, also after holding it exclusively. Return False if another process holds it exclusively."""
         self.release()
-        self._is_shared = disk.is_taken(self._share)
+        self._is_shared = disk.is_taken(self._take_shared)
         return self._is_shared
 
     def release(self) -> None:
@@ -254,15 +283,21 @@ class TaskLock:
         self._file = disk.OpenFile(disk.open_file(self._path, write=True))
         byte = FIRST_BYTE + self._number
         self._release = disk.unlock_call(self._file.fd, byte)
-        ProcessLock(f"store's {TASK_NAMES[self._number]}", disk.lock_call(self._file.fd, byte)).take(self._timeout)
+        lock = ProcessLock(f"store's {TASK_NAMES[self._number]}", disk.lock_call(self._file.fd, byte))
+        lock.take(self._timeout)
 
     def __exit__(self, *_: object) -> None:
-        self._release()  # closing is not enough, because a child forked since then shares the descriptor
+        # Closing the descriptor is not enough, because a child that was forked meanwhile shares it.
+        self._release()
         del self._file
 
 
 class SegmentLocks:
-    """Locks of segments, on a descriptor of their own, until `close`. See `storage.copy.retained`."""
+    """Locks of the journal's segments, on a descriptor of their own, until `close`.
+
+    A copy of the store *retains* the segments that it still needs by sharing their locks (`storage.copy.retained`).
+    Whoever frees a segment first locks it exclusively.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -270,21 +305,37 @@ class SegmentLocks:
         self._releases: list[Callable[[], object]] = []
 
     def retain(self, first: int, end: int = SEGMENTS_END, timeout: float = FREEING_TIMEOUT) -> None:
-        """Share the locks of a range of numbers instead of the previous one, once none of them is being freed."""
-        file, byte, count = disk.OpenFile(disk.open_file(self._path, write=False)), FIRST_SEGMENT + first, end - first
-        ProcessLock("store's segment", disk.lock_call(file.fd, byte, exclusive=False, count=count)).take(timeout)
+        """Retain the segments [first, end) instead of the previous range. Wait while one of them is being freed."""
+        file = disk.OpenFile(disk.open_file(self._path, write=False))
+        byte = FIRST_SEGMENT + first
+        count = end - first
+        lock = ProcessLock("store's segment", disk.lock_call(file.fd, byte, exclusive=False, count=count))
+        lock.take(timeout)
+
+        # The previous range is released only now, so that segments in both ranges stay retained throughout.
         self.close()
-        self._file, self._releases = file, [disk.unlock_call(file.fd, byte, count=count)]
+        release = disk.unlock_call(file.fd, byte, count=count)
+        self._file = file
+        self._releases = [release]
 
     def exclude(self, numbers: Collection[int]) -> set[int]:
-        """Lock segments exclusively, without waiting. Return those that are retained instead."""
-        self._file = file = disk.OpenFile(disk.open_file(self._path, write=True))
+        """Lock segments exclusively, without waiting. Return those that cannot be locked, because they are retained."""
+        file = disk.OpenFile(disk.open_file(self._path, write=True))
+        self._file = file
+        # The releases are listed first, so that `close` frees every lock even if the loop is interrupted.
         self._releases = [disk.unlock_call(file.fd, FIRST_SEGMENT + number) for number in numbers]
-        return {number for number in numbers if not disk.is_taken(disk.lock_call(file.fd, FIRST_SEGMENT + number))}
+
+        retained_numbers = set()
+        for number in numbers:
+            if not disk.is_taken(disk.lock_call(file.fd, FIRST_SEGMENT + number)):
+                retained_numbers.add(number)
+        return retained_numbers
 
     def close(self) -> None:
+        # Closing the descriptor is not enough, because a child that was forked meanwhile shares it.
         while self._releases:
-            self._releases.pop()()  # a child that was forked meanwhile shares the descriptor
+            release = self._releases.pop()
+            release()
         self._file = None
 
 
@@ -302,16 +353,22 @@ class Locks:
         self.spare = self._lock(SPARE, page)
         self.write = self._lock(WRITE, page)
         self.server = self._lock(SERVER, page)
+
         for lock in (self.flush, self.spare, self.write):
             lifecycle.register_lock(lock.threads)
 
     def _lock(self, number: int, page: SharedPage | None = None) -> ProcessLock:
+        """Create the exclusive lock with this number. With `page`, it records the pid of its holder there."""
         name = f"store's {NAMES[number]}"
         byte = FIRST_BYTE + number
-        take, release = disk.lock_call(self._fd, byte), disk.unlock_call(self._fd, byte)
+        take = disk.lock_call(self._fd, byte)
+        release = disk.unlock_call(self._fd, byte)
         if page is None:
             return ProcessLock(name, take, release)
-        return ProcessLock(name, take, release, page.holder_setter(number), functools.partial(page.holder, number))
+
+        record_holder = page.holder_setter(number)
+        read_holder = functools.partial(page.holder, number)
+        return ProcessLock(name, take, release, record_holder, read_holder)
 
     def is_cleaning(self) -> bool:
         """Return whether any process holds CLEANER, without acquiring it."""
@@ -322,10 +379,10 @@ class Locks:
         return disk.is_locked(self._fd, FIRST_BYTE + INDEXING, also_shared=True)
 
     def retained(self, numbers: Iterable[int]) -> set[int]:
-        """Return the segments among these that a copy or a scan retains. Under CLEANER."""
+        """Return the segments among these that a copy or a scan retains. The caller holds CLEANER."""
         return {number for number in numbers if disk.is_locked(self._fd, FIRST_SEGMENT + number, also_shared=True)}
 
     def close(self) -> None:
-        """Refuse these locks from now on. The caller holds all `threads`."""
+        """Refuse FLUSH, SPARE and WRITE from now on. The caller holds the `threads` lock of each."""
         for lock in (self.flush, self.spare, self.write):
             lock.is_closed = True

@@ -19,13 +19,16 @@ from kafkalite.log import log_text
 
 FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
 MAX_PENDING: Final = 1 << 16
-"""Characters of an unfinished line that are kept back."""
+"""An unfinished line is held back until it has this many characters."""
 _SECRETS: Final = (
+    # The password in `scheme://user:password@host`. Digits before a slash are a port instead.
     (re.compile(r"(://[^\s/:@]{0,256}:)(?!\d{1,5}/)\S{1,1024}@"), r"\1***@"),
+    # The value of a URL's parameter whose name suggests a secret.
     (re.compile(r"(?i)([?&;][\w.-]{0,64}(?:password|secret|jaas)[\w.-]{0,64}=)[^\s'\"]+"), r"\1***"),
+    # The body of a private key in PEM format, even if its end is cut off.
     (re.compile(r"(?s)(-----BEGIN [A-Z ]{0,32}PRIVATE KEY-----).*?(?=-----END|\Z)"), r"\1***"),
 )
-_STANDARD: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"}
+_STANDARD_ATTRIBUTES: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 
 def redacted(text: str) -> str:
@@ -53,9 +56,12 @@ class _JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             fields["exception"] = redacted(record.exc_text or self.formatException(record.exc_info))
-        for name, value in vars(record).items():  # the `extra` of a logging call
-            if name not in _STANDARD:
-                fields.setdefault(name, value if isinstance(value, int | None) else redacted(str(value)))
+
+        # The other attributes come from the `extra` argument of the logging call.
+        for name, value in vars(record).items():
+            if name not in _STANDARD_ATTRIBUTES:
+                json_value = value if isinstance(value, int | None) else redacted(str(value))
+                fields.setdefault(name, json_value)
         return json.dumps(fields)
 
 
@@ -76,6 +82,7 @@ class _JsonStream(io.TextIOBase):
         self.handler = _JsonHandler(stream)
         self.handler.setFormatter(_JsonFormatter())
         self._pending = threading.local()
+        """Its `text` is the unfinished line of each thread."""
 
     @property
     def buffer(self) -> BinaryIO:
@@ -89,17 +96,27 @@ class _JsonStream(io.TextIOBase):
 
     def write(self, text: str) -> int:
         lines = getattr(self._pending, "text", "") + text
-        lines, _, self._pending.text = lines.rpartition("\n") if len(lines) < MAX_PENDING else (lines, "", "")
+        if len(lines) < MAX_PENDING:
+            lines, _, unfinished_line = lines.rpartition("\n")
+        else:
+            unfinished_line = ""
+        self._pending.text = unfinished_line
+
         if lines.strip():
             self.emit("stderr", logging.WARNING, lines)
         return len(text)
 
     def close(self) -> None:
+        """Log the calling thread's unfinished line. The real standard error stays open."""
         self.write("\n")
 
     def emit(self, name: str, level: int, text: str, error: BaseException | None = None) -> None:
-        details = None if error is None else (type(error), error, error.__traceback__)
-        self.handler.handle(logging.LogRecord(name, level, "", 0, text, None, details))
+        """Write one JSON line on behalf of the logger `name`, regardless of the log level."""
+        exc_info = None
+        if error is not None:
+            exc_info = (type(error), error, error.__traceback__)
+        record = logging.LogRecord(name, level, pathname="", lineno=0, msg=text, args=None, exc_info=exc_info)
+        self.handler.handle(record)
 
 
 def is_json() -> bool:
@@ -108,7 +125,7 @@ def is_json() -> bool:
 
 
 def write_json(level: int, text: str, error: BaseException | None = None) -> bool:
-    """If standard error is JSON, write a message regardless of the log level. Return whether it is."""
+    """Write a message regardless of the log level. If standard error is not JSON, write nothing and return False."""
     if isinstance(sys.stderr, _JsonStream):
         sys.stderr.emit("kafkalite", level, text, error)
     return is_json()
@@ -125,9 +142,10 @@ def handler() -> logging.Handler:
     """Return a handler that writes to standard error, in its format."""
     if isinstance(sys.stderr, _JsonStream):
         return sys.stderr.handler
-    text = logging.StreamHandler()
-    text.setFormatter(TextFormatter(FORMAT))
-    return text
+
+    text_handler = logging.StreamHandler()
+    text_handler.setFormatter(TextFormatter(FORMAT))
+    return text_handler
 
 
 def start_worker(level: int, *, as_json: bool) -> None:

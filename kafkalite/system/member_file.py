@@ -17,9 +17,12 @@ learns whether the member is alive. A pid is never trusted. The file, in words o
                         the confirmed position: the member has processed all records before that offset
                         the limit: the sends for all records before that offset are stored (`common.unstored_sends`)
 
-Each word is written by one store, so SIGKILL leaves it old or new. The member keeps a cell for each partition that it
+Each word is written atomically, so SIGKILL leaves it old or new. The member keeps a cell for each partition that it
 has ever owned. A reader of a cell checks in the group which member owns the partition now. The file grows and never
 shrinks, so a map of it stays valid.
+
+A static member is *away* while it is closed but keeps its place in the group. WRITE is the store's lock for appends,
+under which groups change.
 
 Member files are volatile. They survive if all processes are killed, but not a clean close or a power failure.
 """
@@ -34,6 +37,7 @@ from kafkalite.system import clock, disk
 from kafkalite.system.locks import FIRST_BYTE, FIRST_MEMBER, ProcessLock
 
 DIRECTORY: Final = "members"
+WORD_BYTES: Final = 8
 HEARTBEAT, TIMEOUT, DEADLINE, PASSIVE, IN_FLIGHT, SCRATCH, LIMITED, CELLS = range(8)
 CELL_WORDS: Final = 3
 LOG_ID, POSITION, LIMIT = range(CELL_WORDS)
@@ -42,49 +46,57 @@ NO_POSITIONS: Final = b""
 PAGE: Final = 4096
 MAX_TIMEOUT_MS: Final = 2**40
 LOCK_TIMEOUT: Final = 10.0
-"""On Windows, a process that tests a member's lock holds it for a moment."""
+"""The seconds that a new member waits for its lock. On Windows, a process that tests the lock holds it for a moment."""
 _NAME_LENGTH: Final = 15
+"""The hexadecimal digits of a name, which has 60 bits."""
 _POOL_ID_LENGTH: Final = 6
 
 
 class MemberFile:
     """One member's file. Its owner writes the cells; the deadline is written under WRITE."""
 
-    __slots__ = ("_cell_indexes", "_files", "at", "name", "words")
+    __slots__ = ("_files", "_position_indexes", "at", "name", "words")
 
     def __init__(self, files: "MemberFiles", name: str, words: memoryview) -> None:
         self._files = files
         self.name = name
         self.words = words
-        self._cell_indexes: dict[int, int] = {}
-        """The index of each partition's confirmed position. Only the owner knows it."""
+        self._position_indexes: dict[int, int] = {}
+        """The index in `words` of each partition's confirmed position, by log id. Only the owner fills this."""
         self.at = SCRATCH
-        """The index of the word that is written while records are delivered."""
+        """The index in `words` of the confirmed position of the partition whose records are being delivered."""
 
     def keep(self, positions: Mapping[int, int]) -> None:
-        """Write the confirmed positions of these partitions, by log id."""
-        for log_id in positions.keys() - self._cell_indexes.keys():
-            cell = CELLS + CELL_WORDS * len(self._cell_indexes)
+        """Write the confirmed positions of these partitions, by log id. Add a cell for each one that has none."""
+        new_log_ids = positions.keys() - self._position_indexes.keys()
+        for log_id in new_log_ids:
+            cell = CELLS + CELL_WORDS * len(self._position_indexes)
             if cell + CELL_WORDS > len(self.words):
-                self.words = self._files.map(self.name, 8 * (cell + CELL_WORDS * len(positions)))
+                # Make room for all the partitions, so that the file grows only once in this call.
+                word_count = cell + CELL_WORDS * len(positions)
+                self.words = self._files.map(self.name, WORD_BYTES * word_count)
+
+            # The log id is written last, because it makes the cell visible to other processes.
             self.words[cell + POSITION] = positions[log_id]
             self.words[cell + LOG_ID] = log_id
-            self._cell_indexes[log_id] = cell + POSITION
+            self._position_indexes[log_id] = cell + POSITION
+
         for log_id, position in positions.items():
-            self.words[self._cell_indexes[log_id]] = position
+            self.words[self._position_indexes[log_id]] = position
 
     def move(self, log_id: int, position: int) -> None:
         """Confirm all records of a partition before this offset; does nothing if the partition has no cell."""
-        self.words[self._cell_indexes.get(log_id, SCRATCH)] = position
+        index = self._position_indexes.get(log_id, SCRATCH)
+        self.words[index] = position
 
     def advance(self, positions: Mapping[int, int]) -> None:
         """Confirm all records before these offsets, even if the member has not delivered them yet."""
         for log_id, position in positions.items():
-            index = self._cell_indexes.get(log_id, SCRATCH)
+            index = self._position_indexes.get(log_id, SCRATCH)
             self.words[index] = max(self.words[index], position)
 
     def clear(self, logs: Container[int]) -> None:
-        """Reset the positions of these partitions to 0, which confirms nothing. Any process may, under WRITE."""
+        """Reset the positions of these partitions to 0, which confirms nothing. Any process may do so, under WRITE."""
         for cell in range(CELLS, len(self.words) - POSITION, CELL_WORDS):
             if self.words[cell + LOG_ID] in logs:
                 self.words[cell + POSITION] = 0
@@ -92,7 +104,7 @@ class MemberFile:
     def begin(self, log_id: int, offset: int) -> None:
         """Record that this partition's records are being delivered, starting at this offset."""
         self.words[IN_FLIGHT] = log_id
-        self.at = self._cell_indexes.get(log_id, SCRATCH)
+        self.at = self._position_indexes.get(log_id, SCRATCH)
         self.words[self.at] = offset
 
     def end(self) -> None:
@@ -100,7 +112,7 @@ class MemberFile:
         self.words[IN_FLIGHT] = 0
 
     def progress(self) -> tuple[int, int]:
-        """Return two numbers that change with every record that the member requests."""
+        """Return the index and the value of the current position. The pair changes with every requested record."""
         return self.at, self.words[self.at]
 
     def confirmed(self) -> dict[int, int]:
@@ -113,25 +125,31 @@ class MemberFile:
         positions = self.confirmed()
         if not self.is_limited():
             return positions
+
+        # A partition whose limit is 0 has nothing to commit.
         limits = self._by_log_id(LIMIT)
         return {log_id: min(position, limits[log_id]) for log_id, position in positions.items() if limits.get(log_id)}
 
     def _by_log_id(self, field: int) -> dict[int, int]:
-        words = self.words.tolist()  # atomic with respect to this process's other threads
+        """Return one word of each used cell, `POSITION` or `LIMIT`, by log id."""
+        words = self.words.tolist()  # The copy is atomic with respect to this process's other threads.
         log_ids = words[CELLS + LOG_ID :: CELL_WORDS]
-        values = dict(zip(log_ids, words[CELLS + field :: CELL_WORDS], strict=False))
-        values.pop(0, None)  # the unused cells
-        return values
+        values = words[CELLS + field :: CELL_WORDS]
+        values_by_log_id = dict(zip(log_ids, values, strict=False))
+        values_by_log_id.pop(0, None)  # Unused cells have the log id 0.
+        return values_by_log_id
 
     def copy_positions(self) -> bytes:
         """Return the confirmed positions in the form that `set_limit` takes. This runs for each batch of a producer."""
         return self._column(POSITION).tobytes()
 
     def set_limit(self, positions: bytes) -> None:
-        """Let no commit from this file pass these positions. Cells that were added since then commit nothing."""
+        """Let no commit from this file pass these `copy_positions`. Cells added after the copy commit nothing."""
         limits = self._column(LIMIT)
         if limits:
-            limits[:] = memoryview(positions.ljust(limits.nbytes, b"\0")).cast("Q")
+            padded_positions = positions.ljust(limits.nbytes, b"\0")
+            limits[:] = memoryview(padded_positions).cast("Q")
+        # The flag is set last, so that a process which sees it also sees the limits.
         self.words[LIMITED] = 1
 
     def remove_limit(self) -> None:
@@ -142,39 +160,52 @@ class MemberFile:
 
     def _column(self, field: int) -> memoryview:
         """Return a view of one word of each cell. Only the owner knows how many cells there are."""
-        end = CELLS + CELL_WORDS * len(self._cell_indexes)
+        end = CELLS + CELL_WORDS * len(self._position_indexes)
         return self.words[CELLS + field : end : CELL_WORDS]
 
 
 class MemberFiles:
     """The member files of a store, as one process sees them; `own` has those of its own members."""
 
-    def __init__(self, fd: int, run: Path | None) -> None:
+    def __init__(self, fd: int, run_directory: Path | None) -> None:
+        """`fd` is the file that has the members' locks. `run_directory` is None if this process may only read."""
         self._fd = fd
-        self._directory = disk.OpenFile(disk.open_directory(run / DIRECTORY)) if run else None
+        self._directory: disk.OpenFile | None = None
         """Read this only once per call, because another thread may close the store."""
-        self._run = run
+        if run_directory is not None:
+            self._directory = disk.OpenFile(disk.open_directory(run_directory / DIRECTORY))
+        self._run_directory = run_directory
         self.own: dict[str, MemberFile] = {}
 
-    def _open_directory(self) -> disk.OpenFile:
-        if (directory := self._directory) is None:
+    def _require_open(self) -> disk.OpenFile:
+        """Return the directory of the member files. Raises `ClosedError` if the store is closed."""
+        directory = self._directory
+        if directory is None:
             raise ClosedError("the store was closed during the call: open it again")
         return directory
 
     def create(self, name: str, session_timeout_ms: int = 0, *, is_passive: bool = False) -> MemberFile:
-        """Create the file of a new member of this process. The name is a `new_name`."""
-        if self._run is None:
+        """Take the lock of a new member of this process, and create its file. The name is a `new_name`."""
+        if self._run_directory is None:
             raise StorePermissionError("the store was opened for reading only: this user cannot be a member of a group")
-        self._open_directory()
+        self._require_open()
+
         try:
+            # The lock comes first, so that a process which finds the new file also finds its member alive.
             if name not in self.own:
-                ProcessLock("member's", disk.lock_call(self._fd, _byte(name))).take(LOCK_TIMEOUT)
-            self.own[name] = file = self._create_file(name, session_timeout_ms)
-        except BaseException:  # on a full disk, leave neither a partial file nor the lock
-            self._open_directory()  # if the store is closed, its descriptor may have been reused
-            disk.unlock_call(self._fd, _byte(name))()
+                lock = ProcessLock("member's", disk.lock_call(self._fd, _lock_byte(name)))
+                lock.take(LOCK_TIMEOUT)
+            file = self._create_file(name, session_timeout_ms)
+            self.own[name] = file
+        except BaseException:
+            # Leave neither the lock nor a partial file, for example on a full disk. But if the store was closed
+            # meanwhile, do not use its descriptor, which may have been reused.
+            self._require_open()
+            unlock = disk.unlock_call(self._fd, _lock_byte(name))
+            unlock()
             self.remove(name)
             raise
+
         file.words[PASSIVE] = is_passive
         file.words[HEARTBEAT] = clock.awake_ms()
         return file
@@ -189,14 +220,16 @@ class MemberFiles:
 
         The file is created or extended as needed, and filled with zeros: on a full disk, a hole would kill the process.
         """
-        directory = self._open_directory()
+        directory = self._require_open()
         try:
             fd = disk.open_file(Path(name), write=True, create=disk.access_of(directory.fd), directory=directory.fd)
         except FileNotFoundError as error:
-            raise run_directory_removed(self._run) from error
+            raise run_directory_removed(self._run_directory) from error
+
         try:
             with disk.translated("cannot write a member's file"):
-                end = -(-size // PAGE) * PAGE
+                page_count = (size + PAGE - 1) // PAGE
+                end = page_count * PAGE
                 disk.fill_with_zeros(fd, disk.file_size(fd), end)
             return memoryview(disk.map_shared(fd, end)).cast("Q")
         finally:
@@ -205,41 +238,61 @@ class MemberFiles:
     def find(self, member_id: str) -> MemberFile | None:
         """Return a member's file, or None if it has none."""
         name = file_name(member_id)
-        if (own := self.own.get(name)) is not None:
-            return own
-        if (directory := self._directory) is None:
+        own_file = self.own.get(name)
+        if own_file is not None:
+            return own_file
+
+        directory = self._directory
+        if directory is None:
             return None
         try:
             fd = disk.open_file(Path(name), write=True, directory=directory.fd)
-        except (FileNotFoundError, StorePermissionError):  # the latter while another user is creating it
+        except (FileNotFoundError, StorePermissionError):
+            # A file that another user is still creating does not have its final permissions yet.
             return None
+
         try:
             size = disk.file_size(fd)
-            return MemberFile(self, name, memoryview(disk.map_shared(fd, size)).cast("Q")) if size else None
+            if not size:  # The file's creator has not filled it yet.
+                return None
+            return MemberFile(self, name, memoryview(disk.map_shared(fd, size)).cast("Q"))
         finally:
             disk.close(fd)
 
     def find_or_make(self, member_id: str, session_timeout_ms: int) -> MemberFile:
         """Like `find`, but recreate the file of an absent static member if closing the store deleted it."""
-        return self.find(member_id) or self._create_file(file_name(member_id), session_timeout_ms)
+        file = self.find(member_id)
+        if file is None:
+            file = self._create_file(file_name(member_id), session_timeout_ms)
+        return file
 
     def names(self) -> set[str]:
         """Return the names of all files."""
         directory = self._directory
-        return set(disk.names_in(directory.fd)) if directory is not None else set()
+        if directory is None:
+            return set()
+        return set(disk.names_in(directory.fd))
 
     def is_alive(self, member_id: str) -> bool:
         """Return whether a member's process is running and has not closed the member."""
         name = file_name(member_id)
-        return name in self.own or disk.is_locked(self._fd, _byte(name))
+        # Testing a lock finds only other processes' locks, so this process's members are looked up instead.
+        return name in self.own or disk.is_locked(self._fd, _lock_byte(name))
 
     def dead(self, among: Iterable[str] | None = None) -> set[str]:
         """Return the names of members whose processes have exited, and that are neither removed nor away."""
-        exited = [name for name in (self.names() if among is None else among) if not self.is_alive(name)]
-        return {name for name in exited if (file := self.find(name)) is not None and file.words[HEARTBEAT]}
+        names = self.names() if among is None else among
+        exited_names = [name for name in names if not self.is_alive(name)]
+
+        dead_names = set()
+        for name in exited_names:
+            file = self.find(name)
+            if file is not None and file.words[HEARTBEAT]:
+                dead_names.add(name)
+        return dead_names
 
     def beat(self) -> None:
-        """Record a heartbeat for each member of this process."""
+        """Record a heartbeat for each member of this process, unless it is away or was removed."""
         now = clock.awake_ms()
         for file in list(self.own.values()):
             if file.words[HEARTBEAT]:
@@ -247,15 +300,20 @@ class MemberFiles:
 
     def remove(self, name: str) -> None:
         """Delete the file of a member that the group has removed. Its later writes are never read."""
-        if (directory := self._directory) is not None:
+        directory = self._directory
+        if directory is not None:
             disk.unlink(Path(name), directory.fd)
 
     def release(self, file: MemberFile) -> None:
         """Unlock a closed member of this process. Its file was removed, or is kept for a static member."""
-        if self.own.pop(file.name, None) is not None:
-            with contextlib.suppress(OSError):  # already closed
-                disk.unlock_call(self._fd, _byte(file.name))()
-            file.words = memoryview(bytearray(file.words)).cast("Q")  # on Windows, a map would keep the directory
+        if self.own.pop(file.name, None) is None:
+            return
+
+        with contextlib.suppress(OSError):  # The store's descriptor may be closed already.
+            unlock = disk.unlock_call(self._fd, _lock_byte(file.name))
+            unlock()
+        # Replace the map with a private copy. On Windows, a map would keep the directory from being removed.
+        file.words = memoryview(bytearray(file.words)).cast("Q")
 
     def end(self, file: MemberFile) -> None:
         """Remove a member of this process permanently."""
@@ -268,17 +326,18 @@ class MemberFiles:
         self.own.clear()
 
 
-def run_directory_removed(run: Path | None) -> StoreFailedError:
+def run_directory_removed(run_directory: Path | None) -> StoreFailedError:
     """Create the error for a store whose processes can no longer find each other."""
     return StoreFailedError(
-        f"{run}, or a part of it, was removed while the store is open: close the store in all processes, then reopen "
-        "it. That directory has no records"
+        f"{run_directory}, or a part of it, was removed while the store is open: close the store in all processes, "
+        "then reopen it. That directory has no records"
     )
 
 
 def new_name(prefix: str = "") -> str:
     """Return a unique member name. Those of a pool's workers have the same prefix, from `new_pool_id`."""
-    return prefix + _name_from(disk.random_bytes(8))[len(prefix) :]
+    random_name = _name_from(disk.random_bytes(8))
+    return prefix + random_name[len(prefix) :]
 
 
 def new_pool_id() -> str:
@@ -288,17 +347,22 @@ def new_pool_id() -> str:
 
 def file_name(member_id: str) -> str:
     """Return the name of a member's file: the suffix of its id if that is a name, or else a digest of the id."""
-    name = member_id.rpartition("-")[2]
-    if len(name) == _NAME_LENGTH and not name.strip("0123456789abcdef"):
-        return name
+    _, _, suffix = member_id.rpartition("-")
+    is_hexadecimal = not suffix.strip("0123456789abcdef")
+    if len(suffix) == _NAME_LENGTH and is_hexadecimal:
+        return suffix
+
     from hashlib import blake2b  # noqa: PLC0415  (it loads OpenSSL)
 
     return _name_from(blake2b(member_id.encode(), digest_size=8).digest())
 
 
-def _name_from(raw: bytes) -> str:
-    return f"{int.from_bytes(raw) >> 4:0{_NAME_LENGTH}x}"
+def _name_from(eight_bytes: bytes) -> str:
+    """Return the first 60 of these 64 bits in hexadecimal."""
+    number = int.from_bytes(eight_bytes) >> 4
+    return f"{number:0{_NAME_LENGTH}x}"
 
 
-def _byte(name: str) -> int:
+def _lock_byte(name: str) -> int:
+    """Return the byte that the member with this name keeps locked while it is alive."""
     return FIRST_BYTE + FIRST_MEMBER + int(name, 16)

@@ -16,11 +16,11 @@ from contextlib import suppress
 from typing import Any
 
 POLL_SECONDS = 0.02
-"""How often it checks which processes have exited. Their pids may be reused later."""
+"""How often the reaper checks which processes have exited. It must forget their pids, which may be reused later."""
 
 
 class Reaper:
-    """The parent's side. The process inherits the signal mask of the thread that creates this."""
+    """The parent's handle of a reaper. The reaper inherits the signal mask of the thread that creates this object."""
 
     def __init__(self) -> None:
         import subprocess  # noqa: PLC0415  (the script does not need these)
@@ -28,22 +28,23 @@ class Reaper:
         from kafkalite.interpreter import helper_command  # noqa: PLC0415
 
         command = helper_command(__name__, "-S")
-        self._process: Any = subprocess.Popen(command, 0, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)  # noqa: S603
+        self._process: Any = subprocess.Popen(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)  # noqa: S603
         self._delays: Mapping[int, float] = {}
 
     def watch(self, delays: Mapping[int, float]) -> None:
-        """Say how many seconds each of these pids may outlive this process."""
+        """Set how many seconds each of these pids may outlive this process. This replaces the previous list."""
         if delays != self._delays:
             self._delays = delays
-            with suppress(OSError):  # it was killed
-                self._process.stdin.write(" ".join(f"{pid} {delay}" for pid, delay in delays.items()).encode() + b"\n")
+            line = " ".join(f"{pid} {delay}" for pid, delay in delays.items()) + "\n"
+            with suppress(OSError):  # The reaper may have been killed.
+                self._process.stdin.write(line.encode())
 
     def is_running(self) -> bool:
-        """Return False if it was killed."""
+        """Return False if the reaper was killed."""
         return self._process.poll() is None
 
     def close(self) -> None:
-        """End it. It kills nothing."""
+        """Stop the reaper. It is killed before its pipe is closed, so it kills no other process."""
         with self._process:
             self._process.kill()
 
@@ -54,25 +55,45 @@ def _reap(pid: int, is_due: bool) -> bool:
         if sys.platform == "win32":
             import _winapi  # noqa: PLC0415  (only Windows has it)
 
-            _winapi.OpenProcess(_winapi.SYNCHRONIZE, False, pid)  # an open handle keeps the pid from being reused
+            # The handle is never closed, because an open handle keeps the pid from being reused.
+            _winapi.OpenProcess(_winapi.SYNCHRONIZE, False, pid)
             if is_due:
                 os.kill(pid, signal.SIGTERM)
+        elif is_due:
+            os.kill(pid, signal.SIGKILL)
         else:
-            os.kill(pid, signal.SIGKILL if is_due else 0)
+            os.kill(pid, 0)  # Signal 0 only tests whether the process exists.
     except OSError:
         return True
     return is_due
 
 
-def _main() -> None:
-    for name in ("SIGINT", "SIGTERM", "SIGBREAK", "SIGHUP"):  # they may be sent to all processes of a group
-        if hasattr(signal, name):
-            signal.signal(getattr(signal, name), signal.SIG_IGN)
+def _wait_for_parent_exit() -> dict[int, float]:
+    """Read the parent's lines until its pipe closes. Return the monotonic time at which to kill each pid."""
     words: list[str] = []
     for line in sys.stdin:
-        words = line.split() if line.endswith("\n") else words
-    due = {int(pid): time.monotonic() + float(delay) for pid, delay in zip(words[::2], words[1::2], strict=True)}
-    while due := {pid: at for pid, at in due.items() if not _reap(pid, at <= time.monotonic())}:
+        if line.endswith("\n"):  # The last line is incomplete if the parent died while writing it.
+            words = line.split()
+
+    pids = words[::2]
+    delays = words[1::2]
+    return {int(pid): time.monotonic() + float(delay) for pid, delay in zip(pids, delays, strict=True)}
+
+
+def _main() -> None:
+    # These signals may be sent to all processes of a group, and the reaper must outlive the others.
+    for name in ("SIGINT", "SIGTERM", "SIGBREAK", "SIGHUP"):
+        if hasattr(signal, name):
+            signal.signal(getattr(signal, name), signal.SIG_IGN)
+
+    kill_times = _wait_for_parent_exit()
+    while True:
+        for pid, kill_time in list(kill_times.items()):
+            is_gone = _reap(pid, is_due=kill_time <= time.monotonic())
+            if is_gone:
+                del kill_times[pid]
+        if not kill_times:
+            return
         time.sleep(POLL_SECONDS)
 
 

@@ -1,6 +1,7 @@
 """The shared page `run/page`: a few KiB of volatile memory, mapped by every process that has the store open.
 
-Little-endian, written without locks, each field by one store of at most eight bytes:
+It is little-endian, and has no lock of its own: each field is written atomically, at most eight bytes at a time. A
+*position* is a byte address in the journal. WRITE, FLUSH and SPARE are locks of the store (`system.locks`).
 
       at  size  field
       64    28  the pid that last took each lock (4 each, by the lock's number)
@@ -38,30 +39,46 @@ from kafkalite.errors import StoreFailedError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.system import disk
 
-LOCKS: Final = 7
-GROUPS: Final = 1024
-_EPOCHS: Final = 4096
-_ARMED: Final = _EPOCHS + 8 * GROUPS
-ARMED_MASK: Final = 0x3FFF
-SIZE: Final = _ARMED + ARMED_MASK + 1
-EMPTY: Final = bytes(SIZE)
 FILE_NAME: Final = "page"
-_HOLDERS: Final = 64
-_LOCK_FILE: Final = 96
-_FLUSH: Final = 128
-_CHECK: Final = 0x9E37_79B9_7F4A_7C15
+LOCKS: Final = 7
+"""The number of locks that have a field for their last holder."""
+GROUPS: Final = 1024
+"""The number of slots for the epochs of groups."""
+ARMED_MASK: Final = 0x3FFF
+"""Turns a log id into the index of its byte in the field "armed"."""
+_PID_BYTES: Final = 4
+_WORD_BYTES: Final = 8
+
+# The offsets of the fields.
+_AT_HOLDERS: Final = 64
+_AT_LOCK_FILE: Final = 96
+_AT_FLUSH_WORDS: Final = 128
+_AT_SCHEDULE_CHANGES: Final = 192
+_AT_SEGMENT_CHANGES: Final = 200
+_AT_CLAIMS: Final = 208
+_AT_FULL: Final = 224
+_AT_RETIREMENTS: Final = 232
+_AT_EPOCHS: Final = 4096
+_AT_ARMED: Final = _AT_EPOCHS + _WORD_BYTES * GROUPS
+
+SIZE: Final = _AT_ARMED + ARMED_MASK + 1
+EMPTY: Final = bytes(SIZE)
+
+# The indexes in `SharedPage.flush_words`. The two copies of the flushed position begin at `_ENDS`.
 _COUNT, _TOOK, _DUE, _ENDS = range(4)
+_WORDS_PER_END: Final = 2
+"""Each copy of the flushed position is followed by its check value."""
+_CHECK: Final = 0x9E37_79B9_7F4A_7C15
+"""A position's check value is the position XOR this constant."""
 LONG_AGO: Final = 1
 """The due time of an abandoned flush."""
-_SCHEDULE: Final = 192
-_SPACE: Final = 200
 
 
 class Flushed(NamedTuple):
     """The state of flushing: everything before `end` is on disk, after `count` flushes that took `took_us` in total."""
 
     end: int
-    count: int  # type: ignore[assignment]  # it is no tuple to count in
+    count: int  # type: ignore[assignment]  # The field hides the method `tuple.count`.
     took_us: int
 
 
@@ -69,6 +86,9 @@ class SharedPage:
     """The map, or private memory of the same size where no map is possible.
 
     The first process to open the store passes the `contents`. A process that joins others uses the page as it is.
+
+    After `close`, which another thread may call, the views raise `ValueError`. The methods for flushes and wake-ups
+    ignore that. They use `try`, because `contextlib.suppress` would add three calls to every flush.
     """
 
     def __init__(self, directory: Path | None, contents: bytes | None = None) -> None:
@@ -78,23 +98,24 @@ class SharedPage:
                 if contents is not None or disk.file_size(fd) < SIZE:
                     disk.write(fd, [contents or EMPTY], 0, SIZE)
                 self._map = disk.map_shared(fd, SIZE)
-        self.armed = memoryview(self._map)[_ARMED : _ARMED + ARMED_MASK + 1]
-        """By log id modulo its size: 1 while a reader sleeps, perhaps on that log."""
-        self._holders = memoryview(self._map)[_HOLDERS : _HOLDERS + 4 * LOCKS].cast("I")
-        self.lock_file = self._words(_LOCK_FILE, 1)
-        self.flush_words = self._words(_FLUSH, 7)
+
+        self.armed = memoryview(self._map)[_AT_ARMED : _AT_ARMED + ARMED_MASK + 1]
+        """The byte at `log_id & ARMED_MASK` is 1 while a reader sleeps on that log, or on one that shares the byte."""
+        self._holders = memoryview(self._map)[_AT_HOLDERS : _AT_HOLDERS + _PID_BYTES * LOCKS].cast("I")
+        self.lock_file = self._words(_AT_LOCK_FILE, 1)
+        self.flush_words = self._words(_AT_FLUSH_WORDS, _ENDS + 2 * _WORDS_PER_END)
         self.flush_count = self.flush_words[_COUNT : _COUNT + 1]
         """A counter that changes with every flush, and is cheap to read."""
-        self.schedule_changes = self._words(_SCHEDULE, 1)
-        self.segment_changes = self._words(_SPACE, 1)
-        self.claims = self._words(_SPACE + 8, 2)
-        self.is_full = self._words(_SPACE + 24, 1)
-        self.retirements = self._words(_SPACE + 32, 1)
-        self.epochs = self._words(_EPOCHS, GROUPS)
+        self.schedule_changes = self._words(_AT_SCHEDULE_CHANGES, 1)
+        self.segment_changes = self._words(_AT_SEGMENT_CHANGES, 1)
+        self.claims = self._words(_AT_CLAIMS, 2)
+        self.is_full = self._words(_AT_FULL, 1)
+        self.retirements = self._words(_AT_RETIREMENTS, 1)
+        self.epochs = self._words(_AT_EPOCHS, GROUPS)
 
     def _words(self, start: int, count: int) -> memoryview:
         """Return a view of `count` 8-byte numbers, each of which is read and written atomically."""
-        return memoryview(self._map)[start : start + 8 * count].cast("Q")
+        return memoryview(self._map)[start : start + _WORD_BYTES * count].cast("Q")
 
     def holder_setter(self, lock: int) -> Callable[[], None]:
         """Return a reusable function that records this process as the last holder of the lock."""
@@ -108,53 +129,67 @@ class SharedPage:
         """Record when the flush that is starting is expected to finish."""
         try:
             self.flush_words[_DUE] = due_ns
-        except ValueError:  # already closed; `contextlib.suppress` would add three calls to every flush
+        except ValueError:  # The page is closed.
             return
 
     def set_flushed(self, end: int, took_us: int) -> None:
         """Record that everything before `end` was flushed. The caller holds FLUSH."""
-        flush = self.flush_words
+        words = self.flush_words
         try:
-            self._set_end(flush[_COUNT], end)
-            flush[_TOOK] += took_us
-            flush[_COUNT] += 1
-            flush[_DUE] = 0
-        except ValueError:
+            # The position is written before the count, so that whoever sees the new count also sees the new position.
+            self._set_end(words[_COUNT], end)
+            words[_TOOK] += took_us
+            words[_COUNT] += 1
+            words[_DUE] = 0
+        except ValueError:  # The page is closed.
             return
 
-    def _set_end(self, turn: int, end: int) -> None:
-        at = _ENDS + (turn & 1) * 2
-        self.flush_words[at] = end
-        self.flush_words[at + 1] = end ^ _CHECK
+    def _set_end(self, flush_number: int, end: int) -> None:
+        """Write a copy of the flushed position. Flushes alternate between the two, so a kill leaves one intact."""
+        index = _ENDS + (flush_number % 2) * _WORDS_PER_END
+        self.flush_words[index] = end
+        self.flush_words[index + 1] = end ^ _CHECK
 
     def begin_flushed(self, flushed: Flushed) -> None:
         """Copy the flushed position from the index if the page's is older. The caller has sole access to the store."""
         if self.flushed().end < flushed.end:
-            self.flush_words[_COUNT], self.flush_words[_TOOK] = flushed.count, flushed.took_us
+            self.flush_words[_COUNT] = flushed.count
+            self.flush_words[_TOOK] = flushed.took_us
             self._set_end(flushed.count - 1, flushed.end)
 
     def flushed(self) -> Flushed:
         """Return the flushed position and the counters, or zeros if the page is closed."""
         try:
-            count = self.flush_words[_COUNT]  # read before the end: a newer end does no harm
-            return Flushed(self.flush_state()[0], count, self.flush_words[_TOOK])
-        except ValueError:
+            # The count is read before the position, because a position that is newer than the count does no harm.
+            count = self.flush_words[_COUNT]
+            end, _ = self.flush_state()
+            return Flushed(end, count, self.flush_words[_TOOK])
+        except ValueError:  # The page is closed.
             return Flushed(0, 0, 0)
 
     def flush_state(self) -> tuple[int, int]:
         """Return the position before which everything is durable and visible, and the current flush's due time."""
         try:
-            _, _, due_ns, one, check, other, other_check = self.flush_words.tolist()
-        except ValueError:
+            _, _, due_ns, first_end, first_check, second_end, second_check = self.flush_words.tolist()
+        except ValueError:  # The page is closed.
             return 0, 0
-        return max(one if one ^ check == _CHECK else 0, other if other ^ other_check == _CHECK else 0), due_ns
+
+        # A copy that does not match its check value was never written, is being written, or its writer was killed.
+        if first_end ^ first_check != _CHECK:
+            first_end = 0
+        if second_end ^ second_check != _CHECK:
+            second_end = 0
+        return max(first_end, second_end), due_ns
 
     def arm(self, log_id: int, count: int = 1) -> None:
-        """Record that a reader is about to sleep until one of `count` consecutive logs grows. They must not wrap."""
+        """Record that a reader is about to sleep until one of `count` consecutive logs grows.
+
+        The bytes of these logs must not wrap around the end of `armed`.
+        """
         start = log_id & ARMED_MASK
         try:
             self.armed[start : start + count] = b"\1" * count
-        except ValueError:
+        except ValueError:  # The page is closed.
             return
 
     def disarm(self, log_id: int) -> bool:
@@ -167,15 +202,28 @@ class SharedPage:
             if not self.armed[log_id & ARMED_MASK]:
                 return False
             self.armed[log_id & ARMED_MASK] = 0
-        except ValueError:
+        except ValueError:  # The page is closed.
             return False
         return True
 
     def close(self) -> None:
-        """Close the map."""
-        words = self.lock_file, self.flush_count, self.flush_words, self.schedule_changes, self.retirements, self.epochs
-        for view in (self._holders, self.armed, self.segment_changes, self.claims, self.is_full, *words):
+        """Close the map. Its views are released first, because a map that still has one cannot be closed."""
+        views = (
+            self._holders,
+            self.armed,
+            self.segment_changes,
+            self.claims,
+            self.is_full,
+            self.lock_file,
+            self.flush_count,
+            self.flush_words,
+            self.schedule_changes,
+            self.retirements,
+            self.epochs,
+        )
+        for view in views:
             view.release()
+
         if isinstance(self._map, disk.Map):
             self._map.close()
 
@@ -191,5 +239,7 @@ def read_leftover_page(directory: Path) -> bytes:
         file = disk.OpenFile(disk.open_file(directory / FILE_NAME, write=False))
     except (OSError, StoreFailedError):
         return b""
-    found = disk.read(file.fd, SIZE + 1, 0)
-    return found if len(found) == SIZE else b""
+
+    # The extra byte reveals a file that is too long.
+    contents = disk.read(file.fd, SIZE + 1, 0)
+    return contents if len(contents) == SIZE else b""

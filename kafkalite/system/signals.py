@@ -22,6 +22,7 @@ if sys.platform == "win32":
     TERMINATION: Final = (signal.SIGTERM, signal.SIGBREAK)
     CAN_SEND: bool = False
     MAX_WAITED: Final = 60
+    # Windows has no signal masks. These stand-ins change nothing, and return a set as the real functions do.
     _block = _unblock = _set_mask = set[int]
 else:
     TERMINATION: Final = (signal.SIGTERM,)
@@ -42,6 +43,7 @@ else:
 
 
 STOPPING: Final = (*TERMINATION, signal.SIGINT)
+"""The signals that ask a process to exit, including Ctrl-C."""
 
 Handler = Callable[[int, FrameType | None], object]
 
@@ -49,19 +51,28 @@ Handler = Callable[[int, FrameType | None], object]
 @contextlib.contextmanager
 def handling(numbers: Iterable[int], handler: Handler) -> Iterator[None]:
     """Install a handler for the duration of a block, if this is the main thread."""
-    is_main = threading.current_thread() is threading.main_thread()
-    before = {number: signal.signal(number, handler) for number in numbers if is_main}
+    previous_handlers = {}
+    if threading.current_thread() is threading.main_thread():
+        for number in numbers:
+            previous_handlers[number] = signal.signal(number, handler)
+
     try:
         yield
     finally:
-        for number, previous in before.items():
-            signal.signal(number, signal.SIG_DFL if previous is None else previous)
+        for number, previous_handler in previous_handlers.items():
+            # Python reports a handler that C code has installed as None, and cannot install it again.
+            restored_handler = signal.SIG_DFL if previous_handler is None else previous_handler
+            signal.signal(number, restored_handler)
 
 
 def terminate_like_ctrl_c(*, on_hangup: bool = False) -> None:
     """Make the `TERMINATION` signals raise `KeyboardInterrupt`, and optionally SIGHUP, unless `nohup` ignores it."""
-    hangup = getattr(signal, "SIGHUP", None) if on_hangup else None
-    for number in (*TERMINATION, hangup) if hangup and signal.getsignal(hangup) != signal.SIG_IGN else TERMINATION:
+    numbers: list[int] = list(TERMINATION)
+    hangup = getattr(signal, "SIGHUP", None)
+    if on_hangup and hangup is not None and signal.getsignal(hangup) != signal.SIG_IGN:
+        numbers.append(hangup)
+
+    for number in numbers:
         signal.signal(number, signal.default_int_handler)
 
 
@@ -71,12 +82,14 @@ def blocked_in_children() -> Iterator[None]:
     if CAN_SEND:
         from multiprocessing import resource_tracker  # noqa: PLC0415  (only pools need it)
 
-        resource_tracker.ensure_running()  # if the block starts it, it unblocks the signals
-    before = _block(STOPPING)
+        # Starting the tracker unblocks the signals, so that must not be left to the first spawn inside the block.
+        resource_tracker.ensure_running()
+
+    previous_mask = _block(STOPPING)
     try:
         yield
     finally:
-        _set_mask(before)
+        _set_mask(previous_mask)
 
 
 def start_child(on_termination: Handler) -> None:
@@ -84,15 +97,18 @@ def start_child(on_termination: Handler) -> None:
 
     The children of this process get the default handling, except that on Windows they ignore Ctrl-C too.
     """
-    if sys.platform == "win32":  # SIGINT then comes only from `terminate_main_thread`
+    if sys.platform == "win32":
         import ctypes  # noqa: PLC0415  (other platforms do not need it)
 
+        # With the console's Ctrl-C ignored, SIGINT comes only from `terminate_main_thread`.
         ctypes.windll.kernel32.SetConsoleCtrlHandler(None, True)
         signal.signal(signal.SIGINT, on_termination)
     else:
-        signal.signal(signal.SIGINT, do_nothing)  # SIG_IGN would survive an exec
+        # Unlike SIG_IGN, a handler does not survive an exec, so the programs that this process starts still get Ctrl-C.
+        signal.signal(signal.SIGINT, do_nothing)
         signal.siginterrupt(signal.SIGINT, False)
         _reset_after_fork(on_termination)
+
     for number in TERMINATION:
         signal.signal(number, on_termination)
     _unblock(STOPPING)
@@ -101,22 +117,27 @@ def start_child(on_termination: Handler) -> None:
 def _reset_after_fork(on_termination: Handler) -> None:
     """Undo `start_child` in forked children. Their signals are blocked until then, because Python would drop them."""
     masks = threading.local()
-    defaults = {
+    # Each signal has the handler that `start_child` installs, and the default that replaces it.
+    handlers = {
         signal.SIGTERM: (on_termination, signal.SIG_DFL),
         signal.SIGINT: (do_nothing, signal.default_int_handler),
     }
 
     def block() -> None:
-        masks.before = _block(STOPPING)
+        masks.before_fork = _block(STOPPING)
+
+    def restore_mask() -> None:
+        _set_mask(masks.before_fork)
 
     def reset() -> None:
-        signal.set_wakeup_fd(-1)  # otherwise the parent's event loop would handle the child's signals
-        for number, (own, default) in defaults.items():
-            if signal.getsignal(number) == own:
-                signal.signal(number, default)  # type: ignore[arg-type]
-        _set_mask(masks.before)
+        # With the inherited wake-up descriptor, the parent's event loop would handle the child's signals.
+        signal.set_wakeup_fd(-1)
+        for number, (own_handler, default_handler) in handlers.items():
+            if signal.getsignal(number) == own_handler:
+                signal.signal(number, default_handler)  # type: ignore[arg-type]
+        _set_mask(masks.before_fork)
 
-    native.at_fork(before=block, after_in_parent=lambda: _set_mask(masks.before), after_in_child=reset)
+    native.at_fork(before=block, after_in_parent=restore_mask, after_in_child=reset)
 
 
 def parent_id() -> int:
@@ -125,8 +146,9 @@ def parent_id() -> int:
 
 
 def terminate_main_thread() -> None:
-    """Run the handler of `start_child`, from another thread."""
-    if sys.platform == "win32":  # only SIGINT ends a sleep there
+    """Make the main thread run the handler that `start_child` has installed. Call this from another thread."""
+    if sys.platform == "win32":
+        # On Windows, only SIGINT ends a sleep.
         signal.raise_signal(signal.SIGINT)
     else:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)

@@ -1,10 +1,15 @@
 """Waiting until a log grows, across processes, without polling.
 
-A reader that waits listens on an entry of `run/`: a named pipe, or on Windows a file with a UDP port. It sets its logs'
-bytes in the shared page (their *slots*), checks once more whether there are records, and sleeps for at most a second. A
-process that publishes reads the log's byte. Usually it is 0, and nothing else happens. If it is 1, the process clears
-it and sends the slot to the entries that may wait for it. The order makes sure that no wake-up is lost: listen, arm,
-check on one side; publish, disarm, notify on the other. The one-second limit covers writers that are killed in between.
+A reader that waits listens on an *entry* of `run/`: a named pipe, or on Windows a file with a UDP port. It sets
+(*arms*) its logs' bytes in the shared page, their *slots*, checks again for records, and sleeps for at most a second.
+
+A process that *publishes* records, making them visible to readers, reads the log's byte. Usually it is 0, and nothing
+else happens. If it is 1, the process clears it and sends the slot to the entries that may wait for it. The order makes
+sure that no wake-up is lost: listen, arm, check on one side; publish, disarm, notify on the other. The one-second limit
+covers writers that are killed in between.
+
+A log's slot is its id modulo the number of slots. A group has a slot too, which announces its changes. It is counted
+from the last slot down, by the group's *epoch slot*, a hash of its name (`shared_page.epoch_slot`).
 
 An entry's name is `PID-RANDOM-FILTER.wake`. The filter is a list of hexadecimal numbers: the first and last slot of
 its logs, a bit for each of these slots modulo 240, and the slots of its group. An event loop's entry has no filter. The
@@ -30,6 +35,12 @@ MAX_SLEEP: Final = 1.0
 POLL_SLEEP: Final = 0.01
 MAX_SLOTS: Final = 128
 """A message is cut after this many slots, and a full pipe drops it. So a sleeper that reads as many checks all logs."""
+RECEIVE_BYTES: Final = 4096
+"""How many bytes of wake-ups are read at a time."""
+_SLOT_BYTES: Final = 2
+"""A message is an array of slots, of the type "H"."""
+_CATALOG_SLOT: Final = 0
+_RANDOM_NAME_BYTES: Final = 6
 _SUFFIX: Final = ".wake"
 _FILTER_BITS: Final = 240
 
@@ -41,33 +52,50 @@ class Interest:
     """
 
     def __init__(self, log_ids: Iterable[int], group_slot: int | None = None) -> None:
-        self._logs = sorted({log_id & ARMED_MASK for log_id in log_ids})
-        self._group = [] if group_slot is None else [ARMED_MASK - group_slot, 0]
-        self.slots = frozenset(self._logs + self._group)
-        self.runs: list[list[int]] = []
-        """The first slot and the length of each run of consecutive slots."""
-        for slot in self._logs + self._group:
-            if self.runs and sum(self.runs[-1]) == slot:
-                self.runs[-1][1] += 1
+        self._log_slots = sorted({log_id & ARMED_MASK for log_id in log_ids})
+        self._group_slots: list[int] = []
+        if group_slot is not None:
+            self._group_slots = [ARMED_MASK - group_slot, _CATALOG_SLOT]
+        slots = self._log_slots + self._group_slots
+        self.slots = frozenset(slots)
+
+        self.slot_ranges: list[tuple[int, int]] = []
+        """The start and the exclusive end of each range of consecutive slots. One write arms a whole range."""
+        start = end = -1
+        for slot in slots:
+            if slot == end:
+                end += 1
+                self.slot_ranges[-1] = (start, end)
             else:
-                self.runs.append([slot, 1])
+                start = slot
+                end = slot + 1
+                self.slot_ranges.append((start, end))
 
     @functools.cached_property
     def filter(self) -> str:
-        """The filter in the name of an entry."""
-        logs = self._logs or [0]
-        bits = sum(1 << bit for bit in {slot % _FILTER_BITS for slot in self._logs})
-        return ".".join(f"{number:x}" for number in (logs[0], logs[-1], bits, *self._group))
+        """The filter in the name of an entry, which tells writers the slots that the entry may wait for."""
+        log_slots = self._log_slots or [0]
+        bit_numbers = {slot % _FILTER_BITS for slot in self._log_slots}
+        bits = sum(1 << bit_number for bit_number in bit_numbers)
+        numbers = (log_slots[0], log_slots[-1], bits, *self._group_slots)
+        return ".".join(f"{number:x}" for number in numbers)
 
 
 @functools.lru_cache(maxsize=1024)
-def _parse_filter(text: str) -> Callable[[int], object]:
-    """Return a function that tests a slot. An entry without a valid filter gets all."""
+def _parse_filter(text: str) -> Callable[[int], bool]:
+    """Return a function that tests whether a slot matches an entry's filter. All slots match an invalid filter."""
+    fields = text.removesuffix(_SUFFIX).split(".")
     try:
-        first, last, bits, *group = (int(number, 16) for number in text.removesuffix(_SUFFIX).split("."))
+        first, last, bits, *group_slots = (int(field, 16) for field in fields)
     except ValueError:
         return lambda _: True
-    return lambda slot: (first <= slot <= last and bits >> slot % _FILTER_BITS & 1) or slot in group
+
+    def matches(slot: int) -> bool:
+        if first <= slot <= last and (bits >> (slot % _FILTER_BITS)) & 1:
+            return True
+        return slot in group_slots
+
+    return matches
 
 
 NO_LOGS: Final = Interest(())
@@ -82,95 +110,137 @@ class Wakeup:
     def __init__(self, directory: Path | None, page: SharedPage) -> None:
         self.page = page
         self._directory = disk.OpenFile(disk.open_directory(directory)) if directory else None
-        self._kept: dict[str, Sleeper] = {}
-        """The entries that no thread is using, by filter."""
+        self._idle_sleepers: dict[str, Sleeper] = {}
+        """The entries that earlier waits have kept, and that no thread is using, by filter."""
 
     def notify(self, log_ids: Iterable[int]) -> None:
         """Wake all readers that wait for one of these logs. Call this after publishing.
 
         Without a free descriptor it wakes none: readers check for records themselves within `MAX_SLEEP`.
         """
-        slots = [log_id & ARMED_MASK for log_id in log_ids if self.page.disarm(log_id)]
-        if slots:
-            with contextlib.suppress(OSError, ImportError, KafkaliteError):  # the commit has succeeded
-                self._send(slots)
+        armed_slots = []
+        for log_id in log_ids:
+            was_armed = self.page.disarm(log_id)
+            if was_armed:
+                armed_slots.append(log_id & ARMED_MASK)
+
+        if armed_slots:
+            # The caller's commit has succeeded, so a failure to wake readers must not be reported as its error.
+            with contextlib.suppress(OSError, ImportError, KafkaliteError):
+                self._send(armed_slots)
 
     def notify_groups(self, group_slots: Iterable[int]) -> None:
         """Wake the members of the groups with these epoch slots."""
         self.notify([ARMED_MASK - slot for slot in group_slots])
 
     def _send(self, slots: list[int]) -> None:
+        """Send the slots to each entry whose filter matches one of them. Remove it instead if its process is gone."""
+        # This reference keeps the descriptor open, even if another thread closes the store.
         directory = self._directory
         if directory is None:
             return
+
         for name in disk.names_in(directory.fd):
-            if name.endswith(_SUFFIX) and any(map(_parse_filter(name.rpartition("-")[2]), slots)):
-                with contextlib.suppress(OSError, ValueError, KafkaliteError):  # it has just been removed
-                    if native.is_running(int(name.partition("-")[0])):
-                        native.notify(directory.fd, name, array("H", slots[:MAX_SLOTS]).tobytes())
-                    else:
-                        disk.unlink(Path(name), directory.fd)
+            if not name.endswith(_SUFFIX):
+                continue
+            _, _, slot_filter = name.rpartition("-")
+            matches = _parse_filter(slot_filter)
+            if not any(map(matches, slots)):
+                continue
+
+            pid, _, _ = name.partition("-")
+            with contextlib.suppress(OSError, ValueError, KafkaliteError):  # The entry may just have been removed.
+                if native.is_running(int(pid)):
+                    message = array("H", slots[:MAX_SLOTS]).tobytes()
+                    native.notify(directory.fd, name, message)
+                else:
+                    disk.unlink(Path(name), directory.fd)
 
     def wait(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline, *, keeps: bool = False) -> bool:
         """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline.
 
-        If it `keeps` its entry, the next such wait need not create one. Call `close_kept` after the last.
+        If the wait `keeps` its entry, the next such wait need not create one. Call `close_kept` after the last.
         """
         if not keeps and ready():
             return True
-        sleeper = (self._kept.pop(interest.filter, None) if keeps else None) or self.sleeper(interest)
+
+        def end_sleep() -> None:
+            first_slot, _ = interest.slot_ranges[0]
+            self.notify([first_slot])
+
+        sleeper = self._idle_sleepers.pop(interest.filter, None) if keeps else None
+        if sleeper is None:
+            sleeper = self.sleeper(interest)
         try:
             while True:
+                # Arm before the check, so that records which are published after the check cause a wake-up.
                 sleeper.arm(interest)
-                if (is_ready := ready()) or deadline.passed():
-                    return bool(is_ready)
-                lifecycle.before_waiting(lambda: self.notify(interest.runs[0][:1]))
+                if ready():
+                    return True
+                if deadline.passed():
+                    return False
+                lifecycle.before_waiting(end_sleep)
                 sleeper.sleep(deadline.left())
         finally:
-            if not (keeps and sleeper.receiver and self._kept.setdefault(interest.filter, sleeper) is sleeper):
+            is_kept = False
+            if keeps and sleeper.receiver:
+                # Another thread may already have kept an entry with the same filter.
+                is_kept = self._idle_sleepers.setdefault(interest.filter, sleeper) is sleeper
+
+            if not is_kept:
                 sleeper.close()
-            elif self._directory is None:  # another thread has closed the store
+            elif self._directory is None:
+                # Another thread has closed the store, perhaps too early to find this entry.
                 self.close_kept()
 
     def close_kept(self) -> None:
         """Remove the entries that waits have kept."""
-        for name in list(self._kept):
-            if sleeper := self._kept.pop(name, None):
+        for slot_filter in list(self._idle_sleepers):
+            sleeper = self._idle_sleepers.pop(slot_filter, None)
+            if sleeper is not None:  # Another thread may have taken the entry.
                 sleeper.close()
 
     def sleeper(self, interest: Interest | None = None) -> "Sleeper":
         """Return a `Sleeper` for callers that wait in their own way. `wait` shows how to use it."""
-        return Sleeper(self.page, self._directory, "" if interest is None else interest.filter)
+        slot_filter = "" if interest is None else interest.filter
+        return Sleeper(self.page, self._directory, slot_filter)
 
     def close(self) -> None:
+        # Clear the directory first: a wait that keeps its entry after `close_kept` then sees that it must remove it.
         self._directory = None
         self.close_kept()
 
 
 def is_readable(fd: int, seconds: float) -> bool:
     """Wait until a socket or a `Receiver` is readable, or return False after `seconds`."""
-    if sys.platform != "win32" and hasattr(select, "poll"):  # on POSIX, `select` accepts only low descriptors
+    # On POSIX, `select` accepts only low descriptors, so `poll` is preferred.
+    if sys.platform != "win32" and hasattr(select, "poll"):
         poll = select.poll()
         poll.register(fd, select.POLLIN)
         return bool(poll.poll(seconds * 1000))
-    return bool(select.select([fd], [], [], seconds)[0])
+
+    readable_fds, _, _ = select.select([fd], [], [], seconds)
+    return bool(readable_fds)
 
 
 class Sleeper:
     """An entry of `run/`, whose `receiver` becomes readable when an armed log has grown.
 
-    Repeat these steps: `arm`; check for records; sleep. Sleep with `sleep`, or in an event loop that watches `receiver`
+    In a loop, `arm`, check for records, and sleep. Sleep with `sleep`, or in an event loop that watches `receiver`
     for at most `max_sleep` seconds and then calls `drain`. At the end, `close`. Without a receiver, it polls.
     """
 
     def __init__(self, page: SharedPage, directory: disk.OpenFile | None, slot_filter: str) -> None:
         self._page = page
         self._directory = directory
-        self._owner = disk.process_id()
-        self._name = f"{self._owner}-{disk.random_bytes(6).hex()}-{slot_filter}{_SUFFIX}"
+        self._owner_pid = disk.process_id()
+        random_part = disk.random_bytes(_RANDOM_NAME_BYTES).hex()
+        self._name = f"{self._owner_pid}-{random_part}-{slot_filter}{_SUFFIX}"
+
         self.receiver: Receiver | None = None
         if directory is not None:
-            with contextlib.suppress(OSError, ImportError):  # no room, or the process has dropped its privileges
+            # If there is no room for the entry, or the process has dropped its privileges, the sleeper polls instead.
+            with contextlib.suppress(OSError, ImportError):
                 self.receiver = native.listen(directory.fd, self._name, disk.access_of(directory.fd))
 
     @property
@@ -180,8 +250,8 @@ class Sleeper:
 
     def arm(self, interest: Interest) -> None:
         """Request a wake-up when one of these logs grows."""
-        for start, count in interest.runs:
-            self._page.arm(start, count)
+        for start, end in interest.slot_ranges:
+            self._page.arm(start, end - start)
 
     def sleep(self, seconds: float) -> None:
         """Sleep until a wake-up, for at most `seconds` and at most `max_sleep`."""
@@ -192,17 +262,30 @@ class Sleeper:
             self.drain()
 
     def drain(self, received: bytes = b"") -> list[int] | None:
-        """Read the wake-ups that follow `received`. Return the slots of all, or None if some may be missing."""
+        """Read the pending wake-ups, and return their slots, or None if some may be missing.
+
+        `received` has the bytes that the caller has already read from the receiver.
+        """
         with contextlib.suppress(BlockingIOError):
-            while self.receiver is not None and (message := self.receiver.recv(4096)):
+            while self.receiver is not None:
+                message = self.receiver.recv(RECEIVE_BYTES)
+                if not message:
+                    break
                 received += message
-        return None if len(received) % 2 or len(received) >= 2 * MAX_SLOTS else array("H", received).tolist()
+
+        slot_count, extra_bytes = divmod(len(received), _SLOT_BYTES)
+        if extra_bytes or slot_count >= MAX_SLOTS:
+            return None
+        return array("H", received).tolist()
 
     def close(self) -> None:
         """Close the receiver and remove its name. A forked child leaves the name: it is the parent's."""
         if self.receiver is not None:
             self.receiver.close()
-        if self._directory is not None and self._owner == disk.process_id():
-            with contextlib.suppress(OSError, KafkaliteError):  # `notify` removes it after this process has exited
+        if self._directory is not None and self._owner_pid == disk.process_id():
+            # If the name cannot be removed now, `Wakeup.notify` removes it after this process has exited.
+            with contextlib.suppress(OSError, KafkaliteError):
                 disk.unlink(Path(self._name), self._directory.fd)
-        self.receiver = self._directory = None
+
+        self.receiver = None
+        self._directory = None

@@ -45,7 +45,9 @@ class BatchQueue(Generic[T, R]):
         self._guard = threading.Condition(threading.Lock())
         self._entries: deque[_Entry[T, R]] = deque()
         self._is_running = False
+        """Whether a thread is processing batches, or has been asked to. `_guard` protects this and `_entries`."""
         self._scheduled_in: asyncio.AbstractEventLoop | None = None
+        """The event loop in which a call of `_start` is pending."""
 
     @property
     def is_idle(self) -> bool:
@@ -58,9 +60,11 @@ class BatchQueue(Generic[T, R]):
         future: asyncio.Future[R] = loop.create_future()
         with self._guard:
             self._entries.append(_Entry(item, size, future))
+
         if self._scheduled_in is not loop:
             self._scheduled_in = loop
-            loop.call_soon(self._start)  # after the other ready tasks have submitted theirs
+            # Start only after the loop's other ready tasks have run, so that their items join the same batch.
+            loop.call_soon(self._start)
         return future
 
     def finish(self) -> None:
@@ -68,52 +72,65 @@ class BatchQueue(Generic[T, R]):
         with self._guard:
             self._guard.wait_for(lambda: not self._is_running)
             self._is_running = True
-        self._run()
+        self._process_batches()
 
     def _start(self) -> None:
+        """Have a thread process the queued items, unless one is doing so already."""
         self._scheduled_in = None
         with self._guard:
             if self._is_running or not self._entries:
                 return
             self._is_running = True
+
         try:
-            self._threads.start(self._run, self._pool)
-        except ClosedError:  # `finish` processes the rest
+            self._threads.start(self._process_batches, self._pool)
+        except ClosedError:
+            # The store is being closed, and `finish` processes the remaining items.
             with self._guard:
                 self._is_running = False
                 self._guard.notify_all()
 
-    def _run(self) -> None:
+    def _process_batches(self) -> None:
+        """Process batches until the queue is empty. The caller has set `_is_running`."""
         while batch := self._next_batch():
-            by_loop = defaultdict(list)
+            outcomes_by_loop = defaultdict(list)
             for entry, outcome in self._outcomes(batch):
-                by_loop[entry.future.get_loop()].append((entry.future, outcome))
-            for loop, outcomes in by_loop.items():
+                outcomes_by_loop[entry.future.get_loop()].append((entry.future, outcome))
+
+            # A future may be resolved only in its own loop, which is woken once for the whole batch.
+            for loop, outcomes in outcomes_by_loop.items():
                 call_in_loop(loop, _resolve, outcomes)
 
     def _outcomes(self, batch: Sequence[_Entry[T, R]]) -> Sequence[tuple[_Entry[T, R], R | BaseException]]:
+        """Process a batch, and return each entry with its result or its exception."""
         try:
-            return list(zip(batch, self._process([entry.item for entry in batch]), strict=True))
+            items = [entry.item for entry in batch]
+            return list(zip(batch, self._process(items), strict=True))
         except BaseException as error:  # noqa: BLE001  (raised in every task)
             return [(entry, error) for entry in batch]
 
     def _next_batch(self) -> list[_Entry[T, R]]:
-        """Take the next batch. An empty one ends the run."""
+        """Take the next batch. If it is empty, `_is_running` has been cleared, and the caller must stop."""
         with self._guard:
             batch: list[_Entry[T, R]] = []
             size = 0
-            while self._entries and (not batch or size + self._entries[0].size <= MAX_BATCH_BYTES):
+            while self._entries:
+                size += self._entries[0].size
+                if batch and size > MAX_BATCH_BYTES:
+                    break
                 batch.append(self._entries.popleft())
-                size += batch[-1].size
+
             if not batch:
+                # The guard is still held, so `_start` sees this for any later item, and starts another thread.
                 self._is_running = False
                 self._guard.notify_all()
         return batch
 
 
 def _resolve(outcomes: Sequence[tuple["asyncio.Future[R]", R | BaseException]]) -> None:
+    """Pass each outcome to the task that waits for it. This runs in the futures' event loop."""
     for future, outcome in outcomes:
-        if future.done():  # canceled
+        if future.done():  # The task was canceled.
             continue
         if isinstance(outcome, BaseException):
             future.set_exception(outcome)

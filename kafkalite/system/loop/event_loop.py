@@ -9,6 +9,7 @@ from typing import cast
 
 from kafkalite.system import descriptors
 from kafkalite.system.platform import Receiver
+from kafkalite.system.wakeup import RECEIVE_BYTES
 
 
 def when_readable(
@@ -20,13 +21,15 @@ def when_readable(
     """
 
     async def receive() -> None:
-        while message := await loop.sock_recv(cast("socket.socket", receiver), 4096):
+        while message := await loop.sock_recv(cast("socket.socket", receiver), RECEIVE_BYTES):
             call(message)
 
     try:
         loop.add_reader(receiver.fileno(), call, b"")
     except NotImplementedError:
-        return loop.create_task(receive(), name="kafkalite-wake-ups").cancel
+        # This is the default loop of Windows. The receiver is a socket there, so a task can read from it instead.
+        task = loop.create_task(receive(), name="kafkalite-wake-ups")
+        return task.cancel
     return functools.partial(loop.remove_reader, receiver.fileno())
 
 

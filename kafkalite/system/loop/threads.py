@@ -3,15 +3,15 @@
 There are few threads. They start when they are needed, and all tasks share them, so a task that waits costs none. A
 thread finishes its work even if the task that requested it is canceled.
 
-    COMMITS      what takes a lock of the store for a moment: appends, flushes, the catalog
-    MAINTENANCE  what may take minutes, and must not delay commits
-    GROUPS       a single one, for the groups of a server: one thing after another
-    CALLBACKS    steps of groups with callbacks: they wait for the loop, whose callback may wait for a commit
-    READS        look-ups, which never wait for a writer
+    COMMITS      work that takes a lock of the store for a moment: appends, flushes, changes of the catalog
+    MAINTENANCE  work that may take minutes, and must not delay commits
+    GROUPS       a single thread for the groups of a server, which handles their requests in order
+    CALLBACKS    calls of groups that have callbacks: they wait for the loop, whose callback may wait for a commit
+    READS        lookups, which never wait for a writer
 
 A server has more pools, so that no kind of request can occupy the threads of another (see `server.limits`):
 
-    APPENDS      a single one, for the batches of all producers
+    APPENDS      a single thread for the batches of all producers
     SCANS        large requests that only read, and listings
     LOGINS       password hashes, for peers that have not logged in
 """
@@ -36,13 +36,14 @@ APPENDS: Final = "kafkalite-appends"
 SCANS: Final = "kafkalite-scans"
 LOGINS: Final = "kafkalite-logins"
 SIZES: Final = {COMMITS: 4, MAINTENANCE: 2, GROUPS: 1, CALLBACKS: 64, READS: 4, APPENDS: 1, SCANS: 2, LOGINS: 1}
+"""The maximum number of threads in each pool."""
 
 
 class Threads:
     """The threads of one store."""
 
     def __init__(self, run: Callable[[Callable[[], Any]], Any] = operator.call) -> None:
-        """The threads pass all work to `run`."""
+        """The threads execute all work as `run(work)`, which lets a server apply its limits."""
         self._run = run
         self.is_closed = False
         self.begin()
@@ -60,7 +61,7 @@ class Threads:
         """Submit `work` to a pool. Raises `ClosedError` if the store is closed."""
         self.check_open()
         if pool not in self._pools:
-            self._pools[pool] = ThreadPoolExecutor(SIZES[pool], pool)
+            self._pools[pool] = ThreadPoolExecutor(max_workers=SIZES[pool], thread_name_prefix=pool)
         return self._pools[pool].submit(self._run, work)
 
     async def call(self, work: Callable[[], T], pool: str = COMMITS) -> T:
@@ -69,11 +70,11 @@ class Threads:
 
     async def call_unless_canceled(self, work: Callable[[], T], pool: str) -> T:
         """As `call`, but canceling the task discards work that no thread has started."""
-        done = self.start(work, pool)
+        future = self.start(work, pool)
         try:
-            return await outcome(done)
+            return await outcome(future)
         finally:
-            done.cancel()
+            future.cancel()
 
     def close(self, *, waits: bool = False) -> None:
         """Stop the threads after their queued work. With `waits`, block until they have exited."""
@@ -90,53 +91,59 @@ class DedicatedThread:
 
     def begin(self, work: Callable[[], T]) -> "Future[T]":
         """Queue `work` after all earlier calls."""
-        done: Future[T] = Future()
+        future: Future[T] = Future()
 
         def run() -> None:
             try:
-                done.set_result(work())
+                future.set_result(work())
             except BaseException as error:  # noqa: BLE001  (raised where the result is awaited)
-                done.set_exception(error)
+                future.set_exception(error)
 
         self._thread.after(0, run)
-        return done
+        return future
 
 
-async def outcome(done: "Future[T]") -> T:
+async def outcome(thread_future: "Future[T]") -> T:
     """Wait in the loop for a thread's result. Canceling this does not stop the thread."""
-    return await _wrap_future(done)
+    return await _wrap_future(thread_future)
 
 
-def _wrap_future(done: "Future[T]") -> "asyncio.Future[T]":
-    """Wrap a thread's result in a future of the running event loop."""
+def _wrap_future(thread_future: "Future[T]") -> "asyncio.Future[T]":
+    """Wrap a thread's result in a future of the running event loop.
+
+    Unlike with `asyncio.wrap_future`, canceling the wrapper does not cancel work that is still queued.
+    """
     loop = asyncio.get_running_loop()
-    known: asyncio.Future[T] = loop.create_future()
+    loop_future: asyncio.Future[T] = loop.create_future()
 
-    def resolve(finished: "Future[T]") -> None:  # closing over `done` would keep its result in a reference cycle
-        if known.done():
+    # The thread's future is an argument, because a closure over it would keep its result in a reference cycle.
+    def resolve(finished_future: "Future[T]") -> None:
+        if loop_future.done():  # The waiting task was canceled.
             return
-        error = finished.exception()
+        error = finished_future.exception()
         if error is None:
-            known.set_result(finished.result())
+            loop_future.set_result(finished_future.result())
         else:
-            known.set_exception(error)
+            loop_future.set_exception(error)
 
-    done.add_done_callback(lambda finished: call_in_loop(loop, resolve, finished))
-    return known
+    thread_future.add_done_callback(lambda finished_future: call_in_loop(loop, resolve, finished_future))
+    return loop_future
 
 
-async def shielded_outcome(done: "Future[T]") -> T:
-    """Like `outcome`, but defer a cancellation until the work completes. Any error becomes its cause."""
-    cancelled: asyncio.CancelledError | None = None
-    known = _wrap_future(done)
-    while not known.done():
+async def shielded_outcome(thread_future: "Future[T]") -> T:
+    """Like `outcome`, but defer a cancellation until the work completes. An error of the work becomes its cause."""
+    cancellation: asyncio.CancelledError | None = None
+    loop_future = _wrap_future(thread_future)
+    while not loop_future.done():
         try:
-            await asyncio.wait([known])
+            # Unlike a plain `await`, `asyncio.wait` does not pass a cancellation on to the future.
+            await asyncio.wait([loop_future])
         except asyncio.CancelledError as error:
-            cancelled = error
-    if cancelled is not None:
-        raise cancelled from known.exception()
-    return known.result()
+            cancellation = error
+
+    if cancellation is not None:
+        raise cancellation from loop_future.exception()
+    return loop_future.result()
 
 
 def call_in_loop(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *arguments: Any) -> None:

@@ -1,7 +1,8 @@
 """Waiting in a loop until a log grows: the loop watches the wake-up pipe, and no thread waits.
 
 All tasks of a loop that wait for one store share a pipe, which exists while any of them waits, or a server runs. A
-wake-up names the slots of the logs that grew, and only the tasks that wait for one of them check again.
+wake-up names the *slots* of the logs that grew, and only the tasks that wait for one of them check again. A slot is the
+log's byte in the shared page, which a reader sets (*arms*) to request a wake-up. `system.wakeup` has the details.
 
 A writer may be killed before it notifies anyone, so each task also checks once a second. A server has too many for
 that. Instead, its watcher reads once a second which logs have changed.
@@ -40,43 +41,61 @@ class LogWatcher:
         self._new_sleeper = new_sleeper
         self._changed_logs = changed_logs
         self._next_check: asyncio.TimerHandle | None = None
-        self._waiting = 0
+        self._user_count = 0
+        """The number of calls of `enter` that have not been followed by `leave`."""
         self._sleeper: Sleeper | None = None
         self._unwatch: Callable[[], object] = do_nothing
         self._asleep: dict[int, dict[asyncio.Future[None], Interest]] = {}
-        """The sleeping tasks, by slot."""
+        """The sleeping tasks by slot, each as the future that wakes it, with its interest."""
 
     async def until(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
-        """Sleep until `ready()` is true, which is called after every wake-up. Return False if the deadline passes
-        first.
-        """
+        """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline."""
         sleeper = self.enter()
         try:
             while True:
+                # Arm before the check, so that records which are published after the check cause a wake-up.
                 sleeper.arm(interest)
                 if ready():
                     return True
                 if deadline.passed():
                     return False
+
+                # A wake-up may be lost. With `changed_logs`, one timer covers that for all tasks. Otherwise each task
+                # limits its own sleep.
                 if self._changed_logs is not None and self._next_check is None:
-                    self._next_check = self.loop.call_later(sleeper.max_sleep, self._check, self._changed_logs, sleeper)
-                await self._sleep(interest, min(deadline.left(), math.inf if self._changed_logs else sleeper.max_sleep))
+                    self._schedule_check(self._changed_logs, sleeper)
+                max_sleep = math.inf if self._changed_logs else sleeper.max_sleep
+                await self._sleep(interest, min(deadline.left(), max_sleep))
         finally:
             self.leave()
 
-    def _check(self, changed_logs: Callable[[], Collection[int] | None], sleeper: Sleeper) -> None:
+    def _schedule_check(self, changed_logs: Callable[[], Collection[int] | None], sleeper: Sleeper) -> None:
+        self._next_check = self.loop.call_later(sleeper.max_sleep, self._check_for_changes, changed_logs, sleeper)
+
+    def _check_for_changes(self, changed_logs: Callable[[], Collection[int] | None], sleeper: Sleeper) -> None:
+        """Wake the tasks whose logs have changed, in case their wake-up was lost. Repeat while any task sleeps."""
         self._next_check = None
-        if self._asleep:
-            self._next_check = self.loop.call_later(sleeper.max_sleep, self._check, changed_logs, sleeper)
-            logs = changed_logs()
-            self.wake(None if logs is None else [log_id & ARMED_MASK for log_id in logs])
+        if not self._asleep:
+            return
+
+        self._schedule_check(changed_logs, sleeper)
+        log_ids = changed_logs()
+        if log_ids is None:
+            self.wake(None)
+        else:
+            self.wake([log_id & ARMED_MASK for log_id in log_ids])
 
     def wake(self, slots: Collection[int] | None = None) -> None:
-        """Wake the tasks that wait for one of these slots, or all tasks, so that they check again."""
-        for key in list(self._asleep) if slots is None else [*slots, _MANY]:
-            for asleep, interest in self._asleep.get(key, {}).items():
-                if slots is None or key != _MANY or not interest.slots.isdisjoint(slots):
-                    _wake(asleep)
+        """Wake the tasks that wait for one of these slots, or with None all tasks, so that they check again."""
+        keys = list(self._asleep) if slots is None else slots
+        for key in keys:
+            for future in self._asleep.get(key, {}):
+                _wake(future)
+
+        if slots is not None:
+            for future, interest in self._asleep.get(_MANY, {}).items():
+                if not interest.slots.isdisjoint(slots):
+                    _wake(future)
 
     def abandon(self) -> None:
         """Close the pipe of a closed loop, whose tasks cannot do so any more."""
@@ -88,50 +107,60 @@ class LogWatcher:
     def enter(self) -> Sleeper:
         """Open the pipe if necessary, and keep it until `leave`. Opening one costs more than waking a task."""
         if self._sleeper is None:
-            self._sleeper = sleeper = self._new_sleeper()
+            sleeper = self._new_sleeper()
+            self._sleeper = sleeper
             if sleeper.receiver is not None:
                 self._unwatch = when_readable(self.loop, sleeper.receiver, functools.partial(self._on_wakeup, sleeper))
-        self._waiting += 1
+        self._user_count += 1
         return self._sleeper
 
     def leave(self) -> None:
-        """Close the pipe if no other task needs it. A closed loop no longer watches it."""
-        self._waiting -= 1
-        if self._waiting or self._sleeper is None:
+        """Undo `enter`, and close the pipe if no other task needs it."""
+        self._user_count -= 1
+        if self._user_count or self._sleeper is None:
             return
-        sleeper, self._sleeper = self._sleeper, None
+
+        sleeper = self._sleeper
+        self._sleeper = None
         if self._next_check is not None:
             self._next_check.cancel()
             self._next_check = None
+
+        # A closed loop no longer watches the pipe.
         if sleeper.receiver is not None and not self.loop.is_closed():
             self._unwatch()
         sleeper.close()
 
     async def _sleep(self, interest: Interest, seconds: float) -> None:
-        asleep: asyncio.Future[None] = self.loop.create_future()
-        keys = interest.slots if 0 < len(interest.slots) <= MAX_LISTED_SLOTS else (_MANY,)
+        """Sleep until `wake` is called for one of the interest's slots, or for at most `seconds`."""
+        future: asyncio.Future[None] = self.loop.create_future()
+        is_listed_by_slot = 0 < len(interest.slots) <= MAX_LISTED_SLOTS
+        keys = interest.slots if is_listed_by_slot else (_MANY,)
         for key in keys:
-            self._asleep.setdefault(key, {})[asleep] = interest
-        timer = self.loop.call_later(seconds, _wake, asleep)
+            self._asleep.setdefault(key, {})[future] = interest
+
+        timer = self.loop.call_later(seconds, _wake, future)
         try:
-            await asleep
+            await future
         finally:
             timer.cancel()
             for key in keys:
+                # The task is no longer listed if `abandon` was called meanwhile.
                 tasks = self._asleep.get(key, {})
-                if tasks.pop(asleep, None) and not tasks:
+                was_listed = tasks.pop(future, None) is not None
+                if was_listed and not tasks:
                     del self._asleep[key]
 
     def _on_wakeup(self, sleeper: Sleeper, received: bytes) -> None:
         self.wake(sleeper.drain(received))
 
 
-def _wake(asleep: "asyncio.Future[None]") -> None:
-    if not asleep.done():
-        asleep.set_result(None)
+def _wake(future: "asyncio.Future[None]") -> None:
+    if not future.done():
+        future.set_result(None)
 
 
-class NothingYet(Exception):  # noqa: N818  (a signal between two steps, not an error)
+class NothingYet(Exception):  # noqa: N818  (it asks the event loop to wait, and is not an error)
     """No records are available until one of these logs grows, `ready()` is true, or the deadline passes."""
 
     def __init__(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> None:
@@ -142,5 +171,5 @@ class NothingYet(Exception):  # noqa: N818  (a signal between two steps, not an 
 
 
 def nothing_yet(interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> NoReturn:
-    """Replaces `Wakeup.wait`: raise what the thread would wait for."""
+    """Stand in for `Wakeup.wait`: raise `NothingYet`, so that the event loop waits instead of the calling thread."""
     raise NothingYet(interest, ready, deadline)
