@@ -55,7 +55,7 @@ _POOL_ID_LENGTH: Final = 6
 class MemberFile:
     """One member's file. Its owner writes the cells; the deadline is written under WRITE."""
 
-    __slots__ = ("_files", "_position_indexes", "at", "name", "words")
+    __slots__ = ("_files", "_position_indexes", "in_flight_index", "name", "words")
 
     def __init__(self, files: "MemberFiles", name: str, words: memoryview) -> None:
         self._files = files
@@ -63,7 +63,7 @@ class MemberFile:
         self.words = words
         self._position_indexes: dict[int, int] = {}
         """The index in `words` of each partition's confirmed position, by log id. Only the owner fills this."""
-        self.at = SCRATCH
+        self.in_flight_index = SCRATCH
         """The index in `words` of the confirmed position of the partition whose records are being delivered."""
 
     def keep(self, positions: Mapping[int, int]) -> None:
@@ -104,8 +104,8 @@ class MemberFile:
     def begin(self, log_id: int, offset: int) -> None:
         """Record that this partition's records are being delivered, starting at this offset."""
         self.words[IN_FLIGHT] = log_id
-        self.at = self._position_indexes.get(log_id, SCRATCH)
-        self.words[self.at] = offset
+        self.in_flight_index = self._position_indexes.get(log_id, SCRATCH)
+        self.words[self.in_flight_index] = offset
 
     def end(self) -> None:
         """Record that no records are in flight."""
@@ -113,7 +113,7 @@ class MemberFile:
 
     def progress(self) -> tuple[int, int]:
         """Return the index and the value of the current position. The pair changes with every requested record."""
-        return self.at, self.words[self.at]
+        return self.in_flight_index, self.words[self.in_flight_index]
 
     def confirmed(self) -> dict[int, int]:
         """Return the confirmed positions by log id, including partitions that other members now own."""

@@ -322,7 +322,7 @@ class LocalMember:
         # The file is a memory map, so the offset outlives this process. The tracker is called for each record, and in
         # this form it runs no Python code.
         file = self.membership.file
-        return partial(setitem, file.words, file.at)
+        return partial(setitem, file.words, file.in_flight_index)
 
     def confirm_up_to(self, partition: int, position: int, *, is_consumed: bool) -> None:
         if is_consumed:

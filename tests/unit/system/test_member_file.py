@@ -90,7 +90,7 @@ def test_positions_are_seen_by_others(processes: tuple[Process, Process]) -> Non
     file.begin(18, 2**62 + 1)
     assert seen.words[IN_FLIGHT] == 18
     assert seen.confirmed() == {17: 5, 18: 2**62 + 1}
-    file.words[file.at] = 7
+    file.words[file.in_flight_index] = 7
     file.end()
     file.move(17, 6)
     assert (seen.words[IN_FLIGHT], seen.confirmed()) == (0, {17: 6, 18: 7})
@@ -117,7 +117,7 @@ def test_file_grows_during_delivery_and_while_others_read_it(processes: tuple[Pr
     before, seen = file.words, other.files.find(file.name)
     many = {log_id: log_id + 9 for log_id in range(1, 5000)}
     file.keep(many)
-    before[file.at] = 12  # a run that began earlier
+    before[file.in_flight_index] = 12  # a run that began earlier
     assert file.confirmed() == many | {1: 12}
     assert seen is not None
     assert seen.confirmed()[1] == 12
