@@ -28,31 +28,47 @@ def check_native(topic: TopicState, append: Append, replicas: int | None) -> Non
     The timestamps of scheduled records count from their due times. Raises `InvalidTimestampError`,
     `TopicSettingsError`.
     """
-    if replicas is not None and (required := topic.settings["min_insync_replicas"]) > replicas:
-        raise TopicSettingsError(
-            f"topic {topic.name!r} has min_insync_replicas={required}, but the number of replicas is {replicas}: "
-            f"lower it with topic.alter(min_insync_replicas={replicas})"
-        )
-    _, batch, _, _, schedule_ids, prepared = append
-    if batch.fields[1] & LOG_APPEND_TIME:
+    if replicas is not None:
+        required = topic.settings["min_insync_replicas"]
+        if required > replicas:
+            raise TopicSettingsError(
+                f"topic {topic.name!r} has min_insync_replicas={required}, but the number of replicas is {replicas}: "
+                f"lower it with topic.alter(min_insync_replicas={replicas})"
+            )
+
+    batch = append.batch
+    low_attribute_bits = batch.fields[1]
+    if low_attribute_bits & LOG_APPEND_TIME:
+        # The limits apply only to timestamps that the application has chosen.
         return
+
+    # Schedule ids sort by their due times. Without any, the due time is 0.
     if AFTER in topic.overrides:
-        check_latest(topic, batch.max_timestamp, due_of_id(max(schedule_ids, default=b"")))
+        last_due_ms = due_of_id(max(append.schedule_ids, default=b""))
+        check_latest(topic, batch.max_timestamp, last_due_ms)
+
     if topic.settings[BEFORE] < INT64_MAX:
-        timestamps_ms = (prepared or opened(batch, with_headers=False)[1]).timestamps_ms
-        check_earliest(topic, timestamps_ms, due_of_id(min(schedule_ids, default=b"")))
+        if append.prepared is not None:
+            timestamps_ms = append.prepared.timestamps_ms
+        else:
+            _, columns = opened(batch, with_headers=False)
+            timestamps_ms = columns.timestamps_ms
+        first_due_ms = due_of_id(min(append.schedule_ids, default=b""))
+        check_earliest(topic, timestamps_ms, first_due_ms)
 
 
 def check_latest(topic: TopicState, timestamp_ms: int, due_ms: int = 0) -> None:
-    """Raise `InvalidTimestampError` if a batch's maximum timestamp is too far in the future."""
-    if timestamp_ms - max(due_ms, clock.now_ms()) > topic.settings[AFTER]:
+    """Raise `InvalidTimestampError` if a batch's maximum timestamp is too far after both now and `due_ms`."""
+    reference_ms = max(due_ms, clock.now_ms())
+    if timestamp_ms - reference_ms > topic.settings[AFTER]:
         raise too_far_ahead(topic, timestamp_ms)
 
 
 def check_earliest(topic: TopicState, timestamps_ms: Iterable[int], due_ms: int = 0) -> None:
-    """Raise `InvalidTimestampError` if a timestamp is too far in the past."""
-    earliest = min({*timestamps_ms} - {NO_TIMESTAMP}, default=INT64_MAX)
-    if (due_ms or clock.now_ms()) - earliest > topic.settings[BEFORE]:
+    """Raise `InvalidTimestampError` if a timestamp is too far before `due_ms`, or with 0 before now."""
+    earliest = min(set(timestamps_ms) - {NO_TIMESTAMP}, default=INT64_MAX)
+    reference_ms = due_ms or clock.now_ms()
+    if reference_ms - earliest > topic.settings[BEFORE]:
         raise InvalidTimestampError(
             f"the timestamp {earliest} differs from the current time, {clock.now_ms()}, by more than "
             f"{BEFORE}={topic.settings[BEFORE]} of topic {topic.name!r}: check that it is in milliseconds, or raise "
@@ -62,6 +78,13 @@ def check_earliest(topic: TopicState, timestamps_ms: Iterable[int], due_ms: int 
 
 def needs_flush(topic: TopicState, offset: int, count: int, store_settings: Mapping[str, Any]) -> bool:
     """Return whether a batch of `count` records at an offset must be flushed before it is acknowledged."""
-    messages: int = topic.settings["flush_messages"]
-    store_ms = INT64_MAX if store_settings["durability"] == "none" else store_settings["flush_interval_ms"]
-    return offset % messages + count >= messages or bool(topic.settings["flush_ms"] < store_ms)
+    # The log is flushed whenever its end reaches a multiple of `flush_messages`.
+    flush_messages: int = topic.settings["flush_messages"]
+    if offset % flush_messages + count >= flush_messages:
+        return True
+
+    # If the store's periodic flush would be too late for `flush_ms`, every batch is flushed.
+    flush_ms: int = topic.settings["flush_ms"]
+    has_periodic_flush = store_settings["durability"] != "none"
+    store_interval_ms: int = store_settings["flush_interval_ms"] if has_periodic_flush else INT64_MAX
+    return flush_ms < store_interval_ms

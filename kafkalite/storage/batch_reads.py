@@ -3,6 +3,9 @@
 A snapshot of the index does not keep the journal in place. Unless a reader holds WRITE or CLEANER, the cleaner can
 move, merge or remove a batch after the lookup, and free its segment, any number of times. To the read, that looks like
 damage. So such a reader passes its lookup and its read to `retrying`, which alone decides which of the two it was.
+
+A *position* is a byte address in the journal, where each batch lies in a *frame* with its checksums. WRITE and CLEANER
+are the locks for appending and for cleaning.
 """
 
 from collections.abc import Callable
@@ -19,21 +22,26 @@ T = TypeVar("T")
 Args = TypeVarTuple("Args")
 
 _SUMMARY: Final = Struct(">qi9xhi16xq6xi")
+"""Fields of a batch's header: base offset, length, attributes, last offset delta, producer id and record count."""
 
 
 class UnreadableBatchError(CorruptRecordError):
-    """The journal does not have the batch of a row. It is damaged if `retrying` raises this, or under a lock."""
+    """The journal does not have a batch where the index says.
+
+    That proves damage only if `retrying` raises it, or if the reader holds WRITE or CLEANER.
+    """
 
     log_id: int
     row: BatchRow
 
 
-def unreadable(log_id: int, row: BatchRow, what: str = "the batch") -> UnreadableBatchError:
+def unreadable(log_id: int, row: BatchRow, subject: str = "the batch") -> UnreadableBatchError:
     """Return the error for a batch that could not be read."""
     error = UnreadableBatchError(
-        f"log {log_id}: {what} that ends with offset {row.last_offset} is damaged: check and repair the store"
+        f"log {log_id}: {subject} that ends with offset {row.last_offset} is damaged: check and repair the store"
     )
-    error.log_id, error.row = log_id, row
+    error.log_id = log_id
+    error.row = row
     return error
 
 
@@ -43,20 +51,21 @@ def retrying(attempt: Callable[[*Args], T], *args: *Args) -> T:
     After a failure, `attempt` must look its batches up in a new snapshot. A position is never used again, so if the
     index still has it then, the batch had not moved.
     """
-    failed: tuple[int, ...] = ()
+    failed_positions: tuple[int, ...] = ()
     while True:
         try:
             return attempt(*args)
         except UnreadableBatchError as error:
-            if error.row.position in failed:
+            if error.row.position in failed_positions:
                 raise
-            failed += (error.row.position,)
+            failed_positions += (error.row.position,)
 
 
 def read(journal: Journal, log_id: int, row: BatchRow) -> memoryview:
     """Return the verified bytes of a batch. Raises `UnreadableBatchError`."""
     try:
-        view = frame.batch_of(journal.read(row.position, frame.HEADER_SIZE + row.length), row.position, log_id)
+        frame_bytes = journal.read(row.position, frame.HEADER_SIZE + row.length)
+        view = frame.batch_of(frame_bytes, row.position, log_id)
     except CorruptRecordError as error:
         raise unreadable(log_id, row) from error
     if view is None:
@@ -75,10 +84,14 @@ def read_part(journal: Journal, log_id: int, row: BatchRow, start: int, size: in
 def read_summary(journal: Journal, log_id: int, row: BatchRow) -> tuple[int, int, int, int]:
     """Return a batch's base offset, attributes, producer id and record count. Raises `UnreadableBatchError`.
 
-    This reads only the header, and compares it with the row instead of a checksum.
+    This reads only the header, and compares it with the row instead of a checksum. The result is a plain tuple for
+    speed, because statistics call this for every batch.
     """
     header = read_part(journal, log_id, row, 0, HEADER_SIZE)
-    base, length, attributes, delta, producer_id, count = _SUMMARY.unpack(header)
-    if base + delta != row.last_offset or length + LENGTH_FIELD_END != row.length or not 0 <= count <= delta + 1:
+    base_offset, length, attributes, last_offset_delta, producer_id, count = _SUMMARY.unpack(header)
+
+    matches_row = base_offset + last_offset_delta == row.last_offset and length + LENGTH_FIELD_END == row.length
+    is_count_possible = 0 <= count <= last_offset_delta + 1
+    if not (matches_row and is_count_possible):
         raise unreadable(log_id, row)
-    return base, attributes, producer_id, count
+    return base_offset, attributes, producer_id, count

@@ -23,6 +23,9 @@ value removes the fact. Keys and values are msgpack:
 `rows` turns a batch of facts into rows of the index, the same way at a commit and at a rebuild. Each partition is a
 log. Its log id is found by counting through the topic's extents. So it takes one record to create a topic with 100,000
 partitions, or to add as many. New partitions always come last, so a partition keeps its log.
+
+An *extent* is a range of log ids, as [first log id, count]. The catalog's *epoch* is its version: the end offset of
+log 0 at the last change of topics or settings. In the index, the first byte of a row's key names its table.
 """
 
 import struct
@@ -48,6 +51,8 @@ FIRST_USER_LOG: Final = 16
 MAX_GROWN: Final = 32
 """A topic remembers its end offsets for this many of the most recent partition increases."""
 LOG_ID_LIMIT: Final = 2**32
+NO_EPOCH: Final = -1
+"""An epoch that the catalog never has. A `TopicState` with it is read again before it is used."""
 
 Fact = tuple[tuple[Any, ...], Any]
 """A record of log 0 before it is packed: its key and its value."""
@@ -63,14 +68,20 @@ def topic_fact(
     grown: Sequence[Sequence[int]] = (),
     added_start: int = 0,
 ) -> Fact:
-    """Return the record that creates or changes a topic; raises `ConfigError` for contradictory settings."""
+    """Return the record that creates a topic, or changes `topic`. Raises `ConfigError` for contradictory settings.
+
+    The keyword arguments are the optional fields of a topic's fact, which the module's docstring lists.
+    """
     config.check_topic(settings)
-    value = {
-        "id": topic.topic_id if topic else disk.random_bytes(16),
-        "logs": extents,
-        "settings": dict(settings),
-        "created_ms": topic.created_ms if topic else clock.now_ms(),
-    }
+
+    if topic is None:
+        topic_id = disk.random_bytes(16)
+        created_ms = clock.now_ms()
+    else:
+        topic_id = topic.topic_id
+        created_ms = topic.created_ms
+
+    value = {"id": topic_id, "logs": extents, "settings": dict(settings), "created_ms": created_ms}
     if is_unchosen:
         value["unchosen"] = True
     if grown:
@@ -92,22 +103,29 @@ def only_trims(rows: Iterable[tuple[bytes, bytes | None]]) -> bool:
 
 def extended(extents: Sequence[Sequence[int]], first: int, count: int) -> list[list[int]]:
     """Return extents with `count` more logs at the end, joined to the last extent where the ids are consecutive."""
-    *others, (last, size) = extents
-    if last + size == first:
-        return [*map(list, others), [last, size + count]]
-    return [*map(list, extents), [first, count]]
+    new_extents = [list(extent) for extent in extents]
+    last_start, last_count = new_extents[-1]
+    if last_start + last_count == first:
+        new_extents[-1] = [last_start, last_count + count]
+    else:
+        new_extents.append([first, count])
+    return new_extents
 
 
 def batch_of(facts: Sequence[Fact]) -> SealedBatch:
     """Return facts as a batch of log 0; a value of None removes the fact."""
     values = [None if value is None else msgpack.packb(value) for _, value in facts]
-    return native.encode(values, keys=[msgpack.packb(key) for key, _ in facts], base_timestamp=clock.now_ms())
+    keys = [msgpack.packb(key) for key, _ in facts]
+    return native.encode(values, keys=keys, base_timestamp=clock.now_ms())
 
 
 def appends_of(facts: Sequence[Fact]) -> list[Append]:
     """Return the appends that record these facts: none without facts, and several if they do not fit one batch."""
-    firsts = range(0, len(facts), MAX_BATCH_RECORDS)
-    return [Append(CATALOG_LOG, batch_of(facts[first : first + MAX_BATCH_RECORDS])) for first in firsts]
+    appends = []
+    for start in range(0, len(facts), MAX_BATCH_RECORDS):
+        batch = batch_of(facts[start : start + MAX_BATCH_RECORDS])
+        appends.append(Append(CATALOG_LOG, batch))
+    return appends
 
 
 def rows(columns: Columns) -> list[tuple[bytes, bytes | None]]:
@@ -117,61 +135,84 @@ def rows(columns: Columns) -> list[tuple[bytes, bytes | None]]:
     """
     facts = [(key, value) for key, value in zip(columns.keys, columns.values, strict=True) if key]
     try:
-        return [_row(msgpack.unpackb(key), value) for key, value in facts]
+        return [_row_of_fact(msgpack.unpackb(key), value) for key, value in facts]
     except (ValueError, TypeError, struct.error, msgpack.exceptions.UnpackException) as error:
         raise CorruptRecordError(
             f"log 0 has a record that is not a catalog fact, in the batch at offset {columns.offsets[0]}: {error}"
         ) from error
 
 
-def _row(key: Sequence[Any], value: bytes | None) -> tuple[bytes, bytes | None]:
+def _row_of_fact(key: Sequence[Any], value: bytes | None) -> tuple[bytes, bytes | None]:
+    """Return the index's row for a fact, given its unpacked key and its packed value."""
     match key:
         case ["topic", str(name)]:
             return index.topic_key(name), value
         case [("store" | "next_log") as fact]:
             return index.CATALOG + fact.encode(), value
         case ["log_start", int(log_id)]:
-            start, latest = msgpack.unpackb(value) if value else (0, index.NO_TIMESTAMP)
-            return index.LOG_KEY.pack(index.LOG, log_id), index.LOG_ROW.pack(start, start, latest)
-    # Facts that later versions may add and that this version can ignore.
+            start = 0
+            max_timestamp = index.NO_TIMESTAMP
+            if value:
+                start, max_timestamp = msgpack.unpackb(value)
+            # The row's second field is the log's end offset if no batch is left.
+            return index.LOG_KEY.pack(index.LOG, log_id), index.LOG_ROW.pack(start, start, max_timestamp)
+
+    # All other facts keep their packed key, including those of later versions, which this one can ignore.
     return index.CATALOG + msgpack.packb(key), value
 
 
 def record_of(key: bytes, value: bytes) -> tuple[bytes, bytes]:
     """Return the record of log 0, key and value, that sets a row of the index: the inverse of `rows`."""
-    if key[:1] == index.TOPICS:
-        return msgpack.packb(("topic", key[1:].decode())), value
-    if key[:1] == index.LOGS:
-        start, _, latest = index.LOG_ROW.unpack(value)
-        fact = start_fact(index.LOG_KEY.unpack(key)[1], start, latest)
-        return msgpack.packb(fact[0]), msgpack.packb(fact[1])
-    return (key[1:] if key[1:2] >= b"\x80" else msgpack.packb((key[1:].decode(),))), value
+    table = key[:1]
+    name = key[1:]
+    if table == index.TOPICS:
+        return msgpack.packb(("topic", name.decode())), value
+
+    if table == index.LOGS:
+        start, _, max_timestamp = index.LOG_ROW.unpack(value)
+        _, log_id = index.LOG_KEY.unpack(key)
+        fact_key, fact_value = start_fact(log_id, start, max_timestamp)
+        return msgpack.packb(fact_key), msgpack.packb(fact_value)
+
+    # The rows of "store" and "next_log" have an ASCII name. A packed key begins with a byte outside ASCII.
+    if name[:1].isascii():
+        return msgpack.packb((name.decode(),)), value
+    return name, value
 
 
 def read_topic(transaction: lmdb.Transaction, name: str, epoch: int) -> TopicState | None:
+    """Return a topic's state, marked as valid for the catalog of `epoch`; None if there is no such topic."""
     row = index.get(transaction, index.topic_key(name))
-    return None if row is None else TopicState(name, msgpack.unpackb(row), epoch)
+    if row is None:
+        return None
+    return TopicState(name, msgpack.unpackb(row), epoch)
 
 
 def topic_names(transaction: lmdb.Transaction, first: str = "", limit: int | None = None) -> list[str]:
-    found = islice(index.rows(transaction, index.TOPICS, index.topic_key(first)), limit)
-    return [key[1:].decode() for key, _ in found]
+    """Return at most `limit` names of topics, in order from `first` on."""
+    topic_rows = islice(index.rows(transaction, index.TOPICS, index.topic_key(first)), limit)
+    return [key[1:].decode() for key, _ in topic_rows]
 
 
 def topics_in(columns: Columns) -> list[TopicState]:
     """Return the topics that a batch of log 0 creates or changes. Raises `CorruptRecordError`."""
-    changed = [(key, value) for key, value in rows(columns) if key.startswith(index.TOPICS) and value is not None]
-    return [TopicState(key[1:].decode(), msgpack.unpackb(value), 0) for key, value in changed]
+    topics = []
+    for key, value in rows(columns):
+        if key.startswith(index.TOPICS) and value is not None:
+            name = key[1:].decode()
+            topics.append(TopicState(name, msgpack.unpackb(value), epoch=0))
+    return topics
 
 
 def revalidate(transaction: lmdb.Transaction, topic: TopicState, epoch: int) -> None:
     """Update a topic's state to the catalog of `epoch`; raises `UnknownTopicError` if the topic was deleted."""
     row = index.get(transaction, index.topic_key(topic.name))
     value = None if row is None else msgpack.unpackb(row)
-    if value is None or value["id"] != topic.topic_id:
-        raise UnknownTopicError(
-            f"topic {topic.name!r} was deleted"
-            + ("" if value is None else " and recreated: get it again with store.topic()")
-        )
+    if value is None:
+        raise UnknownTopicError(f"topic {topic.name!r} was deleted")
+    if value["id"] != topic.topic_id:
+        raise UnknownTopicError(f"topic {topic.name!r} was deleted and recreated: get it again with store.topic()")
+
+    # The epoch is set last, because a state with the current epoch counts as up to date.
     topic.update(value)
     topic.epoch = epoch

@@ -1,4 +1,9 @@
-"""Changes to the catalog: creating, altering and deleting topics, and altering the store. Each is one commit."""
+"""Changes to the catalog: creating, altering and deleting topics, and altering the store. Each is one commit.
+
+Each change passes a function to `Engine.decide`, which calls it under the write lock, and commits the *facts* (records
+of the catalog) that it returns. So no other process can come between a check and the change that depends on it.
+Deletions and changes of settings have the priority FREEING, because they must work in a full store.
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -24,10 +29,11 @@ def create_topic(engine: Engine, name: str, partitions: int | None, settings: Ma
     def decide(snapshot: Snapshot) -> list[Append]:
         if snapshot.topic(name) is not None:
             return []
+
         count = partitions or 1
-        first, next_log = new_logs(snapshot, engine, name, count)
-        fact = catalog.topic_fact(name, [[first, count]], settings, is_unchosen=partitions is None)
-        return catalog.appends_of([fact, next_log])
+        first_log, next_log_fact = new_logs(snapshot, engine, name, count)
+        topic_fact = catalog.topic_fact(name, [[first_log, count]], settings, is_unchosen=partitions is None)
+        return catalog.appends_of([topic_fact, next_log_fact])
 
     check_name(name)
     engine.decide(decide)
@@ -47,22 +53,24 @@ def alter_topic(
     """
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
-        catalog.revalidate(snapshot.lmdb_transaction, topic, -1)
+        catalog.revalidate(snapshot.lmdb_transaction, topic, catalog.NO_EPOCH)
         snapshot.write(also)
         if partitions is None:
-            return _changed(snapshot, engine, topic, 0, settings, is_unchosen=topic.is_unchosen)
+            return _topic_change_appends(snapshot, engine, topic, 0, settings, is_unchosen=topic.is_unchosen)
+
         added = topic.partitions_to_add(partitions)
-        if (topic.settings | dict(settings))["key_index"] and _has_records(snapshot, topic):
+        new_settings = topic.settings | dict(settings)
+        if new_settings["key_index"] and _has_records(snapshot, topic):
             raise InvalidPartitionsError(
                 f"topic {topic.name!r} has a key index, and with {partitions} partitions its keys would map to "
                 "different partitions: use kafkalite.repartition() to move them"
             )
-        return _changed(snapshot, engine, topic, added, settings)
+        return _topic_change_appends(snapshot, engine, topic, added, settings)
 
     engine.decide(decide, priority=Priority.FREEING)
     engine.current(topic)
     if partitions is not None:
-        engine.wakeup.notify(topic.log_ids[:1])  # readers of the whole topic wait for this log
+        _notify_of_new_partitions(engine, topic)
 
 
 def choose_partitions(engine: Engine, topic: TopicState, partitions: int) -> None:
@@ -72,15 +80,23 @@ def choose_partitions(engine: Engine, topic: TopicState, partitions: int) -> Non
     """
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        catalog.revalidate(snapshot.lmdb_transaction, topic, -1)
-        if not topic.is_unchosen or (partitions > 1 and snapshot.log_end_offset(topic.log_ids[0])):
+        catalog.revalidate(snapshot.lmdb_transaction, topic, catalog.NO_EPOCH)
+        if not topic.is_unchosen:
             return []
-        return _changed(snapshot, engine, topic, partitions - 1, {})
+        if partitions > 1 and snapshot.log_end_offset(topic.log_ids[0]) > 0:
+            # Records have been appended to the only partition, so the topic keeps its count.
+            return []
+        return _topic_change_appends(snapshot, engine, topic, partitions - 1, {})
 
     if topic.is_unchosen:
         engine.decide(decide)
         engine.current(topic)
-        engine.wakeup.notify(topic.log_ids[:1])  # as above
+        _notify_of_new_partitions(engine, topic)
+
+
+def _notify_of_new_partitions(engine: Engine, topic: TopicState) -> None:
+    """Wake the readers of a whole topic. They all wait for its first partition, among others."""
+    engine.wakeup.notify(topic.log_ids[:1])
 
 
 def delete_topic(engine: Engine, name: str, also: Decide | None = None) -> None:
@@ -94,11 +110,17 @@ def delete_topic(engine: Engine, name: str, also: Decide | None = None) -> None:
             raise UnknownTopicError(
                 f"there is no topic {name!r} in {engine.place.path}: store.topics() lists all topics"
             )
-        return [*catalog.appends_of([(("topic", name), None)]), *(also(snapshot) if also else ())]
+
+        appends = catalog.appends_of([(("topic", name), None)])
+        if also is not None:
+            appends.extend(also(snapshot))
+        return appends
 
     log_ids = engine.topic(name).log_ids
     engine.decide(decide, priority=Priority.FREEING)
-    engine.wakeup.notify(log_ids[: ARMED_MASK + 1])  # wake its readers, which then learn of it
+
+    # The topic's readers learn of the deletion when they wake. All logs share `ARMED_MASK + 1` wake-up flags.
+    engine.wakeup.notify(log_ids[: ARMED_MASK + 1])
 
 
 def alter_store(engine: Engine, settings: Mapping[str, Any]) -> None:
@@ -113,14 +135,17 @@ def alter_store(engine: Engine, settings: Mapping[str, Any]) -> None:
             f"{engine.place.path} is replicated, which needs durability='commit': the other replicas rely on this "
             "one's data being on disk"
         )
-    if settings.get("durability") == "commit":
+
+    becomes_durable = settings.get("durability") == "commit"
+    if becomes_durable:
         engine.flush()
     engine.decide(decide, priority=Priority.FREEING)
-    if settings.get("durability") == "commit":
+    if becomes_durable:
+        # The change itself, and any commit just before it, was still made with the old durability.
         engine.flush()
 
 
-def _changed(
+def _topic_change_appends(
     snapshot: Snapshot,
     engine: Engine,
     topic: TopicState,
@@ -130,19 +155,35 @@ def _changed(
     is_unchosen: bool = False,
 ) -> list[Append]:
     """Return the records that change a topic's settings, and add `added` partitions."""
-    extents, grown, facts = topic.extents, topic.earlier_end_offsets, []
+    extents = topic.extents
+    grown = topic.earlier_end_offsets
+    log_facts = []
     if added:
-        first, fact = new_logs(snapshot, engine, topic.name, added)
-        extents, facts = catalog.extended(extents, first, added), [fact]
+        first_log, next_log_fact = new_logs(snapshot, engine, topic.name, added)
+        extents = catalog.extended(extents, first_log, added)
+        log_facts.append(next_log_fact)
+
+        # After a repartition has removed partitions, new ones do not start at offset 0.
         if topic.added_start_offset:
-            facts += [catalog.start_fact(one, topic.added_start_offset) for one in range(first, first + added)]
-        if _has_records(snapshot, topic):  # a repartition orders the records of a key by these
-            grown = [*grown, [snapshot.log_end_offset(one) for one in topic.log_ids]][-catalog.MAX_GROWN :]
-    merged = config.changed(topic.overrides, settings)
-    fact = catalog.topic_fact(
-        topic.name, extents, merged, topic, is_unchosen=is_unchosen, grown=grown, added_start=topic.added_start_offset
+            new_log_ids = range(first_log, first_log + added)
+            log_facts += [catalog.start_fact(log_id, topic.added_start_offset) for log_id in new_log_ids]
+
+        # Keys now map to other partitions. A repartition needs these end offsets to order the records of a key.
+        if _has_records(snapshot, topic):
+            end_offsets = [snapshot.log_end_offset(log_id) for log_id in topic.log_ids]
+            grown = [*grown, end_offsets][-catalog.MAX_GROWN :]
+
+    overrides = config.changed(topic.overrides, settings)
+    topic_fact = catalog.topic_fact(
+        topic.name,
+        extents,
+        overrides,
+        topic,
+        is_unchosen=is_unchosen,
+        grown=grown,
+        added_start=topic.added_start_offset,
     )
-    return catalog.appends_of([fact, *facts])
+    return catalog.appends_of([topic_fact, *log_facts])
 
 
 def new_logs(snapshot: Snapshot, engine: Engine, name: str, count: int) -> tuple[int, catalog.Fact]:
@@ -153,8 +194,10 @@ def new_logs(snapshot: Snapshot, engine: Engine, name: str, count: int) -> tuple
             f"{engine.place.path} has no {count} log ids left for topic {name!r}: it has allocated {first} of "
             f"{catalog.LOG_ID_LIMIT}, and never reuses one; copy its topics to a new store"
         )
-    return first, (("next_log",), first + count)
+
+    next_log_fact = (("next_log",), first + count)
+    return first, next_log_fact
 
 
 def _has_records(snapshot: Snapshot, topic: TopicState) -> bool:
-    return any(snapshot.log_end_offset(one) > snapshot.log_start_offset(one) for one in topic.log_ids)
+    return any(snapshot.log_end_offset(log_id) > snapshot.log_start_offset(log_id) for log_id in topic.log_ids)

@@ -11,7 +11,7 @@ The values of scheduled records are read from the journal.
 
 `schedule` diverts appends into this log, and removes canceled records. `deliver` returns the commit that moves due
 records to their topic, and `delay_timer` decides when to make it. Both remove a row under WRITE, and only if it exists,
-so a record is either canceled or delivered.
+so a record is either canceled or delivered. WRITE is the lock that all processes take to append.
 """
 
 from collections.abc import Iterator, Sequence
@@ -40,10 +40,11 @@ from kafkalite.storage.snapshot import Snapshot
 
 SCHEDULED: Final = b"s"
 RETRY: Final = b"r"
-ROWS_PER_STEP: Final = 1000
-BYTES_PER_STEP: Final = MIB // 8
-"""One step exceeds this by at most one record. It bounds how long a delivery blocks other appends."""
+ROWS_PER_CHUNK: Final = 1000
+BYTES_PER_CHUNK: Final = MIB // 8
+"""A chunk exceeds this by at most one record. It bounds how long a delivery blocks other appends."""
 _TOPIC_ID_SIZE: Final = 16
+_DUE_SIZE: Final = 8
 
 
 def queue_of(topic: TopicState) -> bytes:
@@ -53,8 +54,12 @@ def queue_of(topic: TopicState) -> bytes:
 
 def topic_of(snapshot: Snapshot, queue: bytes) -> TopicState | None:
     """Return the topic of a queue, or None if it was deleted."""
-    topic = snapshot.topic(queue[1 : -1 - _TOPIC_ID_SIZE].decode())
-    return topic if topic is not None and queue_of(topic) == queue else None
+    name = queue[len(SCHEDULED) : -_TOPIC_ID_SIZE - 1].decode()
+    topic = snapshot.topic(name)
+    # A new topic with the same name has another id, and so another queue.
+    if topic is None or queue_of(topic) != queue:
+        return None
+    return topic
 
 
 def next_due(snapshot: Snapshot, queue: bytes) -> int | None:
@@ -65,38 +70,51 @@ def next_due(snapshot: Snapshot, queue: bytes) -> int | None:
 def first_due(snapshot: Snapshot) -> int | None:
     """Return when the first scheduled record of any topic is due; 0 if some belong to a deleted topic."""
     keys = secondary.keys(snapshot.lmdb_transaction, secondary.QUEUES_BY_DUE)
-    return next((int.from_bytes(key[:8]) for key in keys), None)
+    return next((int.from_bytes(key[:_DUE_SIZE]) for key in keys), None)
 
 
 def due_queues(snapshot: Snapshot, now_ms: int, limit: int) -> list[bytes]:
     """Return queues of scheduled records that are due. Those that became due last come first."""
+    # Each key of this secondary index is the prefix, the first due time of a queue, and that queue.
     prefix = secondary.QUEUES_BY_DUE
-    rows = index.rows_backward(snapshot.lmdb_transaction, prefix, prefix + (now_ms + 1).to_bytes(8))
-    return [key[len(prefix) + 8 :] for key, _ in islice(rows, limit)]
+    end_key = prefix + (now_ms + 1).to_bytes(_DUE_SIZE)
+    rows = index.rows_backward(snapshot.lmdb_transaction, prefix, end_key)
+    return [key[len(prefix) + _DUE_SIZE :] for key, _ in islice(rows, limit)]
 
 
 def queued(
     snapshot: Snapshot, journal: Journal, queue: bytes, after: bytes = b"", now_ms: int = MAX_DUE_MS
 ) -> Iterator[Row]:
     """Yield the scheduled records of a queue that are due at `now_ms`, after the key `after`."""
-    transaction, table = snapshot.lmdb_transaction, internal_logs.state_key(DELAYED_LOG, b"")
-    rows = index.rows(transaction, table + queue, table + max(queue, after and after + b"\0"))
-    end = table + queue + (now_ms + 1).to_bytes(8)
-    return internal_logs.records_of(transaction, journal, takewhile(lambda row: row[0] < end, rows))
+    transaction = snapshot.lmdb_transaction
+    table = internal_logs.state_key(DELAYED_LOG, b"")
+    start = max(queue, after + b"\0") if after else queue
+    rows = index.rows(transaction, table + queue, table + start)
+
+    end_key = table + queue + (now_ms + 1).to_bytes(_DUE_SIZE)
+    due_rows = takewhile(lambda row: row[0] < end_key, rows)
+    return internal_logs.records_of(transaction, journal, due_rows)
 
 
-def _one_step(records: Iterator[Row]) -> list[Row]:
-    rows, size = list[Row](), 0
-    for key, value in islice(records, ROWS_PER_STEP):
+def _take_chunk(records: Iterator[Row]) -> list[Row]:
+    """Return the first records, up to `ROWS_PER_CHUNK` or `BYTES_PER_CHUNK`."""
+    rows: list[Row] = []
+    size = 0
+    for key, value in islice(records, ROWS_PER_CHUNK):
         rows.append((key, value))
-        if (size := size + len(key) + len(value)) >= BYTES_PER_STEP:
+        size += len(key) + len(value)
+        if size >= BYTES_PER_CHUNK:
             break
     return rows
 
 
 def page(engine: Engine, queue: bytes, after: bytes = b"") -> list[Row]:
-    """Return one step's worth of the scheduled records of a queue, after the key `after`."""
-    return retrying(engine.read, lambda snapshot: _one_step(queued(snapshot, engine.journal, queue, after)))
+    """Return one chunk of the scheduled records of a queue, after the key `after`."""
+
+    def read_chunk(snapshot: Snapshot) -> list[Row]:
+        return _take_chunk(queued(snapshot, engine.journal, queue, after))
+
+    return retrying(engine.read, read_chunk)
 
 
 def count(engine: Engine, topic: TopicState) -> int:
@@ -112,101 +130,146 @@ def schedule(
     canceled: Sequence[Cancellation],
     replicas: int | None,
 ) -> Sequence[Append]:
-    """Return a commit's appends, with one to this log in place of each that has due times. Under WRITE.
+    """Return a commit's appends, with one to the log of delayed records in place of each that has due times.
 
-    Preconditions and the topic's rules are checked now, as for any append. `replicas` is as in `check_native`.
-    The tombstones of canceled records come last, so a commit can cancel what it schedules.
+    The caller holds WRITE. Preconditions and the topic's rules are checked now, as for any append. `replicas` is the
+    store's number of replicas, if that is known. The tombstones of canceled records come last, so a commit can cancel
+    what it schedules.
     """
-    if not canceled and not any(one.schedule_ids for one in appends):
+    if not canceled and not any(append.schedule_ids for append in appends):
         return appends
-    own: dict[bytes, bytes] = {}
-    ends: dict[int, int] = {DELAYED_LOG: snapshot.log_end_offset(DELAYED_LOG)}
-    result = []
+
+    new_keys: dict[bytes, bytes] = {}
+    # The end offsets include the earlier appends of this commit, which the snapshot does not have.
+    end_offsets = {DELAYED_LOG: snapshot.log_end_offset(DELAYED_LOG)}
+    final_appends = []
     for append in appends:
-        log_id, batch, topic, expected, schedule_ids, _ = append
-        end = ends.setdefault(log_id, snapshot.log_end_offset(log_id))
+        log_id, batch, topic, expected_end, schedule_ids, _ = append
+        end = end_offsets.setdefault(log_id, snapshot.log_end_offset(log_id))
         if not schedule_ids or topic is None:
-            ends[log_id] += batch.count
-            result.append(append)
+            end_offsets[log_id] += batch.count
+            final_appends.append(append)
             continue
+
         snapshot.refresh(topic)
-        if expected is not None and expected != end:
-            raise conflict(topic, log_id, expected, end)
+        if expected_end is not None and expected_end != end:
+            raise conflict(topic, log_id, expected_end, end)
         if topic.has_append_rules:
             append_rules.check_native(topic, append, replicas)
-        keys, values = zip(*_rows(topic, append, ends[DELAYED_LOG]), strict=True)
-        ends[DELAYED_LOG] += batch.count
-        entries = native.encode(values, keys=keys, base_timestamp=batch.max_timestamp)
-        result.append(Append(DELAYED_LOG, entries, schedule_ids=schedule_ids))
+
+        keys, values = zip(*_delayed_records(topic, append, end_offsets[DELAYED_LOG]), strict=True)
+        end_offsets[DELAYED_LOG] += batch.count
+        delayed_batch = native.encode(values, keys=keys, base_timestamp=batch.max_timestamp)
+        final_appends.append(Append(DELAYED_LOG, delayed_batch, schedule_ids=schedule_ids))
         if canceled:
-            own.update(zip([topic.topic_id + one for one in schedule_ids], keys, strict=True))
-        first_ms = next_due(snapshot, queue_of(topic))
-        if first_ms is None or due_of_id(min(schedule_ids)) < first_ms:
+            for schedule_id, key in zip(schedule_ids, keys, strict=True):
+                new_keys[topic.topic_id + schedule_id] = key
+
+        next_due_ms = next_due(snapshot, queue_of(topic))
+        if next_due_ms is None or due_of_id(min(schedule_ids)) < next_due_ms:
+            # The timers of all processes may now be too late. A reader that wakes up sees the counter, and sets its
+            # process's timer.
             engine.wakeup.page.schedule_changes[0] += 1
-            engine.wakeup.notify([log_id])  # a reader that wakes up notices the change, and sets its timer
-    removed = {_canceled_key(snapshot, one, own) for one in canceled}
-    return result + appends_of([(key, None) for key in sorted(filter(None, removed))])
+            engine.wakeup.notify([log_id])
+
+    canceled_keys = {_canceled_key(snapshot, cancellation, new_keys) for cancellation in canceled}
+    keys_to_remove = sorted(key for key in canceled_keys if key is not None)
+    return final_appends + appends_of([(key, None) for key in keys_to_remove])
 
 
-def _canceled_key(snapshot: Snapshot, cancellation: Cancellation, own: dict[bytes, bytes]) -> bytes | None:
-    """Return the key of the record to cancel, if it is scheduled. `own` has the commit's, by topic id and id."""
+def _canceled_key(snapshot: Snapshot, cancellation: Cancellation, new_keys: dict[bytes, bytes]) -> bytes | None:
+    """Return the key of the record to cancel; None if it is not scheduled, and the cancellation is `missing_ok`.
+
+    `new_keys` has the keys of the records that the same commit schedules, by topic id and schedule id.
+    """
     topic, schedule_id, missing_ok = cancellation
     snapshot.refresh(topic)
-    name = topic.topic_id + schedule_id
-    for number in secondary.keys(snapshot.lmdb_transaction, secondary.SCHEDULE_IDS + name):
-        return queue_of(topic) + due_of_id(schedule_id).to_bytes(8) + number
-    if name not in own and not missing_ok:
+
+    full_id = topic.topic_id + schedule_id
+    number = next(secondary.keys(snapshot.lmdb_transaction, secondary.SCHEDULE_IDS + full_id), None)
+    if number is not None:
+        return queue_of(topic) + due_of_id(schedule_id).to_bytes(_DUE_SIZE) + number
+
+    if full_id not in new_keys and not missing_ok:
         raise NotScheduledError(
             f"topic {topic.name!r} has no scheduled record {schedule_id.hex()}, and nothing was committed: if it may "
             "have been delivered or canceled already, pass missing_ok=True"
         )
-    return own.get(name)
+    return new_keys.get(full_id)
 
 
-def _rows(topic: TopicState, append: Append, number: int) -> Iterator[Row]:
-    queue, prepared = queue_of(topic), prepare(append).prepared
+def _delayed_records(topic: TopicState, append: Append, first_number: int) -> Iterator[Row]:
+    """Yield the keys and values that an append's records have in the log of delayed records.
+
+    Raises `InvalidTimestampError` for a record that retention would remove as soon as it is delivered.
+    """
+    queue = queue_of(topic)
+    prepared = prepare(append).prepared
     assert prepared is not None
-    retention_ms = inf if append.batch.fields[1] & LOG_APPEND_TIME else topic.retention_ms
+
+    # With LogAppendTime, a record gets a new timestamp when it is delivered.
+    low_attribute_bits = append.batch.fields[1]
+    retention_ms = inf if low_attribute_bits & LOG_APPEND_TIME else topic.retention_ms
+
     records = zip(append.schedule_ids, prepared.timestamps_ms, prepared.scheduled, strict=True)
-    for at, (schedule_id, stamp, value) in enumerate(records, number):
+    for number, (schedule_id, timestamp_ms, value) in enumerate(records, first_number):
         due_ms = due_of_id(schedule_id)
-        if stamp >= 0 and due_ms - stamp > retention_ms:
+        if timestamp_ms >= 0 and due_ms - timestamp_ms > retention_ms:
             raise InvalidTimestampError(
-                f"a record with the timestamp {stamp} would be older than retention_ms={retention_ms} of topic "
+                f"a record with the timestamp {timestamp_ms} would be older than retention_ms={retention_ms} of topic "
                 f"{topic.name!r} when it is due, at {due_ms}: omit timestamp_ms=, or increase the retention"
             )
-        yield queue + SUFFIX.pack(due_ms, at), value
+        yield queue + SUFFIX.pack(due_ms, number), value
 
 
 def appends_of(records: Sequence[internal_logs.KeyedRecord]) -> list[Append]:
-    """Return the appends of any number of records to this log."""
-    firsts = range(0, len(records), MAX_BATCH_RECORDS)
-    return [Append(DELAYED_LOG, internal_logs.batch_of(records[first : first + MAX_BATCH_RECORDS])) for first in firsts]
+    """Return the appends of any number of records to the log of delayed records."""
+    appends = []
+    for start in range(0, len(records), MAX_BATCH_RECORDS):
+        batch = internal_logs.batch_of(records[start : start + MAX_BATCH_RECORDS])
+        appends.append(Append(DELAYED_LOG, batch))
+    return appends
 
 
 def deliver(snapshot: Snapshot, journal: Journal, queue: bytes, now_ms: int) -> list[Append]:
-    """Return the commit that moves the first due records of a queue to their topic. Under WRITE.
+    """Return the commit that moves the first due records of a queue to their topic. The caller holds WRITE.
 
     The records of a deleted topic are only removed, whether or not they are due. No setting refuses a record now. But
     one that is so late that it has lost more than half of its time in the topic gets the current time.
     """
     topic = topic_of(snapshot, queue)
     if topic is None:
-        return appends_of([(key, None) for key, _ in islice(snapshot.states(DELAYED_LOG, queue), ROWS_PER_STEP)])
-    rows = _one_step(queued(snapshot, journal, queue, now_ms=now_ms))
+        orphaned_keys = snapshot.state_keys(DELAYED_LOG, queue, limit=ROWS_PER_CHUNK)
+        return appends_of([(key, None) for key in orphaned_keys])
+
+    rows = _take_chunk(queued(snapshot, journal, queue, now_ms=now_ms))
     appends = appends_of([(key, None) for key, _ in rows])
+
+    # The records are serialized already, and the topic's state is current, so the encoder only partitions and seals.
     encoder = TopicEncoder(topic, resolve_key(None), resolve(None), lambda state: state)
     by_partition: dict[int, list[Scheduled]] = {}
     retention_ms = topic.retention_ms
     for key, value in rows:
         record = Scheduled.decode(value)
-        if record.timestamp_ms >= 0 and (now_ms - record.timestamp_ms) + (now_ms - due_of(key)) > retention_ms:
-            record = record._replace(timestamp_ms=now_ms)
+        if record.timestamp_ms >= 0:
+            age_ms = now_ms - record.timestamp_ms
+            lateness_ms = now_ms - due_of(key)
+            if age_ms + lateness_ms > retention_ms:
+                # The record is late by more than the time that it would still have in the topic.
+                record = record._replace(timestamp_ms=now_ms)
         by_partition.setdefault(record.partition_in(encoder.partitions), []).append(record)
+
     for partition, records in by_partition.items():
-        # The difference between a negative timestamp and another one may not fit into a batch.
-        for _, run in groupby(records, lambda record: min(0, record.timestamp_ms)):
-            _, stamps, keys, values, headers = zip(*run, strict=True)
-            columns = RawColumns(values, keys if any(key is not None for key in keys) else None, headers, stamps)
+        # The difference between a negative timestamp and another one may not fit into a batch, so they share none.
+        for _, batch_records in groupby(records, lambda record: min(0, record.timestamp_ms)):
+            columns = _columns_of(batch_records)
             appends.append(Append(topic.log_id(partition), encoder.seal(columns), topic))
     return appends
+
+
+def _columns_of(records: Iterator[Scheduled]) -> RawColumns:
+    """Return scheduled records as the columns of a batch, without a column of keys if none has a key."""
+    _, timestamps_ms, keys, values, headers = zip(*records, strict=True)
+    has_keys = any(key is not None for key in keys)
+    key_column = keys if has_keys else None
+    return RawColumns(values, key_column, headers, timestamps_ms)

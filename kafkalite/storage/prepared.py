@@ -1,4 +1,4 @@
-"""What a commit needs from the records of its batches. It is decoded before WRITE is acquired.
+"""What a commit needs from the records of its batches. It is decoded before WRITE, the lock for appending, is acquired.
 
 Only a topic with a key index or a limit on old timestamps needs any, and scheduled records. Code under WRITE decodes a
 batch itself if it is small, or if the topic's settings have changed in the meantime.
@@ -25,8 +25,10 @@ SMALL_BYTES: Final = 4 * KIB
 
 def prepare_all(appends: Sequence[Append]) -> Sequence[Append]:
     """Return the appends with `Append.prepared`, where that saves time under WRITE."""
-    for one in appends:
-        if len(one.batch.payload) > SMALL_BYTES or one.batch.fields[1] & CODEC_BITS:
+    for append in appends:
+        batch = append.batch
+        low_attribute_bits = batch.fields[1]
+        if len(batch.payload) > SMALL_BYTES or low_attribute_bits & CODEC_BITS:
             return list(map(prepare, appends))
     return appends
 
@@ -36,30 +38,44 @@ def prepare(append: Append) -> Append:
     log_id, batch, topic, _, schedule_ids, prepared = append
     if topic is None or prepared is not None:
         return append
+
     if schedule_ids:
-        columns = opened(batch)[1]
+        _, columns = opened(batch)
         prepared = Prepared(columns.timestamps_ms, scheduled=_scheduled_values(topic, append, columns))
     elif topic.settings["key_index"]:
-        columns = opened(batch, with_headers=False)[1]
+        _, columns = opened(batch, with_headers=False)
         prepared = Prepared(columns.timestamps_ms, key_index.by_row(log_id, [columns]))
     elif topic.settings[append_rules.BEFORE] < INT64_MAX:
-        prepared = Prepared(opened(batch, with_headers=False)[1].timestamps_ms)
-    return append if prepared is None else append._replace(prepared=prepared)
+        _, columns = opened(batch, with_headers=False)
+        prepared = Prepared(columns.timestamps_ms)
+    else:
+        return append
+    return append._replace(prepared=prepared)
 
 
 def _scheduled_values(topic: TopicState, append: Append, columns: Columns) -> list[bytes]:
-    partition, partitions = topic.log_ids.index(append.log_id), KeyPartitions(topic.partition_count)
+    """Return each record as the log of delayed records stores it: the fields of `Scheduled`, and its schedule id."""
+    partition = topic.log_ids.index(append.log_id)
+    key_partitions = KeyPartitions(topic.partition_count)
     pack = msgpack.Packer().pack
-    return [
-        pack((None if key is not None and partitions[key] == partition else partition, stamp, key, *others))
-        for stamp, key, *others in zip(*columns[1:], append.schedule_ids, strict=True)
-    ]
+
+    packed_records = []
+    _, timestamps_ms, keys, values, header_column = columns
+    records = zip(timestamps_ms, keys, values, header_column, append.schedule_ids, strict=True)
+    for timestamp_ms, key, value, headers, schedule_id in records:
+        # A record without a stored partition follows its key if the topic has other partitions when it is due.
+        follows_key = key is not None and key_partitions[key] == partition
+        stored_partition = None if follows_key else partition
+        packed_records.append(pack((stored_partition, timestamp_ms, key, value, headers, schedule_id)))
+    return packed_records
 
 
 def stored_bytes(append: Append) -> int:
     """Return about how many bytes a prepared append adds to the journal and the key index."""
     if append.prepared is None or append.topic is None:
         return append.batch.size
-    _, keys, scheduled, _ = append.prepared
-    rows = sum(len(row) + key_index.ENTRY.size * len(some) for row, some in (keys or {}).items())
-    return append.batch.size + rows + sum(map(len, scheduled))
+
+    key_rows = append.prepared.keys or {}
+    key_index_bytes = sum(len(row_key) + key_index.ENTRY.size * len(entries) for row_key, entries in key_rows.items())
+    scheduled_bytes = sum(map(len, append.prepared.scheduled))
+    return append.batch.size + key_index_bytes + scheduled_bytes

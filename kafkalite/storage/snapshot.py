@@ -3,10 +3,14 @@
 `Engine.read(fn)` calls `fn` with a `Snapshot`. `Engine.decide(fn)` calls it with a `WritableSnapshot`, under the write
 lock. A snapshot, and every iterator that it returns, is valid only until `fn` returns. Keep `fn` short: the index
 cannot reuse a page that a snapshot may still see.
+
+A *log* has the batches of one partition, or internal records such as committed offsets. A batch is *published* once
+readers may see it. A *copy* is a batch that the cleaner has written to replace published ones, with the same offsets.
 """
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
+from typing import Final
 
 import lmdb
 
@@ -16,6 +20,8 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.storage import catalog, internal_logs
 from kafkalite.storage.index import index, key_index, ledger, replacements, secondary
 from kafkalite.storage.index.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState
+
+_LOG_ID_SIZE: Final = 4
 
 Change = Callable[[lmdb.Transaction], object]
 """Writes rows. It may be called again, in another transaction."""
@@ -33,8 +39,9 @@ class Snapshot:
         """Where the journal ends, and how much of it is published."""
 
     def version(self) -> int:
-        """Return a number that grows with every change of the index. Under the write lock, that of the change in
-        progress.
+        """Return a number that grows with every change of the index.
+
+        Under the write lock, this is the number of the change in progress.
         """
         return self.lmdb_transaction.id()
 
@@ -46,27 +53,36 @@ class Snapshot:
 
     def topic_by_id(self, topic_id: bytes) -> TopicState | None:
         """Return the state of the topic with this id, or None if there is none."""
-        name = next(self._secondary(secondary.TOPIC_BY_ID + topic_id), None)
+        name = next(self._secondary_keys(secondary.TOPIC_BY_ID + topic_id), None)
         return None if name is None else self.topic(name.decode())
 
     def topic_of_log(self, log_id: int) -> TopicState | None:
         """Return the state of the topic that has this log as a partition, or None if there is none."""
         return ledger.owner(self.lmdb_transaction, log_id)
 
-    def topics_since(self, log_id: int, known: Iterable[str]) -> tuple[int, list[str]]:
-        """Return a log id for the next call, and sorted topic names: those created since the call that returned
-        `log_id`, and those of `known` that still exist. From log id 0, these are all.
+    def topics_since(self, log_id: int, known_names: Iterable[str]) -> tuple[int, list[str]]:
+        """Update a list of topics without reading all of them. Log ids only increase, so they show which are new.
+
+        Args:
+            log_id: What the previous call returned, or 0 to get all topics.
+            known_names: The topics that the caller already has.
+
+        Returns:
+            The log id for the next call, and the sorted names of the new topics and the known ones that still exist.
         """
-        names = {name for name in known if index.get(self.lmdb_transaction, index.topic_key(name))}
-        for key in self._secondary(secondary.TOPIC_BY_LOG, log_id.to_bytes(4)):  # log ids only increase
-            names.add(key[4:].decode())
-            log_id = min(int.from_bytes(key[:4]) + 1, catalog.LOG_ID_LIMIT - 1)
-        return log_id, sorted(names)
+        names = {name for name in known_names if index.get(self.lmdb_transaction, index.topic_key(name))}
+
+        next_log_id = log_id
+        for key in self._secondary_keys(secondary.TOPIC_BY_LOG, log_id.to_bytes(_LOG_ID_SIZE)):
+            topic_log_id = int.from_bytes(key[:_LOG_ID_SIZE])
+            names.add(key[_LOG_ID_SIZE:].decode())
+            next_log_id = min(topic_log_id + 1, catalog.LOG_ID_LIMIT - 1)
+        return next_log_id, sorted(names)
 
     def similar_topics(self, name: str) -> list[str]:
         """Return the names that differ from this one at most in case, and in `.` and `_`."""
         prefix = secondary.TOPIC_BY_SPELLING + secondary.folded(name.encode()) + b"\0"
-        return [one.decode() for one in self._secondary(prefix)]
+        return [similar_name.decode() for similar_name in self._secondary_keys(prefix)]
 
     def partition_count(self) -> int:
         """Return the number of partitions of all topics."""
@@ -82,11 +98,13 @@ class Snapshot:
 
     def log_start_offset(self, log_id: int) -> int:
         """Return the first offset that has not been removed."""
-        return index.log_bounds(self.lmdb_transaction, log_id)[0]
+        start, _ = index.log_bounds(self.lmdb_transaction, log_id)
+        return start
 
     def log_end_offset(self, log_id: int) -> int:
         """Return the offset of the next record to be appended."""
-        return index.log_end(self.lmdb_transaction, log_id)[0]
+        end, _ = index.log_end(self.lmdb_transaction, log_id)
+        return end
 
     def high_watermark(self, log_id: int) -> int:
         """Return the end offset of the published records."""
@@ -106,19 +124,24 @@ class Snapshot:
 
     def published_batches(self, log_id: int, offset: int, last: int, max_rows: int, max_bytes: int) -> list[BatchRow]:
         """Return the first published `batches`, up to the one that reaches the offset `last`, or a limit."""
-        published, wanted = self.positions.published, (log_id, offset, last, max_rows, max_bytes)
-        is_accelerated = accelerator.is_enabled and offset >= 0 and max(wanted) <= index.OFFSET_MAX
-        rows = (
-            accelerator.c.find_batches(BatchRow, self.lmdb_transaction, published, *wanted) if is_accelerated else None
-        )
-        if rows is None:
-            rows = []
-            for row in islice(self.batches(log_id, offset), max_rows):
-                if row.position >= published and not row.is_copy:
-                    break
-                rows.append(row)
-                if (max_bytes := max_bytes - row.length) <= 0 or row.last_offset >= last:
-                    break
+        published = self.positions.published
+        query = (log_id, offset, last, max_rows, max_bytes)
+        # The accelerator takes only 64-bit numbers, and returns None for what it leaves to Python.
+        if accelerator.is_enabled and offset >= 0 and max(query) <= index.OFFSET_MAX:
+            rows = accelerator.c.find_batches(BatchRow, self.lmdb_transaction, published, *query)
+            if rows is not None:
+                return rows
+
+        rows = []
+        remaining_bytes = max_bytes
+        for row in islice(self.batches(log_id, offset), max_rows):
+            # This is `is_published`, inlined for speed.
+            if row.position >= published and not row.is_copy:
+                break
+            rows.append(row)
+            remaining_bytes -= row.length
+            if remaining_bytes <= 0 or row.last_offset >= last:
+                break
         return rows
 
     def batches_backward(self, log_id: int) -> Iterator[BatchRow]:
@@ -126,7 +149,7 @@ class Snapshot:
         return index.batches_backward(self.lmdb_transaction, log_id)
 
     def is_published(self, row: BatchRow) -> bool:
-        """Return whether readers see a batch."""
+        """Return whether readers see a batch. They see a copy at once, because what it replaces was published."""
         return row.position < self.positions.published or row.is_copy
 
     def batch_bounds(self, log_id: int, offset: int) -> tuple[int, int]:
@@ -134,12 +157,14 @@ class Snapshot:
 
         Each record of a copy counts as a batch of its own, because it may have been appended as one.
         """
-        before = next(index.batches_backward(self.lmdb_transaction, log_id, offset), None)
+        previous_row = next(index.batches_backward(self.lmdb_transaction, log_id, offset), None)
         row = next(self.batches(log_id, offset), None)
         if row is not None and row.is_copy:
             return offset, offset
-        first = self.log_start_offset(log_id) if before is None else before.last_offset + 1
-        return min(first, offset), offset if row is None else row.last_offset
+
+        first = self.log_start_offset(log_id) if previous_row is None else previous_row.last_offset + 1
+        last = offset if row is None else row.last_offset
+        return min(first, offset), last
 
     def first_batch_since(self, log_id: int, timestamp_ms: int, end: int) -> BatchRow | None:
         """Return the first batch before offset `end` in which the log's maximum timestamp reaches `timestamp_ms`."""
@@ -151,11 +176,15 @@ class Snapshot:
 
     def producers(self, log_id: int) -> dict[int, ProducerState]:
         """Return the state of a log's idempotent producers, by producer id."""
-        rows = index.rows(self.lmdb_transaction, index.LOG_KEY.pack(index.PRODUCER, log_id))
-        return {index.PRODUCER_KEY.unpack(key)[2]: ProducerState.decode(value) for key, value in rows}
+        prefix = index.LOG_KEY.pack(index.PRODUCER, log_id)
+        states = {}
+        for key, value in index.rows(self.lmdb_transaction, prefix):
+            _, _, producer_id = index.PRODUCER_KEY.unpack(key)
+            states[producer_id] = ProducerState.decode(value)
+        return states
 
     def producer(self, log_id: int, producer_id: int) -> ProducerState | None:
-        """The state of one idempotent producer in a log; None if the log has no recent batch of it."""
+        """Return the state of one idempotent producer in a log; None if the log has no recent batch of it."""
         return index.producer_state(self.lmdb_transaction, log_id, producer_id)
 
     # The key index
@@ -174,14 +203,13 @@ class Snapshot:
         return find(self.lmdb_transaction, key_index.row_key(log_id, key), start, end)
 
     def batches_at(self, log_id: int, offsets: Iterable[int]) -> list[tuple[BatchRow, list[int]]]:
-        """Return the batches that have these offsets, which increase, each with its own ones."""
+        """Group increasing offsets by batch: return each batch with those of the offsets that it contains."""
         return index.batches_at(self.lmdb_transaction, log_id, offsets)
 
     def key_offsets(self, log_id: int, start: bytes = b"") -> Iterator[tuple[int, bytes]]:
-        """Return, for each key, the offset of its last record (negative for a tombstone) and a token that stands for
-        the key.
+        """Yield, for each key, the offset of its last record, and a token that stands for the key.
 
-        They are sorted by token, and begin at the token `start`.
+        The offset is negative for a tombstone. The pairs are sorted by token, and begin at the token `start`.
         """
         rows = index.rows(self.lmdb_transaction, key_index.row_key(log_id, b""), start)
         return ((key_index.last_entry(value), token) for token, value in rows)
@@ -194,12 +222,17 @@ class Snapshot:
 
     def has_state(self, log_id: int, prefix: bytes) -> bool:
         """Return whether `states` would yield any key."""
-        cursor, start = self.lmdb_transaction.cursor(), internal_logs.state_key(log_id, prefix)
-        return cursor.set_range(start) and cursor.key()[: len(start)] == start
+        cursor = self.lmdb_transaction.cursor()
+        row_prefix = internal_logs.state_key(log_id, prefix)
+        if not cursor.set_range(row_prefix):
+            return False
+        return cursor.key()[: len(row_prefix)] == row_prefix
 
     def states(self, log_id: int, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys of an internal log that start with `prefix`, in order after `after`, with their values."""
-        table, start = internal_logs.state_key(log_id, b""), max(prefix, after and after + b"\0")
+        table = internal_logs.state_key(log_id, b"")
+        # The smallest key after another one is that key and a zero byte.
+        start = max(prefix, after + b"\0") if after else prefix
         for key, value in index.rows(self.lmdb_transaction, table + prefix, table + start):
             yield key[len(table) :], value
 
@@ -209,18 +242,20 @@ class Snapshot:
 
     def open_transactions(self) -> list[tuple[bytes, bytes]]:
         """Return the keys and values of the transactional ids that have an open transaction."""
-        keys = self._secondary(secondary.OPEN_TRANSACTIONS)
+        keys = self._secondary_keys(secondary.OPEN_TRANSACTIONS)
         return [(key, self.state(internal_logs.TRANSACTION_LOG, key) or b"") for key in keys]
 
     def groups_with_offsets(self, topic: str) -> list[str]:
         """Return the groups that have committed offsets for a topic."""
-        return [one.decode() for one in self._secondary(secondary.GROUPS_BY_TOPIC + topic.encode() + b"\0")]
+        prefix = secondary.GROUPS_BY_TOPIC + topic.encode() + b"\0"
+        return [group_id.decode() for group_id in self._secondary_keys(prefix)]
 
     def share_groups_of(self, topic_id: bytes) -> list[str]:
         """Return the share groups that have durable state for a topic, or were assigned it."""
-        return [one.decode() for one in self._secondary(secondary.SHARE_GROUPS + topic_id)]
+        return [group_id.decode() for group_id in self._secondary_keys(secondary.SHARE_GROUPS + topic_id)]
 
-    def _secondary(self, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
+    def _secondary_keys(self, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
+        """Yield the keys of a secondary index that have a prefix, without that prefix, from `start` on."""
         return secondary.keys(self.lmdb_transaction, prefix, start)
 
     # The volatile state of share groups, which is not in the journal
@@ -260,11 +295,11 @@ class WritableSnapshot(Snapshot):
 
     def set_share_locks(self, key: bytes, value: bytes | None) -> None:
         """Replace the acquisition locks of a share partition; None removes them."""
-        self._set(LOCKS + key, value)
+        self._set_row(LOCKS + key, value)
 
     def set_share_member(self, key: bytes, value: bytes | None) -> None:
         """Add or replace a member of a share group; None removes it."""
-        self._set(MEMBERS + key, value)
+        self._set_row(MEMBERS + key, value)
 
-    def _set(self, row: bytes, value: bytes | None) -> None:
-        self.write(lambda transaction: index.put_rows(transaction, [(row, value)]))
+    def _set_row(self, row_key: bytes, value: bytes | None) -> None:
+        self.write(lambda transaction: index.put_rows(transaction, [(row_key, value)]))

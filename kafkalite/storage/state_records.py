@@ -14,12 +14,15 @@ def find_record(snapshot: Snapshot, kind: type[R], **key_fields: object) -> R | 
     """Return the record of this kind and key, if there is one."""
     key = kind.key_of(**key_fields)
     value = snapshot.state(kind.LOG_ID, key)
-    record = None if value is None else decode(kind.LOG_ID, key, value)
+    if value is None:
+        return None
+    record = decode(kind.LOG_ID, key, value)
     return record if isinstance(record, kind) else None
 
 
 def records_of_kind(snapshot: Snapshot, kind: type[R], group_id: str | None = None) -> Iterator[R]:
     """Return the current records of one kind, of a group or of all groups. Those of unknown versions are skipped."""
+    # Every key begins with two bytes for its kind.
     prefix = kind.KIND.to_bytes(2) if group_id is None else group_prefix(kind, group_id)
-    records = (decode(kind.LOG_ID, *row) for row in snapshot.states(kind.LOG_ID, prefix))
-    return (one for one in records if isinstance(one, kind))
+    records = (decode(kind.LOG_ID, key, value) for key, value in snapshot.states(kind.LOG_ID, prefix))
+    return (record for record in records if isinstance(record, kind))

@@ -14,7 +14,7 @@ grow.
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -31,16 +31,15 @@ from kafkalite.storage.batch_reads import UnreadableBatchError, retrying
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
-from kafkalite.storage.journal import upload_state
+from kafkalite.storage.journal import segment, upload_state
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
 SNAPSHOT_SECONDS: Final = 0.003
-ROWS_PER_STEP: Final = 1000
+ROWS_PER_CHUNK: Final = 1000
 ROWS_PER_SUBTOTAL: Final = 100
-_TOTALS: Final = secondary.TOPIC_COUNT, secondary.PARTITION_COUNT
 
 
 def collect_stats(engine: Engine) -> Stats:
@@ -48,7 +47,9 @@ def collect_stats(engine: Engine) -> Stats:
     with engine.reading, engine.snapshot() as transaction:
         positions = engine.index.visible_positions(transaction)
         sizes = index.segment_sizes(transaction)
-        topics, partitions = (secondary.total(transaction, key) for key in _TOTALS)
+        topics = secondary.total(transaction, secondary.TOPIC_COUNT)
+        partitions = secondary.total(transaction, secondary.PARTITION_COUNT)
+
     lag_seconds, lag_bytes = upload_state.lag(engine.current_location(), engine.journal.store_id, positions.tail, sizes)
     free_bytes, size_bytes = _disk_space(engine.current_location().path)
     return Stats(
@@ -74,178 +75,258 @@ def collect_stats(engine: Engine) -> Stats:
 
 
 def _disk_space(path: Path) -> tuple[int | None, int | None]:
-    """Return the available bytes and the size of a store's file system."""
+    """Return the available bytes and the size of a store's file system; None for both if they are unknown."""
     try:
-        path = path if path.is_dir() else path.parent  # a directory may be a mount point
-        return disk.free_bytes(path), disk.total_bytes(path)
-    except OSError:  # the store was just moved
+        # A store's directory may be a mount point, so its parent may be on another file system.
+        directory = path if path.is_dir() else path.parent
+        return disk.free_bytes(directory), disk.total_bytes(directory)
+    except OSError:
+        # The store may just have been moved.
         return None, None
 
 
 def _unpublished_bytes(positions: Positions) -> int:
-    """Return the bytes from `published` to the tail; after a roll in between, from the segment's beginning."""
-    if positions.published >> 32 == positions.tail >> 32:
+    """Return the bytes at the journal's end that readers do not see yet. Only the last segment is counted."""
+    if segment.number_of(positions.published) == segment.number_of(positions.tail):
         return positions.tail - positions.published
-    return positions.tail & 0xFFFF_FFFF
+    return segment.byte_of(positions.tail)
 
 
-class _Counted(NamedTuple):
-    """How far a log was counted."""
+class _LogTally(NamedTuple):
+    """The totals of a log's batches, as far as they have been counted."""
 
     cleaned: object = None
     """The progress of compaction, and how often batches were rewritten. If it changes, the log is counted again."""
     start: int = 0
+    """The log start offset."""
     end: int = 0
+    """The offset at which counting continues."""
     size: int = 0
+    """The bytes of the counted batches."""
     records: int = 0
+    """The committed records in the counted batches."""
     undecided: Mapping[int, int] = {}
     """The records of open transactions, by producer id."""
     is_damaged: bool = False
-    appended: int = 0
+    """Whether a batch was unreadable, so that the number of records is unknown."""
+    appended_bytes: int = 0
+    """Like `size`, but it does not restart when the log is counted again."""
     markers: int = 0
+    """The control batches, which have an offset but no user's record. This does not restart either."""
     appended_end: int = 0
-    """The end of what `appended` and `markers` include: past `end` while a log is counted again."""
+    """The end of what `appended_bytes` and `markers` include: past `end` while a log is counted again."""
     subtotals: tuple[tuple[int, int, int], ...] = ()
     """Earlier values of `end`, `size` and `records`, at which no transaction was open."""
-    rows: int = 0
-    """The batches since the last subtotal."""
-    removed: tuple[int, int] = 0, 0
-    """The part of `size` and `records` that lies before `start`."""
+    batches_since_subtotal: int = 0
+    removed_size: int = 0
+    """The part of `size` that lies before `start`."""
+    removed_records: int = 0
+    """The part of `records` that lies before `start`."""
 
     def stats(self, topic: str, partition: int) -> PartitionStats:
-        size, records = self.size - self.removed[0], None if self.is_damaged else self.records - self.removed[1]
+        """Return the public form of these totals."""
+        size_bytes = self.size - self.removed_size
+        records = None if self.is_damaged else self.records - self.removed_records
+        appended_records = self.end - self.markers
         return PartitionStats(
-            topic, partition, self.start, self.end, size, self.appended, records, self.end - self.markers
+            topic, partition, self.start, self.end, size_bytes, self.appended_bytes, records, appended_records
         )
 
 
 class PartitionWatch:
     """The statistics of the partitions of a store, for callers that poll repeatedly.
 
-    Threads need no lock: each count is immutable, and valid whichever thread stores its own last.
+    Threads need no lock: each tally is immutable, and valid whichever thread stores its own last.
     """
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._all: tuple[int, Mapping[str, Sequence[int]]] = -1, {}
-        """A version of the catalog, and the logs of all its topics."""
-        self._logs: dict[int, _Counted] = {}
+        self._catalog_cache: tuple[int, Mapping[str, Sequence[int]]] = (-1, {})
+        """A version of the catalog, and the logs of all its topics. As one tuple, they are replaced atomically."""
+        self._tallies: dict[int, _LogTally] = {}
 
     def poll(self, names: Sequence[str] = ()) -> list[PartitionStats]:
         """Return the current statistics of these topics, or of all. Raises `UnknownTopicError`, `ClosedError`."""
-        topics = self._engine.read(_logs_of, names) if names else self._all_logs()
-        if (count := sum(map(len, topics.values()))) > MAX_LISTED_PARTITIONS:
+        logs_by_topic = self._engine.read(_logs_of, names) if names else self._all_logs()
+        count = sum(map(len, logs_by_topic.values()))
+        if count > MAX_LISTED_PARTITIONS:
             raise UnsupportedError(
                 f"statistics cover at most {MAX_LISTED_PARTITIONS} partitions at once, not {count}: name fewer topics"
             )
-        counted = self._count([log_id for log_ids in topics.values() for log_id in log_ids])
-        self._logs.update(counted)
-        if len(self._logs) > 2 * self._engine.read(Snapshot.partition_count):  # most belong to deleted topics
-            existing = {log_id for log_ids in self._all_logs().values() for log_id in log_ids}
-            self._logs = {log_id: log for log_id, log in self._logs.copy().items() if log_id in existing}
-        return [
-            counted[log_id].stats(name, partition)
-            for name in names or topics
-            for partition, log_id in enumerate(topics[name])
-        ]
+
+        tallies = self._count(list(chain.from_iterable(logs_by_topic.values())))
+        self._tallies.update(tallies)
+        self._forget_deleted_topics()
+
+        partition_stats = []
+        for name in names or logs_by_topic:
+            for partition, log_id in enumerate(logs_by_topic[name]):
+                partition_stats.append(tallies[log_id].stats(name, partition))
+        return partition_stats
+
+    def _forget_deleted_topics(self) -> None:
+        """Drop the tallies of deleted topics, once they outnumber the store's partitions."""
+        if len(self._tallies) > 2 * self._engine.read(Snapshot.partition_count):
+            existing_logs = set(chain.from_iterable(self._all_logs().values()))
+            # Iterate over a copy, because another thread may be adding tallies.
+            self._tallies = {log_id: tally for log_id, tally in self._tallies.copy().items() if log_id in existing_logs}
 
     def _all_logs(self) -> Mapping[str, Sequence[int]]:
+        """Return the log ids of all topics, by name. They are read again only when the catalog has changed."""
         with self._engine.reading, self._engine.snapshot() as transaction:
-            epoch, (known_epoch, topics) = index.read_positions(transaction).catalog, self._all
-            if epoch == known_epoch:
-                return topics
+            epoch = index.read_positions(transaction).catalog
+            cached_epoch, cached_logs = self._catalog_cache
+            if epoch == cached_epoch:
+                return cached_logs
             rows = list(index.rows(transaction, index.TOPICS))
-        topics = {key[1:].decode(): log_ids_of(msgpack.unpackb(value)["logs"]) for key, value in rows}
-        self._all = epoch, topics
-        return topics
 
-    def _count(self, log_ids: Sequence[int]) -> dict[int, _Counted]:
-        engine, logs = self._engine, {log_id: self._logs.get(log_id, _Counted()) for log_id in log_ids}
-        left = list(reversed(log_ids))
+        logs_by_topic = {}
+        for key, value in rows:
+            name = key[len(index.TOPICS) :].decode()
+            logs_by_topic[name] = log_ids_of(msgpack.unpackb(value)["logs"])
+        self._catalog_cache = (epoch, logs_by_topic)
+        return logs_by_topic
 
-        def count_some(snapshot: Snapshot) -> None:
+    def _count(self, log_ids: Sequence[int]) -> dict[int, _LogTally]:
+        """Return the tallies of these logs, brought up to date in as many short snapshots as that takes."""
+        engine = self._engine
+        tallies = {log_id: self._tallies.get(log_id, _LogTally()) for log_id in log_ids}
+        pending_logs = list(reversed(log_ids))
+
+        def count_until_deadline(snapshot: Snapshot) -> None:
             deadline = Deadline(SNAPSHOT_SECONDS)
-            while left and not deadline.passed():
-                log_id = left[-1]
-                logs[log_id] = known = _current(snapshot.lmdb_transaction, engine.journal, log_id, logs[log_id])
-                rows = list(filter(snapshot.is_published, islice(snapshot.batches(log_id, known.end), ROWS_PER_STEP)))
-                logs[log_id] = _add_batches(engine.journal, log_id, known, rows) if rows else known
-                if len(rows) < ROWS_PER_STEP:
-                    left.pop()
+            while pending_logs and not deadline.passed():
+                log_id = pending_logs[-1]
+                tally = _apply_cleaning(snapshot.lmdb_transaction, engine.journal, log_id, tallies[log_id])
+                tallies[log_id] = tally
 
-        while left:
+                rows = list(islice(snapshot.batches(log_id, tally.end), ROWS_PER_CHUNK))
+                published_rows = list(filter(snapshot.is_published, rows))
+                if published_rows:
+                    tallies[log_id] = _add_batches(engine.journal, log_id, tally, published_rows)
+                if len(published_rows) < ROWS_PER_CHUNK:
+                    pending_logs.pop()
+
+        while pending_logs:
             try:
-                retrying(engine.read, count_some)
+                retrying(engine.read, count_until_deadline)
             except UnreadableBatchError as error:
-                logs[error.log_id] = logs[error.log_id]._replace(is_damaged=True)
-        return logs
+                # The batch has not just moved. The next attempt counts only the size of this log's unreadable batches.
+                tallies[error.log_id] = tallies[error.log_id]._replace(is_damaged=True)
+        return tallies
 
 
 def _logs_of(snapshot: Snapshot, names: Sequence[str]) -> Mapping[str, Sequence[int]]:
-    found = {}
+    """Return the log ids of these topics, by name. Raises `UnknownTopicError`."""
+    logs_by_topic = {}
     for name in names:
-        if (topic := snapshot.topic(name)) is None:
+        topic = snapshot.topic(name)
+        if topic is None:
             raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists the names")
-        found[name] = topic.log_ids
-    return found
+        logs_by_topic[name] = topic.log_ids
+    return logs_by_topic
 
 
-def _current(transaction: lmdb.Transaction, journal: Journal, log_id: int, known: _Counted) -> _Counted:
-    """Return `known` without what retention has removed, or else a count that restarts at the log start offset."""
-    start = index.log_bounds(transaction, log_id)[0]
-    cleaned = index.cleaned(transaction, log_id), ledger.totals(transaction, log_id).rewrites
-    if (start, cleaned) == (known.start, known.cleaned):
-        return known
-    restarted = _Counted(
-        cleaned, start, start, appended=known.appended, markers=known.markers, appended_end=known.appended_end
+def _apply_cleaning(transaction: lmdb.Transaction, journal: Journal, log_id: int, tally: _LogTally) -> _LogTally:
+    """Return `tally` without what retention has removed, or else a tally that restarts at the log start offset."""
+    start, _ = index.log_bounds(transaction, log_id)
+    cleaned = (index.cleaned(transaction, log_id), ledger.totals(transaction, log_id).rewrites)
+    if start == tally.start and cleaned == tally.cleaned:
+        return tally
+
+    restarted = _LogTally(
+        cleaned,
+        start=start,
+        end=start,
+        appended_bytes=tally.appended_bytes,
+        markers=tally.markers,
+        appended_end=tally.appended_end,
     )
-    subtotals = known.subtotals[bisect_left(known.subtotals, (start,)) :]
-    if cleaned != known.cleaned or known.is_damaged or not subtotals:
+    first_subtotal = bisect_left(tally.subtotals, (start,))
+    subtotals = tally.subtotals[first_subtotal:]
+    if cleaned != tally.cleaned or tally.is_damaged or not subtotals:
         return restarted
+
+    # Only the start has moved. Count from there to the next subtotal: the rest of that subtotal was removed.
     end, size, records = subtotals[0]
-    rows = list(islice(index.batches(transaction, log_id, start, end), ROWS_PER_STEP))
+    rows = list(islice(index.batches(transaction, log_id, start, end), ROWS_PER_CHUNK))
     head = _add_batches(journal, log_id, restarted, rows)
     if head.end != end or head.undecided or head.is_damaged:
         return restarted
-    return known._replace(start=start, subtotals=subtotals, removed=(size - head.size, records - head.records))
+    return tally._replace(
+        start=start, subtotals=subtotals, removed_size=size - head.size, removed_records=records - head.records
+    )
 
 
-def _add_batches(journal: Journal, log_id: int, known: _Counted, rows: Sequence[BatchRow]) -> _Counted:
+def _add_batches(journal: Journal, log_id: int, tally: _LogTally, rows: Sequence[BatchRow]) -> _LogTally:
     """Count a log's next batches. Raises `UnreadableBatchError`, unless the log is known to be damaged."""
-    end, size, records, undecided, is_damaged, appended, markers, appended_end = known[2:10]
-    undecided, subtotals, since_subtotal = dict(undecided), [], known.rows
+    end = tally.end
+    size = tally.size
+    records = tally.records
+    undecided = dict(tally.undecided)
+    is_damaged = tally.is_damaged
+    appended_bytes = tally.appended_bytes
+    markers = tally.markers
+    batches_since_subtotal = tally.batches_since_subtotal
+    new_subtotals = []
+
     for row in rows:
-        is_new = row.last_offset >= appended_end
+        is_new = row.last_offset >= tally.appended_end
         try:
             base_offset, attributes, producer_id, count = batch_reads.read_summary(journal, log_id, row)
-            if base_offset < end and base_offset + count > row.last_offset:
-                count -= end - base_offset
-            elif base_offset < end:
-                count -= bisect_left(batch.decode(batch_reads.read(journal, log_id, row), False)[1].offsets, end)
+            if base_offset < end:
+                # The log starts within this batch.
+                count -= _records_before(journal, log_id, row, base_offset, count, end)
+
             if attributes & CONTROL:
                 view = batch_reads.read(journal, log_id, row)
-                kind = control.decode(parse(view), view[HEADER_SIZE:]).type
-                decided = undecided.pop(producer_id, 0) if kind in (control.COMMIT, control.ABORT) else 0
-                records += decided if kind == control.COMMIT else 0
-                markers += is_new
+                marker_type = control.decode(parse(view), view[HEADER_SIZE:]).type
+                if marker_type == control.COMMIT:
+                    records += undecided.pop(producer_id, 0)
+                elif marker_type == control.ABORT:
+                    undecided.pop(producer_id, 0)
+                if is_new:
+                    markers += 1
             elif attributes & TRANSACTIONAL:
                 undecided[producer_id] = undecided.get(producer_id, 0) + count
             else:
                 records += count
         except UnreadableBatchError:
+            # The cleaner may have moved the batch, which the caller finds out by trying again.
             if not is_damaged:
                 raise
         except (CorruptRecordError, UnsupportedError):
             is_damaged = True
+
         end = row.last_offset + 1
         size += row.length
         if is_new:
-            appended += row.length
-        since_subtotal += 1
-        if since_subtotal >= ROWS_PER_SUBTOTAL and not undecided:
-            subtotals.append((end, size, records))
-            since_subtotal = 0
-    return _Counted(
-        known.cleaned, known.start, end, size, records, undecided, is_damaged, appended, markers,
-        max(end, appended_end), known.subtotals + tuple(subtotals), since_subtotal, known.removed,
-    )  # fmt: skip
+            appended_bytes += row.length
+
+        batches_since_subtotal += 1
+        if batches_since_subtotal >= ROWS_PER_SUBTOTAL and not undecided:
+            new_subtotals.append((end, size, records))
+            batches_since_subtotal = 0
+
+    return tally._replace(
+        end=end,
+        size=size,
+        records=records,
+        undecided=undecided,
+        is_damaged=is_damaged,
+        appended_bytes=appended_bytes,
+        markers=markers,
+        appended_end=max(end, tally.appended_end),
+        subtotals=tally.subtotals + tuple(new_subtotals),
+        batches_since_subtotal=batches_since_subtotal,
+    )
+
+
+def _records_before(journal: Journal, log_id: int, row: BatchRow, base_offset: int, count: int, offset: int) -> int:
+    """Return how many of a batch's `count` records precede `offset`. Only a batch with gaps has to be decoded."""
+    has_every_offset = base_offset + count > row.last_offset
+    if has_every_offset:
+        return offset - base_offset
+
+    _, columns = batch.decode(batch_reads.read(journal, log_id, row), with_headers=False)
+    return bisect_left(columns.offsets, offset)

@@ -1,4 +1,4 @@
-"""Access control lists of a served store. Like users, they are stored as catalog facts.
+"""Access control lists of a served store. Each entry is a *fact*: a keyed record of the catalog (`storage.catalog`).
 
 Entries are keyed by a digest, because a name may exceed the maximum index key size. `server.security.authorizer`
 enforces them.
@@ -24,7 +24,7 @@ from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 
 _ACLS: Final = index.CATALOG + msgpack.packb(("acl", ""))[:-1]
-"""Prefix of their rows."""
+"""The prefix of the entries' rows in the index: a packed key without its second item."""
 RESTRICTED: Final = ("restricted",)
 """Key of the fact that the store is restricted. Each change of the entries gives it a new random value, so that servers
 read them again only then.
@@ -33,35 +33,38 @@ read them again only then.
 
 def add_acls(engine: Engine, acls: Iterable[Acl]) -> None:
     """Add entries in one commit; existing ones are kept. Raises `ConfigError` for one that is not valid."""
-    wanted = dict.fromkeys(acls)
-    for acl in wanted:
+    unique_acls = dict.fromkeys(acls)
+    for acl in unique_acls:
         check_acl(acl)
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        facts = ((_key(acl), acl) for acl in wanted)
-        return _changed([fact for fact in facts if not _exists(snapshot, fact[0])])
+        facts = ((_key(acl), acl) for acl in unique_acls)
+        return _change_appends([(key, acl) for key, acl in facts if not _exists(snapshot, key)])
 
     engine.decide(decide, priority=Priority.FREEING)
 
 
 def delete_acls(engine: Engine, is_chosen: Callable[[Acl], bool]) -> list[Acl]:
     """Delete the matching entries in one commit, and return them."""
-    chosen: list[Acl] = []
+    deleted_acls: list[Acl] = []
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        chosen[:] = filter(is_chosen, read_acls(snapshot))
-        return _changed([(_key(acl), None) for acl in chosen])
+        # The engine may call this more than once, and only the last call counts.
+        deleted_acls[:] = filter(is_chosen, read_acls(snapshot))
+        return _change_appends([(_key(acl), None) for acl in deleted_acls])
 
     engine.decide(decide, priority=Priority.FREEING)
-    return chosen
+    return deleted_acls
 
 
 def delete_listed_acls(engine: Engine, acls: Iterable[Acl]) -> None:
     """Delete these entries in one commit, if they exist."""
     keys = dict.fromkeys(map(_key, acls))
-    engine.decide(
-        lambda snapshot: _changed([(key, None) for key in keys if _exists(snapshot, key)]), priority=Priority.FREEING
-    )
+
+    def decide(snapshot: Snapshot) -> list[Append]:
+        return _change_appends([(key, None) for key in keys if _exists(snapshot, key)])
+
+    engine.decide(decide, priority=Priority.FREEING)
 
 
 def clear_acls(engine: Engine) -> None:
@@ -69,7 +72,9 @@ def clear_acls(engine: Engine) -> None:
 
     def decide(snapshot: Snapshot) -> list[Append]:
         facts: list[Fact] = [(_key(acl), None) for acl in read_acls(snapshot)]
-        return catalog.appends_of([*facts, (RESTRICTED, None)]) if restriction(snapshot) else []
+        if not restriction(snapshot):
+            return []
+        return catalog.appends_of([*facts, (RESTRICTED, None)])
 
     engine.decide(decide, priority=Priority.FREEING)
 
@@ -95,6 +100,7 @@ def is_restricted(engine: Engine) -> bool:
 
 
 def _key(acl: Acl) -> tuple[str, bytes]:
+    """Return the key of an entry's fact."""
     return "acl", hashlib.blake2b(msgpack.packb(acl), digest_size=16).digest()
 
 
@@ -102,5 +108,8 @@ def _exists(snapshot: Snapshot, key: tuple[str, bytes]) -> bool:
     return index.get(snapshot.lmdb_transaction, index.CATALOG + msgpack.packb(key)) is not None
 
 
-def _changed(facts: list[Fact]) -> list[Append]:
-    return catalog.appends_of([*facts, (RESTRICTED, disk.random_bytes(8))]) if facts else []
+def _change_appends(facts: list[Fact]) -> list[Append]:
+    """Return the appends that record changed entries, and renew the `RESTRICTED` fact; none without changes."""
+    if not facts:
+        return []
+    return catalog.appends_of([*facts, (RESTRICTED, disk.random_bytes(8))])

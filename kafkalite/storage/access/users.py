@@ -1,4 +1,4 @@
-"""Users of a served store: facts of the catalog, so that backups and recovery keep them.
+"""Users of a served store. They are *facts*, keyed records of the catalog, so that backups and recovery keep them.
 
 The store keeps no password. As in Kafka, each SCRAM mechanism (RFC 5802) has a random salt, a number of iterations, and
 two keys that are derived from the password. With them a server can check a password, but a client cannot log in with
@@ -30,7 +30,7 @@ SALT_SIZE: Final = 24
 NO_USER_ID: Final = -1
 """The id of a user that was stored without one."""
 _USERS: Final = index.CATALOG + msgpack.packb(("user", ""))[:-1]
-"""Prefix of the rows of users."""
+"""The prefix of the users' rows in the index: the table's byte, and a packed key without the name."""
 
 
 class Credential(NamedTuple):
@@ -46,8 +46,8 @@ class Credential(NamedTuple):
 
     def matches(self, password: bytes, mechanism: str) -> bool:
         """Return whether this is the right password. The check takes milliseconds, and runs in constant time."""
-        found = derive_credential(password, mechanism, self.salt, self.iterations)
-        return hmac.compare_digest(found.stored_key, self.stored_key)
+        candidate = derive_credential(password, mechanism, self.salt, self.iterations)
+        return hmac.compare_digest(candidate.stored_key, self.stored_key)
 
 
 class Login(NamedTuple):
@@ -59,10 +59,11 @@ class Login(NamedTuple):
 
 def login_of(snapshot: Snapshot, name: str) -> Login:
     """Return the user that has this name now."""
-    if not _read(snapshot.lmdb_transaction, name):
+    if not _read_credentials(snapshot.lmdb_transaction, name):
         return Login(name, None)
     row = index.get(snapshot.lmdb_transaction, index.CATALOG + msgpack.packb(("user_id", name)))
-    return Login(name, msgpack.unpackb(row) if row else NO_USER_ID)
+    user_id = msgpack.unpackb(row) if row else NO_USER_ID
+    return Login(name, user_id)
 
 
 def check_login(snapshot: Snapshot, login: Login) -> None:
@@ -79,18 +80,24 @@ def derive_credential(password: bytes, mechanism: str, salt: bytes, iterations: 
 
 def credential_from_salted(salted: bytes, mechanism: str, salt: bytes, iterations: int) -> Credential:
     """Return the credential of a password that was already salted, as Kafka's administrators send it."""
-    function = MECHANISMS[mechanism]
-    stored_key = hashlib.new(function, hmac.digest(salted, b"Client Key", function)).digest()
-    return Credential(salt, stored_key, hmac.digest(salted, b"Server Key", function), iterations)
+    hash_name = MECHANISMS[mechanism]
+    client_key = hmac.digest(salted, b"Client Key", hash_name)
+    stored_key = hashlib.new(hash_name, client_key).digest()
+    server_key = hmac.digest(salted, b"Server Key", hash_name)
+    return Credential(salt, stored_key, server_key, iterations)
 
 
 def add_user(engine: Engine, name: str, password: str) -> None:
     """Add a user, or change the password of an existing one. Raises `ConfigError` for invalid values."""
     check_user_name(name)
     check_password(name, password)
-    raw = password.encode()
-    derived = {mechanism: derive_credential(raw, mechanism, disk.random_bytes(SALT_SIZE)) for mechanism in MECHANISMS}
-    change_user(engine, name, derived)
+
+    password_bytes = password.encode()
+    new_credentials = {}
+    for mechanism in MECHANISMS:
+        salt = disk.random_bytes(SALT_SIZE)
+        new_credentials[mechanism] = derive_credential(password_bytes, mechanism, salt)
+    change_user(engine, name, new_credentials)
 
 
 def delete_user(engine: Engine, name: str) -> None:
@@ -111,16 +118,21 @@ def change_user(
         if requester is not None:
             check_login(snapshot, requester)
 
-        found = _read(snapshot.lmdb_transaction, name)
-        wanted = dict.fromkeys(found) if changes is None else dict(changes)
-        if not wanted or any(each is None and mechanism not in found for mechanism, each in wanted.items()):
+        old_credentials = _read_credentials(snapshot.lmdb_transaction, name)
+        updates = dict.fromkeys(old_credentials) if changes is None else dict(changes)
+        deleted_mechanisms = {mechanism for mechanism, credential in updates.items() if credential is None}
+        if not updates or not deleted_mechanisms.issubset(old_credentials):
             raise ConfigError(f"there is no user {name!r} in {engine.place.path}: store.admin.users() lists the names")
-        kept = {mechanism: each for mechanism, each in (found | wanted).items() if each is not None}
 
-        facts: list[catalog.Fact] = [(("user", name), kept or None)]
-        if not kept:
-            facts.append((("user_id", name), None))
-        elif not found:
+        new_credentials = old_credentials | updates
+        for mechanism in deleted_mechanisms:
+            del new_credentials[mechanism]
+        if not new_credentials:
+            return catalog.appends_of([(("user", name), None), (("user_id", name), None)])
+
+        facts: list[catalog.Fact] = [(("user", name), new_credentials)]
+        if not old_credentials:
+            # The catalog's epoch grows with each change, so no deleted user of this name had the same id.
             facts.append((("user_id", name), snapshot.positions.catalog))
         return catalog.appends_of(facts)
 
@@ -129,31 +141,38 @@ def change_user(
 
 def user_names(engine: Engine) -> list[str]:
     """Return the names of all users, sorted."""
+    names = []
     with engine.reading, engine.snapshot() as transaction:
-        return sorted(msgpack.unpackb(row[1:])[1] for row, _ in index.rows(transaction, _USERS))
+        for key, _ in index.rows(transaction, _USERS):
+            _, name = msgpack.unpackb(key[len(index.CATALOG) :])
+            names.append(name)
+    return sorted(names)
 
 
 def first_credentials(snapshot: Snapshot, count: int) -> list[dict[str, Credential]]:
     """Return the credentials of up to `count` users, by mechanism; empty if the store has no user."""
-    return [_decoded(row) for _, row in islice(index.rows(snapshot.lmdb_transaction, _USERS), count)]
+    return [_decode_credentials(row) for _, row in islice(index.rows(snapshot.lmdb_transaction, _USERS), count)]
 
 
 def credentials(engine: Engine, name: str) -> dict[str, Credential]:
     """Return a user's credentials by mechanism; empty if the user does not exist."""
-    return engine.read_index(_read, name)
+    return engine.read_index(_read_credentials, name)
 
 
-def _read(transaction: lmdb.Transaction, name: str) -> dict[str, Credential]:
-    if not USER_NAME.fullmatch(name):  # the name may have any size
+def _read_credentials(transaction: lmdb.Transaction, name: str) -> dict[str, Credential]:
+    """Return a user's credentials by mechanism; empty if the user does not exist."""
+    # A client can send any name, even one that is too long for a key of the index.
+    if not USER_NAME.fullmatch(name):
         return {}
     row = index.get(transaction, index.CATALOG + msgpack.packb(("user", name)))
-    return _decoded(row) if row else {}
+    return _decode_credentials(row) if row else {}
 
 
-def _decoded(row: bytes) -> dict[str, Credential]:
-    return {mechanism: Credential(*each) for mechanism, each in msgpack.unpackb(row).items()}
+def _decode_credentials(row: bytes) -> dict[str, Credential]:
+    return {mechanism: Credential(*fields) for mechanism, fields in msgpack.unpackb(row).items()}
 
 
 def is_secret(key: bytes | None) -> bool:
-    """Return whether a record of log 0 with this key holds credentials: they could be used to guess passwords."""
-    return (key or b"").startswith(_USERS[1:])
+    """Return whether a catalog record with this key holds credentials: they could be used to guess passwords."""
+    key_prefix = _USERS.removeprefix(index.CATALOG)
+    return key is not None and key.startswith(key_prefix)

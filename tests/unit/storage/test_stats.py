@@ -125,7 +125,7 @@ def test_watch_recounts_a_compacted_partition(path: Path) -> None:
 def test_a_watch_sees_what_readers_see_however_many_batches_there_are(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stats, "ROWS_PER_STEP", 3)
+    monkeypatch.setattr(stats, "ROWS_PER_CHUNK", 3)
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
         for number in range(10):

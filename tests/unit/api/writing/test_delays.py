@@ -53,12 +53,12 @@ def test_opening_a_store_delivers_what_is_due(open_store: OpenStore, path: Path,
 
 def test_a_backlog_does_not_hold_up_another_topic(store: Store, manual_clock: ManualClock) -> None:
     bulk, urgent = store.topic("bulk"), store.topic("urgent")
-    bulk.append_many([b"x"] * 3 * delayed.ROWS_PER_STEP, delay=1)
+    bulk.append_many([b"x"] * 3 * delayed.ROWS_PER_CHUNK, delay=1)
     urgent.append(b"y", delay=2)
     manual_clock.jump(2)
     engine = engine_of(store)
-    assert timer_of(engine)._step() == 0
-    assert (bulk.end_offsets(), urgent.end_offsets()) == ({0: delayed.ROWS_PER_STEP}, {0: 1})
+    assert timer_of(engine)._try_deliver_chunk() == 0
+    assert (bulk.end_offsets(), urgent.end_offsets()) == ({0: delayed.ROWS_PER_CHUNK}, {0: 1})
 
 
 def test_the_rows_of_a_deleted_topic_are_removed(store: Store, manual_clock: ManualClock) -> None:
@@ -77,7 +77,7 @@ def test_a_record_is_either_canceled_or_delivered(
     topic, engine = store.topic("t"), engine_of(store)
     schedule_id = str(topic.append(b"x", delay=1).schedule_id)
     manual_clock.jump(2)
-    operations = {"delivery": timer_of(engine)._step, "cancellation": partial(topic.cancel, schedule_id)}
+    operations = {"delivery": timer_of(engine)._try_deliver_chunk, "cancellation": partial(topic.cancel, schedule_id)}
     (second,) = operations.keys() - {first}
     started: list[Future[Any]] = []
 

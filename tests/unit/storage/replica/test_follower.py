@@ -172,7 +172,7 @@ def test_a_leader_whose_map_is_full_after_the_confirmation_stays_the_leader(
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         snapshot.set_share_member(b"member", b"kept")
         snapshot.write(key_index.KeyIndexBuilder(engine_of(first).journal, state.log_ids).finish)
-        return catalog_changes._changed(snapshot, engine_of(first), state, 0, {"key_index": True})
+        return catalog_changes._topic_change_appends(snapshot, engine_of(first), state, 0, {"key_index": True})
 
     state = engine_of(first).topic("keys")
     with monkeypatch.context() as patch:
