@@ -5,6 +5,10 @@ A segment is prepared ahead, under SPARE, and then *announced* in the index, so 
 
 That may run the cleaner, whose commits may need room too. The recursion ends there: a thread that holds CLEANER starts
 no other cleaning from here, and gets `StoreFullError` instead.
+
+A *roll* is the journal's move to its next segment, and the *spare* is that segment while it is unused. SPARE, WRITE and
+CLEANER are the locks, across processes, for preparing segments, for changing the index, and for cleaning. The *reserve*
+is the space that appends must leave for operations of a higher priority (`storage.space`).
 """
 
 import contextlib
@@ -34,7 +38,9 @@ from kafkalite.system.locks import Locks
 TIMEOUT: Final = 60.0
 SHORT_TIMEOUT: Final = 1.0
 RETRY_SECONDS: Final = 1.0
+"""After a failure, no segment is prepared in the background for this long."""
 MIN_UNUSED_INDEX_BYTES: Final = 512 * KIB
+"""The index is compacted only if that frees at least this much."""
 
 
 class Effort(IntEnum):
@@ -70,15 +76,16 @@ class Allocator:
 
     def __init__(self, store: OpenStore) -> None:
         self._store = store
-        self._shrunk_at = 0
+        self._tail_at_last_shrink = 0
+        """Where the journal ended when the index was last compacted."""
         self.is_preparing = False
         """Whether a background task is about to prepare a segment."""
         self.on_new_segment: Callable[[], object] = do_nothing
-        """The next segment has been prepared, or there is no room for it."""
+        """Called when the next segment has been prepared, or there is no room for it."""
         self.on_full: Callable[[Effort, int, float], object] = do_nothing
-        """Cleans in this thread, for this many bytes, after waiting at most this many seconds."""
+        """Called with an effort, the bytes needed, and the seconds to wait for CLEANER. It cleans in this thread."""
         self.cleaning_thread = 0
-        """The id of this process's thread that holds CLEANER."""
+        """The id of this process's thread that holds CLEANER, or 0."""
 
     # Making room
 
@@ -93,32 +100,63 @@ class Allocator:
         """Prepare a segment for `needed` bytes, or with 0 only admit operations of this priority again.
 
         Before an operation is refused or uses the reserve, all that can free space is tried, the cheapest first.
-        `patience` limits the seconds to wait for a cleaning in progress.
+        `patience` limits the seconds that an append waits for a cleaning in progress.
         """
+        max_wait = patience if priority == Priority.APPEND else SHORT_TIMEOUT
 
         def clean(effort: Effort) -> None:
-            self.on_full(effort, needed, min(deadline.left(), SHORT_TIMEOUT if priority else patience))
+            self.on_full(effort, needed, min(deadline.left(), max_wait))
 
-        attempt = partial(self.prepare, needed, deadline) if needed else partial(self._admit, deadline)
-        regular, thorough, evicting = (partial(clean, effort) for effort in Effort)
-        remedies: list[Callable[[], None]] = [self._drop_large_spare]
-        if self.cleaning_thread != threading.get_ident():  # the others take CLEANER, or a lock that precedes it
-            remedies = [regular, *remedies, self._shrink_index, thorough, self._shrink_index, evicting]
-        number = self._next_number()
-        for remedy in remedies if priority is not Priority.FREEING else ():
+        def attempt(as_priority: Priority) -> None:
+            if needed:
+                self.prepare(needed, deadline, as_priority)
+            else:
+                self._admit(deadline, as_priority)
+
+        remedies = self._remedies(priority, clean)
+        number_before = self._next_segment_number()
+        for remedy in remedies:
             try:
-                return attempt(Priority.APPEND)
-            except StoreFullError as full:
-                disk.release_files(full)
+                # The lowest priority leaves the reserve untouched.
+                attempt(Priority.APPEND)
+            except StoreFullError as error:
+                # The traceback must not keep the files open whose space the remedy is about to free.
+                disk.release_files(error)
+            else:
+                return
+
             with contextlib.suppress(StoreFullError, StoreBusyError):
                 remedy()
             on_progress()
-            if self._next_number() != number and not deadline.passed():
-                return None  # the new segment may have room
-        return attempt(priority)
+
+            has_rolled = self._next_segment_number() != number_before
+            if has_rolled and not deadline.passed():
+                # The operation may fit into the new segment, so let the caller try again.
+                return
+
+        attempt(priority)
+
+    def _remedies(self, priority: Priority, clean: Callable[[Effort], None]) -> list[Callable[[], None]]:
+        """Return the ways in which this thread can free space for an operation, in the order to try them."""
+        if priority is Priority.FREEING:
+            # The reserve exists for these operations, so they use it at once.
+            return []
+
+        if self.cleaning_thread == threading.get_ident():
+            # This thread holds CLEANER. The other remedies take that lock, or one that must be taken before it.
+            return [self._drop_large_spare]
+
+        return [
+            partial(clean, Effort.REGULAR),
+            self._drop_large_spare,
+            self._shrink_index,
+            partial(clean, Effort.THOROUGH),
+            self._shrink_index,
+            partial(clean, Effort.EVICTING),
+        ]
 
     def clean_for_followers(self, effort: Effort | None, needed: int, deadline: Deadline) -> None:
-        """On a leader whose followers are full: try the next effort, or raise `StoreFullError` if none is left."""
+        """Clean a leader whose followers are full. Raises `StoreFullError` if `effort` is None: all were tried."""
         if effort is None or self.cleaning_thread == threading.get_ident():
             raise StoreFullError(
                 "the followers are full, by their disks or by max_store_bytes: free space or delete records, then try "
@@ -128,18 +166,23 @@ class Allocator:
             self.on_full(effort, needed, min(deadline.left(), TIMEOUT))
 
     def restore_reserve(self) -> None:
-        """At opening: take back what a rebuild has used, if possible. Its index may be larger than the old one."""
+        """Restore the reserve when the store is opened, if possible.
+
+        A rebuild of the index uses the reserve, and the new index may be larger than the old one.
+        """
         with contextlib.suppress(StoreFullError, StoreBusyError):
             if self._store.space.room(Priority.APPEND) < 0:
                 self._shrink_index()
             self._admit(Deadline(SHORT_TIMEOUT), Priority.APPEND)
 
     def _admit(self, deadline: Deadline, priority: Priority) -> None:
+        """Let a full store accept operations of this priority again, or raise `StoreFullError`."""
         store = self._store
 
         def admit() -> None:
             store.check_open()
-            store.space.end_claim(SEGMENT)  # of a process that was killed
+            # This thread holds SPARE, so any claim for a segment is that of a process that was killed.
+            store.space.end_claim(SEGMENT)
             store.locks.write.holding(deadline.timeout(), store.space.admit, priority)
 
         store.locks.spare.holding(deadline.timeout(), admit)
@@ -149,11 +192,15 @@ class Allocator:
         store = self._store
 
         def drop() -> None:
-            number = self._next_number()
-            if store.index.positions().spare_size > store.space.segment_limit() and self.announce(number, 0):
-                store.journal.remove([number])
+            number = self._next_segment_number()
+            if store.index.positions().spare_size > store.space.segment_limit():
+                # The announcement is withdrawn first, so that no commit rolls into the segment.
+                is_still_spare = self.announce(number, 0)
+                if is_still_spare:
+                    store.journal.remove([number])
 
-        if not store.is_following:  # a follower may have begun it already
+        # A follower may have begun to write the segment that its index still shows as the spare.
+        if not store.is_following:
             store.locks.spare.holding(TIMEOUT, drop)
 
     def _shrink_index(self) -> None:
@@ -161,15 +208,25 @@ class Allocator:
 
         That is done once until the journal changes: the commit that needs room may enlarge the index again.
         """
-        store, tail = self._store, self._store.index.positions().tail
-        unused, length = store.index.unused_bytes(), store.index.map.length()
+        store = self._store
+        tail = store.index.positions().tail
+        unused = store.index.unused_bytes()
+        length = store.index.map.length()
+
+        # A store that exceeds its bound accepts a smaller gain.
         gain = min(unused, length - index_map.MIN_SIZE)
-        is_worthwhile = gain >= max(MIN_UNUSED_INDEX_BYTES, length // (8 if store.space.is_over() else 3))
-        if is_worthwhile and tail != self._shrunk_at and length - unused < store.space.room(Priority.FREEING):
-            store.compact_index()
-            if store.index.map.length() < length:
-                self._shrunk_at = tail
-            store.locks.write.holding(TIMEOUT, store.space.refill)
+        min_gain = length // 8 if store.space.is_over() else length // 3
+        if gain < max(MIN_UNUSED_INDEX_BYTES, min_gain) or tail == self._tail_at_last_shrink:
+            return
+
+        # The compact copy has to fit beside the old index.
+        if length - unused >= store.space.room(Priority.FREEING):
+            return
+
+        store.compact_index()
+        if store.index.map.length() < length:
+            self._tail_at_last_shrink = tail
+        store.locks.write.holding(TIMEOUT, store.space.refill)
 
     # Preparing segments
 
@@ -179,7 +236,8 @@ class Allocator:
             self.is_preparing = True
             try:
                 self._store.later(0, lambda store: store.allocator.prepare_ahead())
-            except BaseException:  # Ctrl-C: perhaps there is no task
+            except BaseException:
+                # Ctrl-C may have come before the task was scheduled. Let the next commit schedule it.
                 self.is_preparing = False
                 raise
 
@@ -189,7 +247,9 @@ class Allocator:
             self.prepare(0, Deadline(TIMEOUT))
             self._store.check_checkpoint()
         except Exception as error:
+            # `is_preparing` stays set for a while, or every commit would schedule another attempt.
             self._store.later(RETRY_SECONDS, lambda store: setattr(store.allocator, "is_preparing", False))
+
             if isinstance(error, StoreFullError):
                 self.on_new_segment()
             if not isinstance(error, (KafkaliteError, OSError)):
@@ -205,34 +265,46 @@ class Allocator:
         self._store.committer.wants_segment = False
 
     def _prepare_next(self, needed: int, deadline: Deadline, priority: Priority) -> None:
+        """Create and announce the next segment, unless the spare is large enough. The caller holds SPARE."""
         store = self._store
-        store.check_open()  # the engine may have been closed before the lock was free
+        # The engine may have been closed while this thread waited for SPARE.
+        store.check_open()
+
         # Read under WRITE: next to a fast writer, even a short snapshot makes the index grow by megabytes.
         positions = store.locks.write.holding(deadline.timeout(), store.index.positions)
-        if positions.spare_size >= segment.HEADER_SIZE + needed + frame.HEADER_SIZE:
+        needed_with_end_frame = needed + frame.HEADER_SIZE
+        if positions.spare_size >= segment.HEADER_SIZE + needed_with_end_frame:
             return
+
+        # Withdraw a spare that is too small, so that no commit rolls into it while it is overwritten.
         number = segment.number_of(positions.tail) + 1
-        if not self.announce(number, 0, deadline.timeout()):  # no roll while it is overwritten
+        is_still_next = self.announce(number, 0, deadline.timeout())
+        if not is_still_next:
             return
-        min_size = segment.min_size_for(needed + frame.HEADER_SIZE)
-        max_size = (
-            min_size if store.is_following and needed else 2 * positions.segment_size
-        )  # the leader chooses the size
+
+        # Each segment may be twice as large as the last, except where the leader has chosen a follower's size.
+        min_size = segment.min_size_for(needed_with_end_frame)
+        is_sized_by_leader = store.is_following and needed != 0
+        max_size = min_size if is_sized_by_leader else 2 * positions.segment_size
         try:
             size = self.create(number, min_size, max_size, priority)
-        except StoreFullError as full:  # perhaps by a quota, or the maximum size of a file
-            disk.release_files(full)
+        except StoreFullError as error:
+            # A quota, or a limit on the size of files, may still allow a smaller segment.
+            disk.release_files(error)
             size = self.create(number, min_size, min_size, priority)
+
         self.announce(number, size, deadline.timeout())
         self.on_new_segment()
 
     def prepare_for_leader(self, size: int, on_progress: Callable[[], object]) -> None:
-        """On a follower: prepare the next segment with at least this size."""
-        needed, deadline = size - segment.HEADER_SIZE - frame.HEADER_SIZE, Deadline(TIMEOUT)
+        """Prepare a follower's next segment with at least the size that its leader has requested."""
+        needed = size - segment.HEADER_SIZE - frame.HEADER_SIZE
+        deadline = Deadline(TIMEOUT)
         try:
-            self.make_room(needed, Priority.APPEND, deadline, SHORT_TIMEOUT / 4, on_progress)
+            self.make_room(needed, Priority.APPEND, deadline, patience=SHORT_TIMEOUT / 4, on_progress=on_progress)
         except StoreFullError:
-            if size > segment.FIRST_SIZE:  # an election or a deletion asks for no more
+            # Only the smallest size may come from the reserve. An election or a deletion asks for no more.
+            if size > segment.FIRST_SIZE:
                 raise
             self.prepare(needed, deadline, Priority.FREEING)
 
@@ -240,15 +312,19 @@ class Allocator:
         """Replace the prepared segment by one of the minimum size, for a roll that no lack of room has caused."""
 
         def replace() -> None:
-            if self.announce(number := self._next_number(), 0):
-                self.announce(number, self.create(number, segment.FIRST_SIZE, segment.FIRST_SIZE, Priority.FREEING))
+            number = self._next_segment_number()
+            is_still_next = self.announce(number, 0)
+            if is_still_next:
+                size = self.create(number, segment.FIRST_SIZE, segment.FIRST_SIZE, Priority.FREEING)
+                self.announce(number, size)
 
         self._store.locks.spare.holding(TIMEOUT, replace)
 
     def create(self, number: int, min_size: int, max_size: int, priority: Priority) -> int:
-        """Under SPARE: create an empty segment, as large as there is room for; return its size."""
+        """Create an empty segment, as large as there is room for, and return its size. The caller holds SPARE."""
         store = self._store
         store.journal.remove([number])
+
         size = store.locks.write.holding(TIMEOUT, store.space.claim_segment, min_size, max_size, priority)
         try:
             zeros = store.is_following or store.settings()["durability"] != "none"
@@ -258,16 +334,19 @@ class Allocator:
         return size
 
     def announce(self, number: int, size: int, timeout: float | None = TIMEOUT) -> bool:
-        """Record that the next segment is prepared, or with size 0 that it is not; False if it is not the next one."""
+        """Record in the index that segment `number` is prepared, or with size 0 that it is not.
 
-        def announce(transaction: lmdb.Transaction) -> bool:
-            now = index.read_positions(transaction)
-            is_next = segment.number_of(now.tail) + 1 == number
-            if is_next and now.spare_size != size:
-                index.write_positions(transaction, now._replace(spare_size=size))
+        Returns False, and changes nothing, if that segment is not the next one: a commit may have rolled into it.
+        """
+
+        def set_spare_size(transaction: lmdb.Transaction) -> bool:
+            positions = index.read_positions(transaction)
+            is_next = segment.number_of(positions.tail) + 1 == number
+            if is_next and positions.spare_size != size:
+                index.write_positions(transaction, positions._replace(spare_size=size))
             return is_next
 
-        return self._store.locks.write.holding(timeout, partial(self._store.index.write, announce))
+        return self._store.locks.write.holding(timeout, partial(self._store.index.write, set_spare_size))
 
-    def _next_number(self) -> int:
+    def _next_segment_number(self) -> int:
         return segment.number_of(self._store.index.positions().tail) + 1

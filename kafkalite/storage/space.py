@@ -38,12 +38,12 @@ from kafkalite.storage.index.index_map import MIN_SIZE
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.segment import UNIT, Segments
-from kafkalite.storage.space_rules import INDEX_STEP, RESERVE_BYTES, RESERVED_FROM, SMALL_FILES_BYTES, Usage
+from kafkalite.storage.space_rules import INDEX_INCREMENT, RESERVE_BYTES, RESERVED_FROM, SMALL_FILES_BYTES, Usage
 from kafkalite.system import disk
 from kafkalite.system.shared_page import SharedPage
 
 SEGMENT, CHECKPOINT = range(2)
-"""The claims in the shared page."""
+"""The indexes of the two claims in `SharedPage.claims`."""
 
 
 class Space:
@@ -64,20 +64,27 @@ class Space:
         self._page = page
         self.may_exceed_bound = False
         """Whether only the disk limits what frees space. A vacuum sets it, to move segments that are too large."""
-        environment.on_map_full, environment.on_disk_full = self._grow_index, self._release_for_index
+
+        environment.on_map_full = self._grow_index
+        environment.on_disk_full = self._release_for_index
         environment.bound = self._bound()
 
     # Measuring
 
     def _bound(self) -> int:
+        """Return `max_store_bytes`, or 0 if the store has no bound."""
         return max(0, int(self._settings()["max_store_bytes"]))
 
     def used_bytes(self) -> int:
         """Return the disk space of all files, and of the claims."""
         place = self._locate()
-        files = sum(map(disk.path_size, (place.checkpoint, place.run / place.checkpoint.name, place.reserve)))
-        files += max(MIN_SIZE, disk.path_size(place.index)) + SMALL_FILES_BYTES
-        return self._segments.used_bytes() + files + sum(self._page.claims)
+        unfinished_checkpoint = place.run / place.checkpoint.name
+        checkpoint_bytes = disk.path_size(place.checkpoint) + disk.path_size(unfinished_checkpoint)
+        reserve_bytes = disk.path_size(place.reserve)
+        index_bytes = max(MIN_SIZE, disk.path_size(place.index))
+        journal_bytes = self._segments.used_bytes()
+        claimed_bytes = sum(self._page.claims)
+        return journal_bytes + index_bytes + checkpoint_bytes + reserve_bytes + SMALL_FILES_BYTES + claimed_bytes
 
     def segment_limit(self) -> int:
         """Return the size of the largest segment that the cleaner could still move."""
@@ -86,15 +93,22 @@ class Space:
     def room(self, priority: Priority) -> int:
         """Return how many more bytes an operation may take; negative if space that it must leave is in use."""
         usage = self._usage()
-        is_unbounded = self.may_exceed_bound and priority is not Priority.APPEND
-        return space_rules.room(usage._replace(bound=0) if is_unbounded else usage, priority)
+        if self.may_exceed_bound and priority is not Priority.APPEND:
+            usage = usage._replace(bound=0)
+        return space_rules.room(usage, priority)
 
     def _usage(self) -> Usage:
-        place, bound = self._locate(), self._bound()
-        held = disk.path_size(place.reserve)
-        free = _free_bytes(place) + held - sum(self._page.claims)
+        """Measure the store for `space_rules`. The reserve's file counts as free, and claims count as used."""
+        place = self._locate()
+        bound = self._bound()
+        reserve_bytes = disk.path_size(place.reserve)
+        free = _free_bytes(place) + reserve_bytes - sum(self._page.claims)
         state = self._index.read(secondary.total, secondary.STATE_BYTES)
-        return Usage(bound, self._settings()["segment_bytes"], self.used_bytes() - held if bound else 0, free, state)
+        segment_bytes = self._settings()["segment_bytes"]
+
+        # The size of the files matters only with a bound.
+        used = self.used_bytes() - reserve_bytes if bound else 0
+        return Usage(bound, segment_bytes, used, free, state)
 
     def is_over(self) -> bool:
         """Return whether the store is larger than its bound."""
@@ -105,20 +119,25 @@ class Space:
     def claim_segment(self, min_size: int, max_size: int, priority: Priority) -> int:
         """Claim space for the next segment, and return its size. Raises `StoreFullError`.
 
-        If it has to come from the reserve, it gets only `min_size`. The caller holds SPARE, creates the segment, and
-        then calls `end_claim`.
+        If it has to come from the reserve, it gets only `min_size`. The caller holds SPARE, the lock for preparing
+        segments, until it has created the segment and called `end_claim`.
         """
-        self.end_claim(SEGMENT)  # of a process that was killed
-        self._index.set_bound(self._bound())  # a follower makes no commit that would notice a change
-        size = self._segments.fit(
-            min_size, max(min_size, min(max_size, self.segment_limit())), self.room(Priority.APPEND)
-        )
+        # The caller holds SPARE, so any existing claim is that of a process that was killed.
+        self.end_claim(SEGMENT)
+        # A follower makes no commit that would notice a change of the bound.
+        self._index.set_bound(self._bound())
+
+        preferred_size = max(min_size, min(max_size, self.segment_limit()))
+        size = self._segments.fit(min_size, preferred_size, self.room(Priority.APPEND))
         if size:
             self.admit(Priority.APPEND, size)
-        elif priority and (size := self._segments.fit(min_size, min_size, self.room(priority))):
-            self.release(size)
         else:
-            raise self._full(min_size)
+            if priority > Priority.APPEND:
+                size = self._segments.fit(min_size, min_size, self.room(priority))
+            if not size:
+                raise self._full_error(min_size)
+            self.release(size)
+
         self._page.claims[SEGMENT] = size
         return size
 
@@ -133,7 +152,8 @@ class Space:
 
     def end_claim(self, claim: int) -> None:
         """Stop counting a claim, because its file now exists or never will."""
-        with contextlib.suppress(ValueError):  # the store is closed
+        # The shared page raises `ValueError` once the store is closed.
+        with contextlib.suppress(ValueError):
             self._page.claims[claim] = 0
 
     def admit(self, priority: Priority, size: int = 0) -> None:
@@ -142,21 +162,27 @@ class Space:
         If there is room even for appends, the reserve is restored, and the store is no longer full. `size` is that of
         a segment for which the caller has already found such room.
         """
-        room, last = self.room(Priority.APPEND), self.room(Priority.FREEING)
-        if size or room >= 0 or (last >= RESERVED_FROM[Priority.DRAINING] and self._has_free_range(room)):
-            self._hold(min(RESERVE_BYTES, last))
+        append_room = self.room(Priority.APPEND)
+        total_room = self.room(Priority.FREEING)
+        can_append = size > 0 or append_room >= 0
+        if not can_append and total_room >= RESERVED_FROM[Priority.DRAINING]:
+            can_append = self._has_free_range(append_room)
+
+        # The word `is_full` is the lowest priority whose operations are accepted.
+        if can_append:
+            self._extend_reserve(min(RESERVE_BYTES, total_room))
             self._page.is_full[0] = Priority.APPEND
-        elif priority and space_rules.may_fill_segment(self._usage(), priority):
+        elif priority > Priority.APPEND and space_rules.may_fill_segment(self._usage(), priority):
             self._page.is_full[0] = priority
         else:
-            raise self._full(0)
+            raise self._full_error(0)
 
     def _has_free_range(self, room: int) -> bool:
         """Return whether a segment fits in a freed range inside a single file, although the file may not grow.
 
         On a file system without holes, freeing a segment returns nothing to the disk, so `room` stays negative.
         """
-        return room < 0 < self._segments.fit(segment.FIRST_SIZE, segment.FIRST_SIZE, room)
+        return room < 0 and self._segments.fit(segment.FIRST_SIZE, segment.FIRST_SIZE, room) > 0
 
     def refill(self) -> None:
         """In a full store, extend the reserve's file over freed space, before another program takes it.
@@ -164,64 +190,96 @@ class Space:
         The file stays a little short, so that the store is still known to be full when it is opened again.
         """
         if self._page.is_full[0]:
-            self._hold(min(RESERVE_BYTES - UNIT, self.room(Priority.FREEING) - SMALL_FILES_BYTES))
+            available = self.room(Priority.FREEING) - SMALL_FILES_BYTES
+            self._extend_reserve(min(RESERVE_BYTES - UNIT, available))
 
-    def _hold(self, size: int) -> None:
+    def _extend_reserve(self, size: int) -> None:
         """Extend the reserve's file to `size` bytes."""
         place = self._locate()
-        if (held := disk.path_size(place.reserve)) < size:
+        current_size = disk.path_size(place.reserve)
+        if current_size < size:
             file = disk.OpenFile(disk.open_file(place.reserve, write=True, create=place.access()))
             with disk.translated(f"cannot write {place.reserve}"):
-                disk.preallocate(file.fd, held, size)
+                disk.preallocate(file.fd, current_size, size)
 
     def release(self, size: int) -> bool:
-        """Release bytes of the reserve, and refuse the priorities without room for them. False if none were left."""
-        with_room = (one for one in Priority if one and self.room(one) >= size)
-        self._page.is_full[0] = next(with_room, Priority.FREEING)
+        """Release bytes of the reserve, and refuse appends and the other priorities without room for them.
+
+        Returns False if the reserve was already empty.
+        """
+        lowest_accepted = Priority.FREEING
+        for priority in Priority:
+            if priority > Priority.APPEND and self.room(priority) >= size:
+                lowest_accepted = priority
+                break
+
+        self._page.is_full[0] = lowest_accepted
         return _shorten_reserve(self._locate(), size)
 
     def _release_for_index(self) -> bool:
-        return self.release(INDEX_STEP)
+        """Give a part of the reserve to an index that has found the disk full. Returns False if none is left."""
+        return self.release(INDEX_INCREMENT)
 
     def _grow_index(self) -> int:
-        """Return by how many bytes the index of a bounded store may grow; raises `StoreFullError`."""
+        """Return by how many bytes the index may grow, or 0 if no bound limits it. Raises `StoreFullError`."""
+        # A small store has no reserve yet. `admit` creates it, now that the index outgrows its first map.
         if not self._locate().reserve.exists():
             with contextlib.suppress(StoreFullError):
                 self.admit(Priority.APPEND)
         if not self._index.bound:
             return 0
-        room = self.room(Priority.APPEND)
-        step = min(disk.path_size(self._locate().index) // 4, room // 2)
-        if room < INDEX_STEP:
-            if self.room(Priority.FREEING) < INDEX_STEP:
-                raise self._full(INDEX_STEP)
-            self.release(INDEX_STEP)
-        return max(INDEX_STEP, step - step % INDEX_STEP)
 
-    def _full(self, size: int) -> StoreFullError:
+        # The index grows by a quarter, but takes at most half of the room that is left.
+        room = self.room(Priority.APPEND)
+        growth = min(disk.path_size(self._locate().index) // 4, room // 2)
+
+        if room < INDEX_INCREMENT:
+            if self.room(Priority.FREEING) < INDEX_INCREMENT:
+                raise self._full_error(INDEX_INCREMENT)
+            self.release(INDEX_INCREMENT)
+        return max(INDEX_INCREMENT, growth - growth % INDEX_INCREMENT)
+
+    def _full_error(self, size: int) -> StoreFullError:
         """Return the error for `size` bytes that do not fit, with the limit that applies and what would help."""
-        place, bound = self._locate(), self._bound()
+        place = self._locate()
+        bound = self._bound()
+
+        # The state of the internal logs is mentioned only if it reserves a noticeable share of the store.
         fix = "delete records or lower their retention"
-        if (kept := 2 * self._usage().state) > self.used_bytes() // 8:
-            fix = f"delete the groups or topics whose offsets, retries and scheduled records keep {kept} bytes reserved"
-        if bound and self._segments.is_single_file and self.room(Priority.APPEND) >= size > segment.FIRST_SIZE:
+        state_reserve = 2 * self._usage().state
+        if state_reserve > self.used_bytes() // 8:
+            fix = (
+                "delete the groups or topics whose offsets, retries and scheduled records keep "
+                f"{state_reserve} bytes reserved"
+            )
+
+        is_bounded_file = bound > 0 and self._segments.is_single_file
+        if is_bounded_file and self.room(Priority.APPEND) >= size > segment.FIRST_SIZE:
             return StoreFullError(
                 f"{place.path} has no free range of {size} bytes in one piece, and max_store_bytes={bound} keeps the "
                 "file from growing: split the commit, run `kafkalite vacuum`, or raise the limit"
             )
-        if not bound or _free_bytes(place) < bound - self.used_bytes():
+
+        is_limited_by_disk = not bound or _free_bytes(place) < bound - self.used_bytes()
+        if is_limited_by_disk:
             return StoreFullError(
                 f"the disk of {place.path} is full: {_free_bytes(place)} bytes are free, but the store needs "
-                f"{size + SMALL_FILES_BYTES} and its reserve of {RESERVE_BYTES + kept}: free space, or {fix}, then try "
-                "again"
+                f"{size + SMALL_FILES_BYTES} and its reserve of {RESERVE_BYTES + state_reserve}: free space, or {fix}, "
+                "then try again"
             )
-        unused, length = self._index.unused_bytes(), self._index.map.length()
-        if unused > max(MIB, length // 3) and length - unused < self.room(Priority.FREEING):
+
+        # The bound is the limit. Suggest the ways to shrink the files that would help here.
+        unused = self._index.unused_bytes()
+        length = self._index.map.length()
+        is_index_bloated = unused > max(MIB, length // 3)
+        if is_index_bloated and length - unused < self.room(Priority.FREEING):
             fix += ", close the store in any other process so that its index can shrink"
+
         is_too_long = self._segments.is_single_file and disk.used_bytes(place.file) > bound
-        largest = max(one.size for one in self._segments.extents())
-        if is_too_long or largest > 2 * self.segment_limit() or self._has_free_range(self.room(Priority.APPEND)):
+        largest_size = max(extent.size for extent in self._segments.extents())
+        if is_too_long or largest_size > 2 * self.segment_limit() or self._has_free_range(self.room(Priority.APPEND)):
             fix += ", run `kafkalite vacuum`"
+
         return StoreFullError(
             f"{place.path} is full: it uses {self.used_bytes()} bytes, {length} of them for its index, and "
             f"max_store_bytes={bound} leaves no room for {size or 'any'} more beside its reserve: {fix}, or raise the "
@@ -235,23 +293,30 @@ def segment_limit(place: Place, settings: Mapping[str, Any]) -> int:
 
 
 def _free_bytes(place: Place) -> int:
-    """Return the disk's free space. Some file systems, such as ramfs, report no sizes."""
-    return disk.free_bytes(place.path) or (0 if disk.total_bytes(place.path) else INT64_MAX)
+    """Return the disk's free space. It is unlimited on a file system that reports no sizes, such as ramfs."""
+    free = disk.free_bytes(place.path)
+    if not free and not disk.total_bytes(place.path):
+        return INT64_MAX
+    return free
 
 
 def _shorten_reserve(place: Place, size: int) -> bool:
-    """Shorten the reserve's file; return False if there is nothing to release."""
-    held = disk.path_size(place.reserve)
-    if held:
-        file = disk.OpenFile(disk.open_file(place.reserve, write=True))
-        disk.truncate(file.fd, max(0, held - size))
-    return held > 0
+    """Shorten the reserve's file by `size` bytes; return False if there is nothing to release."""
+    current_size = disk.path_size(place.reserve)
+    if not current_size:
+        return False
+
+    file = disk.OpenFile(disk.open_file(place.reserve, write=True))
+    disk.truncate(file.fd, max(0, current_size - size))
+    return True
 
 
 def release_for_opening(place: Place, *, needs_rebuild: bool) -> None:
     """Make room for the files of an open store, and for the segment and the index of a rebuild."""
-    if needs_rebuild or _free_bytes(place) < SMALL_FILES_BYTES:
-        _shorten_reserve(place, RESERVE_BYTES if needs_rebuild else SMALL_FILES_BYTES)
+    if needs_rebuild:
+        _shorten_reserve(place, RESERVE_BYTES)
+    elif _free_bytes(place) < SMALL_FILES_BYTES:
+        _shorten_reserve(place, SMALL_FILES_BYTES)
 
 
 def is_reserve_in_use(place: Place) -> bool:

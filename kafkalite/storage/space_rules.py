@@ -2,6 +2,8 @@
 
 Freeing space takes space: a record in the journal, pages of the index, and copies of live batches. So an operation
 leaves room for those of a higher `Priority`. Whatever writes a journal, online or offline, uses `segment_limit`.
+
+The *bound* is the setting `max_store_bytes`. The *reserve* is the space that appends must leave.
 """
 
 from typing import Final, NamedTuple
@@ -23,9 +25,12 @@ RESERVED_FROM: Final = {
 """The part of the reserve that each priority may not use."""
 SMALL_FILES_BYTES: Final = LOCK_FILE_SIZE + 192 * KIB
 """Room for the index's lock file and for `run/`."""
-INDEX_STEP: Final = 256 * KIB
+INDEX_INCREMENT: Final = 256 * KIB
+"""The index of a bounded store grows by a multiple of this."""
 SEGMENTS_PER_BOUND: Final = 32
+"""Segments are kept so small that this many fit within the bound."""
 SEGMENTS_PER_FREE_SPACE: Final = 8
+"""Segments are kept so small that this many fit into the disk's free space."""
 
 
 class Usage(NamedTuple):
@@ -43,7 +48,10 @@ class Usage(NamedTuple):
 
 def segment_limit(bound: int, segment_bytes: int, free: int) -> int:
     """Return the size of the largest segment that the cleaner can still move. Only a larger commit gets more."""
-    max_size = min(segment_bytes, free // SEGMENTS_PER_FREE_SPACE, max(0, bound) // SEGMENTS_PER_BOUND or segment_bytes)
+    max_size = min(segment_bytes, free // SEGMENTS_PER_FREE_SPACE)
+    share_of_bound = bound // SEGMENTS_PER_BOUND
+    if share_of_bound > 0:
+        max_size = min(max_size, share_of_bound)
     return max(segment.FIRST_SIZE, max_size - max_size % segment.UNIT)
 
 
@@ -65,16 +73,26 @@ def room(usage: Usage, priority: Priority) -> int:
 
     A store can be larger than a bound that was set later. That bound then limits only APPEND.
     """
-    bound, segment_bytes, used, free, state = usage
+    bound, segment_bytes, used, disk_room, state = usage
     whole_segment = min(segment_bytes, bound // SEGMENTS_PER_BOUND)
-    kept = RESERVED_FROM[priority] + (2 * state if priority < Priority.DRAINING else 0)
-    left = bound - used - (whole_segment if priority < Priority.FREEING else 0)
+    bound_room = bound - used
+    reserved = RESERVED_FROM[priority]
+
+    if priority < Priority.FREEING:
+        bound_room -= whole_segment
+    if priority < Priority.DRAINING:
+        reserved += 2 * state
     if priority is Priority.APPEND:
-        kept += 2 * min(state, whole_segment)
-        free -= SMALL_FILES_BYTES
-        left -= min(MIB, max(0, bound // 16 - MIB))
-    is_bounded = bound and (used <= bound or priority is Priority.APPEND)
-    return (min(free, left) if is_bounded else free) - kept
+        growth = 2 * min(state, whole_segment)
+        letter = min(MIB, max(0, bound // 16 - MIB))
+        reserved += growth
+        disk_room -= SMALL_FILES_BYTES
+        bound_room -= letter
+
+    is_bounded = bound != 0 and (used <= bound or priority is Priority.APPEND)
+    if is_bounded:
+        return min(disk_room, bound_room) - reserved
+    return disk_room - reserved
 
 
 def may_fill_segment(usage: Usage, priority: Priority) -> bool:
@@ -84,5 +102,11 @@ def may_fill_segment(usage: Usage, priority: Priority) -> bool:
     """
     if priority <= Priority.COPYING:
         return room(usage, priority) >= 0
-    left = room(usage, Priority.FREEING) - (2 * usage.state if priority < Priority.DRAINING else 0)
-    return priority is Priority.FREEING or left >= segment.FIRST_SIZE + INDEX_STEP
+    if priority is Priority.FREEING:
+        return True
+
+    # A deletion may need a segment of the smallest size, and a larger index.
+    deletion_room = room(usage, Priority.FREEING)
+    if priority < Priority.DRAINING:
+        deletion_room -= 2 * usage.state
+    return deletion_room >= segment.FIRST_SIZE + INDEX_INCREMENT
