@@ -5,6 +5,16 @@ prepares segments and makes room. The cleaner and the delay timer attach to it t
 
 Any number of threads may call `commit` at once; readers take snapshots. A forked child inherits the parent's engine. At
 its next use the child closes what it inherited, without unlocking anything, and opens the store again.
+
+Terms:
+
+    position     A byte address in the journal. The *tail* is the position of the next append.
+    durable      Everything before this position is on disk.
+    published    Everything before this position is visible to readers.
+    checkpoint   A copy of the index, which lets recovery skip the older part of the journal.
+    retired      A replica whose directory has been replaced, and must no longer be read (`storage.retirement`).
+    WRITE        The lock, across processes, for every change of the index. RECOVER is the lock for opening and closing
+                 the store. `system.locks` has all locks, and their order.
 """
 
 import contextlib
@@ -72,11 +82,16 @@ Args = TypeVarTuple("Args")
 
 DEFAULT_TIMEOUT: Final = 60.0
 LEFTOVERS_TIMEOUT: Final = 1.0
+"""How long opening a store waits for the flush of what other processes have appended."""
 RETRY_SECONDS: Final = 1.0
+"""How long a commit may stay unpublished before the background thread flushes it."""
 WATCH_SECONDS: Final = 1.0
+"""How often a process checks whether its replica was retired."""
 
 _engines: dict[tuple[int, int], "Engine"] = {}
-_registry = greenlets.late_lock()
+"""This process's open engines, by the device and inode of the superblock's file."""
+_registry_lock = greenlets.late_lock()
+"""Returns the lock that guards `_engines` and `Engine.users`. It is also held across a fork."""
 
 
 class ReplicaIdentity(NamedTuple):
@@ -91,13 +106,13 @@ class Hooks:
 
     def __init__(self) -> None:
         self.on_reopen: Callable[[], object] = do_nothing
-        """A forked child has opened the store again."""
+        """Called when a forked child has opened the store again."""
         self.on_delayed_change: Callable[[], object] = do_nothing
-        """A process has scheduled a record before all others of its topic. It must take no lock."""
+        """Called when a process has scheduled a record before all others of its topic. The hook must take no lock."""
         self.reclaim: Callable[[float], object] = do_nothing
-        """A commit lacks the free space that it requires, and may wait this many seconds for a cleaning in progress."""
+        """Called when a commit lacks the free space that it requires, with the seconds that it may wait."""
         self.before_close: Callable[[], object] = do_nothing
-        """The last handle is about to close."""
+        """Called when the last handle is about to close."""
 
 
 class Engine:
@@ -106,6 +121,7 @@ class Engine:
     def __init__(self, place: Place, opened: opening.Opened) -> None:
         self.place = place
         self.users = 0
+        """The number of open handles. The last one to close also closes the engine."""
         self.is_open = True
         self._topics = TopicStates()
         self._recent_topics: dict[str, TopicState] = {}
@@ -116,6 +132,7 @@ class Engine:
         self._attach(opened)
 
     def _attach(self, opened: opening.Opened) -> None:
+        """Start using the resources of a store that was just opened. A forked child calls this again."""
         self._opened = opened
         self.is_read_only = opened.is_read_only
         self.locks = opened.locks
@@ -123,35 +140,59 @@ class Engine:
         self.journal = opened.journal
         self.wakeup = Wakeup(opened.run, opened.page)
         self.member_files = MemberFiles(opened.fd, opened.run)
-        self._flush_is_due = False
-        self._flushed_end = 0
-        self._publish_is_due = False
-        self._flush_guard = Outage(f"flushing {self.place.path}")
-        self.allocator.is_preparing, self.allocator.cleaning_thread = False, 0
+
         self._needs_flush = False
+        """Whether a commit of this process has returned without being flushed."""
+        self._flush_is_due = False
+        """Whether `_flush_now` is scheduled."""
+        self._flushed_end = 0
+        """The position up to which `_flush_for_topics` has flushed."""
+        self._publish_is_due = False
+        """Whether `_publish_now` is scheduled."""
+        self._flush_guard = Outage(f"flushing {self.place.path}")
+        """A `with` block that logs the failure of a background flush instead of raising it."""
+
+        # A forked child has none of the threads that were preparing a segment or cleaning in its parent.
+        self.allocator.is_preparing = False
+        self.allocator.cleaning_thread = 0
+
         self._armed = opened.page.armed
+        """Shared between processes: a byte for each log, which is set while a reader may be waiting for that log."""
         self._schedule_changes = opened.page.schedule_changes
+        """Shared between processes: counts the records that were scheduled before all others of their topic."""
         self._known_schedule_changes = self._schedule_changes[0]
+
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
         self._taking_checkpoint = threading.RLock()
         lifecycle.register_lock(self._taking_checkpoint)
-        if not opened.is_read_only:
-            settings = partial(_settings_in, self.index)  # `self.settings` would start to reopen the store again
+
+        is_writable = not opened.is_read_only
+        if is_writable:
+            # In a forked child, `self.settings` would start to reopen the store a second time.
+            settings = partial(_settings_in, self.index)
             self.space = Space(self.current_location, settings, self.journal.segments, self.index, opened.page)
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
             self.flusher = Flusher(
-                self.index, self.journal, self.locks, opened.page,
-                lambda: opening.mark_failed(self.place, self._opened.fd), self.committer.fixed,
-            )  # fmt: skip
-        # Only now: the other threads of a forked child read these without a lock.
-        self._needs_reopening, self._is_ready = False, not opened.is_read_only
-        if opened.superblock.copy and not opened.is_read_only:
+                self.index, self.journal, self.locks, opened.page, self._mark_failed, self.committer.fixed
+            )
+
+        # The other threads of a forked child read these flags without a lock, so everything above must exist first.
+        self._needs_reopening = False
+        self._is_ready = is_writable
+        """Whether a commit can start without further checks: this process has the store open for writing."""
+
+        is_replica = opened.superblock.copy != 0
+        if is_replica and is_writable:
             self.follow()
         self._identity = disk.identity(opened.fd)
         self.journal.segments.root.explain = self.index.refuse_retired
-        self.index.on_retired = partial(background.after, 0, self._task(Engine.release_retired))
-        if opened.superblock.copy:
+        self.index.on_retired = partial(background.after, 0, self._weak_task(Engine.release_retired))
+        if is_replica:
             self.later(WATCH_SECONDS, Engine._watch_replica)
+
+    def _mark_failed(self) -> None:
+        """Record in the superblock that a failed flush cannot be repaired."""
+        opening.mark_failed(self.place, self._opened.fd)
 
     # Committing
 
@@ -167,8 +208,10 @@ class Engine:
         waits: bool = True,
         priority: Priority = Priority.BOOKKEEPING,
     ) -> Operation:
-        """Commit what `decide` returns. It is called under WRITE with a current snapshot, perhaps more than once. If
-        it raises, nothing is written. The default priority is for the internal logs only.
+        """Commit the appends that `decide` returns.
+
+        `decide` is called under WRITE with a current snapshot, perhaps more than once. If it raises, nothing is
+        written. The default priority is for the internal logs only. `commit_all` explains `waits`.
         """
         return self.commit(Operation((), decide, priority), timeout, waits=waits)
 
@@ -182,8 +225,7 @@ class Engine:
     def commit_all(
         self, operations: Sequence[Operation], timeout: float | None = DEFAULT_TIMEOUT, waits: bool = True
     ) -> None:
-        """Make several atomic commits that share a transaction and a flush. Each has its own outcome,
-        `Operation.error`.
+        """Make several atomic commits that share a transaction and a flush. Each has its own `Operation.error`.
 
         Return when they are appended, as durable as the store promises, and visible. With `waits=False` they are
         flushed with the next commit that waits, or after `flush_interval_ms`: use it for records that a power cut may
@@ -196,28 +238,45 @@ class Engine:
         """
         if not self._is_ready:
             self._make_writable()
-        committer, flush = self.committer, self.locks.flush
-        if (flush.is_held and lifecycle.is_own(flush.threads)) or lifecycle.is_own(self.index.reading):
-            raise lifecycle.interrupted_call()  # the flush would wait for this thread
+
+        # A signal handler may commit while its own thread is flushing or reading. Its flush would wait for that thread.
+        committer = self.committer
+        flush_lock = self.locks.flush
+        is_flushing = flush_lock.is_held and lifecycle.is_own(flush_lock.threads)
+        if is_flushing or lifecycle.is_own(self.index.reading):
+            raise lifecycle.interrupted_call()
+
         try:
+            # Operations are appended in order, so all are done if the last one is.
             if not operations[-1].is_done:
                 try:
                     committer.submit(operations, timeout)
                 except (NeedsSpace, StoreFailedError) as error:
                     self._submit_again(operations, error, Deadline(timeout))
+
             if committer.flush_end > self._flushed_end:
                 self._flush_for_topics(operations, Deadline(timeout))
-            grown = [append.log_id for one in operations if type(one) is not Trim for append in one.appends]
-            self._finish(operations[-1].end, grown, timeout, waits)
+
+            grown_logs = []
+            for operation in operations:
+                if type(operation) is not Trim:  # A new log start offset concerns no waiting reader.
+                    for append in operation.appends:
+                        grown_logs.append(append.log_id)  # noqa: PERF401  (`extend` is slower for one batch)
+            self._finish(operations[-1].end, grown_logs, timeout, waits)
         except BaseException as failure:
             if isinstance(failure, KafkaliteError):
-                disk.release_files(failure)  # deliveries store the error, and can outlive the store
+                # A delivery stores the error and can outlive the store, so the traceback must keep no file open.
+                disk.release_files(failure)
             if operations[0].is_done:
-                self._publish_later(max(one.end for one in operations))
+                # What was appended must become visible, although this thread no longer waits for its flush.
+                self._publish_later(max(operation.end for operation in operations))
             raise
 
     def _finish(self, end: int, log_ids: Sequence[int], timeout: float | None, waits: bool = True) -> None:
-        """After an append up to position `end`, also by `accelerator/record.c`: flush, and wake the logs' readers."""
+        """Complete an append that ends at position `end`: flush it now or later, and wake the readers of its logs.
+
+        `accelerator/record.c` calls this too. Every commit passes through here, so the checks are inlined.
+        """
         committer = self.committer
         if committer.publishes_at_once or not waits:
             self._needs_flush = True
@@ -225,41 +284,54 @@ class Engine:
                 self._flush_later()
         else:
             self.flusher.wait(end, Deadline(timeout))
+
         if committer.wants_segment:
             self.allocator.prepare_later()
         if committer.wants_checkpoint:
             self.checkpoint_later()
+
         try:
             if self._schedule_changes[0] != self._known_schedule_changes:
                 self._on_schedule_change()
             for log_id in log_ids:
-                if self._armed[log_id & ARMED_MASK]:  # a reader may wait
+                if self._armed[log_id & ARMED_MASK]:
+                    # A reader may be waiting for this log. One call notifies the readers of all the logs.
                     self.wakeup.notify(log_ids)
                     return
-        except ValueError:  # closed meanwhile: no reader of this process waits anymore
+        except ValueError:
+            # Another thread has closed the store and its shared page, so no reader of this process waits anymore.
             pass
 
     def _on_schedule_change(self) -> None:
-        changes = self._schedule_changes[0]
+        """Notify the delay timer that a scheduled record may be due earlier than it expects."""
+        # The counter is read before the hook and stored after it, so neither a later change nor Ctrl-C loses one.
+        change_count = self._schedule_changes[0]
         self.hooks.on_delayed_change()
-        self._known_schedule_changes = changes
+        self._known_schedule_changes = change_count
 
     def _flush_for_topics(self, operations: Sequence[Operation], deadline: Deadline) -> None:
         """Flush for a topic's `flush_messages` or `flush_ms`. Appends to other topics do not wait for that."""
-        if any(one.topic and one.topic.has_append_rules for operation in operations for one in operation.appends):
+        topics = (append.topic for operation in operations for append in operation.appends)
+        if any(topic and topic.has_append_rules for topic in topics):
             end = self.index.positions().tail
             self.flusher.wait(end, deadline)
             self._flushed_end = end
 
     def _make_writable(self) -> None:
+        """Reopen the store in a forked child, or raise the error that explains why this engine cannot commit."""
         self.check_open()
         if self.is_read_only:
             raise StorePermissionError(f"{self.place.path} was opened read-only: this user may not write to its files")
 
     def _submit_again(self, operations: Sequence[Operation], error: Exception, deadline: Deadline) -> None:
-        """Make room, or repair an earlier failed flush; then submit the operations again."""
-        has_retried, efforts = False, iter(Effort)
+        """Remove the cause of `error`, which `Committer.submit` raised, and submit the operations again.
+
+        A lack of space is handled until the allocator gives up and raises. An earlier failed flush is retried once.
+        """
+        has_retried_flush = False
+        efforts = iter(Effort)
         while True:
+            # The first two errors are subclasses of `NeedsSpace`.
             if isinstance(error, NeedsReclaiming):
                 self.hooks.reclaim(deadline.left())
                 error.operation.has_reclaimed = True
@@ -267,14 +339,17 @@ class Engine:
                 self.allocator.clean_for_followers(next(efforts, None), error.needed, deadline)
             elif isinstance(error, NeedsSpace):
                 self.allocator.make_room(error.needed, error.operation.priority, deadline)
-            elif has_retried or not self._retry_failed_flush(deadline):
-                raise error
+            elif not has_retried_flush and self._retry_failed_flush(deadline):
+                has_retried_flush = True
             else:
-                has_retried = True
+                raise error
+
             try:
-                return self.committer.submit(operations, deadline.timeout())
-            except (NeedsSpace, StoreFailedError) as again:
-                error = again
+                self.committer.submit(operations, deadline.timeout())
+            except (NeedsSpace, StoreFailedError) as next_error:
+                error = next_error
+            else:
+                return
 
     def _retry_failed_flush(self, deadline: Deadline) -> bool:
         """After a failed flush, rewrite the unflushed frames and flush them; return False if no flush had failed."""
@@ -291,6 +366,7 @@ class Engine:
             self._flush(Deadline(timeout))
 
     def _flush(self, deadline: Deadline) -> None:
+        # The flag is cleared before the tail is read, so that a commit that this flush misses leaves it set.
         self._needs_flush = False
         try:
             self.flusher.wait(self.index.positions().tail, deadline)
@@ -299,7 +375,7 @@ class Engine:
             raise
 
     def flush_leftovers(self) -> None:
-        """At opening: flush and publish what a killed process had appended and not flushed."""
+        """Flush and publish what a killed process had appended and not flushed. Called when a handle is opened."""
         positions = self.index.positions()
         if not self.is_read_only and positions.durable < positions.tail:
             with contextlib.suppress(StoreFailedError, StoreBusyError, OutcomeUnknownError):
@@ -310,34 +386,45 @@ class Engine:
         deadline = Deadline(timeout)
         self.check_open()
         if not self.is_read_only and self.committer.has_queued:
+            # A thread that has timed out may have left its operation in the queue. The barrier waits for those.
             self.commit(Barrier(decide=lambda _: []), timeout, waits=False)
+
         positions = self.positions()
         if positions.published < positions.tail:
             self.flush(deadline.timeout())
 
     def _publish_later(self, end: int) -> None:
-        """Make sure that position `end` is published soon. Its writer may have given up on the flush, or died."""
+        """Make sure that position `end` is published soon. Its writer may have given up on the flush, or died.
+
+        A replicated store needs none of this, because its index has only published commits.
+        """
         if not self._publish_is_due and self._is_ready and self.committer.leadership is None:
             self.later(RETRY_SECONDS, partial(Engine._publish_now, end=end))
             self._publish_is_due = True
 
     def _publish_now(self, end: int) -> None:
+        """Flush up to position `end` in the background thread, unless it has been published in the meantime."""
         self._publish_is_due = False
         with self._flush_guard, contextlib.suppress(ClosedError, OutcomeUnknownError):
             if self.positions().published < end:
                 self.flusher.wait(end, Deadline(RETRY_SECONDS))
+
+        # `read` schedules another attempt if something is still unpublished.
         with contextlib.suppress(ClosedError):
-            self.read(do_nothing)  # tries again if something is still unpublished
+            self.read(do_nothing)
 
     def _flush_later(self) -> None:
+        """Schedule a background flush after `flush_interval_ms`."""
         self._flush_is_due = True
         try:
             self.later(self.committer.settings["flush_interval_ms"] / 1000, Engine._flush_now)
-        except BaseException:  # Ctrl-C: perhaps there is no task
+        except BaseException:
+            # Ctrl-C may have come before the task was scheduled. Let the next commit schedule it.
             self._flush_is_due = False
             raise
 
     def _flush_now(self) -> None:
+        """Flush in the background thread, and schedule another flush if something remains unflushed."""
         self._flush_is_due = False
         with self._flush_guard, contextlib.suppress(ClosedError):
             self.flush()
@@ -346,10 +433,10 @@ class Engine:
 
     def later(self, seconds: float, task: Callable[["Engine"], None]) -> None:
         """Call `task` with this engine in the background thread, unless it is closed by then."""
-        background.after(seconds, self._task(task))
+        background.after(seconds, self._weak_task(task))
 
-    def _task(self, method: Callable[["Engine"], None]) -> Callable[[], None]:
-        """Return a method as a task, which does nothing once the engine is closed or deleted."""
+    def _weak_task(self, method: Callable[["Engine"], None]) -> Callable[[], None]:
+        """Return a method as a task that does not keep the engine alive, and does nothing once it is closed."""
         reference = weakref.ref(self)
 
         def task() -> None:
@@ -367,9 +454,10 @@ class Engine:
         return ReplicaIdentity(self._opened.superblock.copy, self._opened.superblock.epoch)
 
     def set_replica(self, copy: int, epoch: int) -> None:
-        """Change `replica`, durably. From then on only the leader appends."""
+        """Durably set this replica's id (`copy`) and epoch. From then on only the leader appends."""
         opening.write_replica(self.place, self._opened.fd, copy, epoch)
-        self._opened = self._opened._replace(superblock=self._opened.superblock._replace(copy=copy, epoch=epoch))
+        new_superblock = self._opened.superblock._replace(copy=copy, epoch=epoch)
+        self._opened = self._opened._replace(superblock=new_superblock)
         if self.committer.leadership is None:
             self.locks.write.holding(DEFAULT_TIMEOUT, self.follow)
 
@@ -388,24 +476,31 @@ class Engine:
         self.committer.leadership = NotLeader(self.place.path, self._opened.run)
 
     def _watch_replica(self) -> None:
-        """Release a replica that was retired or has left its path. Its host keeps it, wherever it was moved."""
-        is_gone = False
+        """Release a replica that was retired or has left its path; otherwise check again later.
+
+        The process that serves the replica, and so holds the SERVER lock, keeps it wherever it was moved.
+        """
+        has_left_path = False
         with contextlib.suppress(OSError):
-            is_gone = disk.path_identity(self.place.file) != self._identity
-        if self.index.is_retired() or (is_gone and (self.is_read_only or not self.locks.server.is_held)):
+            has_left_path = disk.path_identity(self.place.file) != self._identity
+
+        if self.index.is_retired() or (has_left_path and not self._is_served_by_this_process()):
             self.release_retired()
         else:
             self.later(WATCH_SECONDS, Engine._watch_replica)
 
     def release_retired(self) -> None:
         """Close the index and the journal, without writing to them. The handles stay open, and their calls raise."""
-        with _registry():
-            if self.is_active and not self.index.is_closed:
-                self._is_ready = False
-                with contextlib.nullcontext() if self.is_read_only else self._pause_writers():
-                    self.index.retire()
-                    self.journal.close()
-                    self.locks.open.release()
+        with _registry_lock():
+            if not self.is_active or self.index.is_closed:
+                return
+
+            self._is_ready = False
+            writers_paused = contextlib.nullcontext() if self.is_read_only else self._pause_writers()
+            with writers_paused:
+                self.index.retire()
+                self.journal.close()
+                self.locks.open.release()
 
     def last_transaction(self) -> int:
         """Return the number of the index's last write transaction, in any process."""
@@ -420,52 +515,68 @@ class Engine:
         self.allocator.prepare(0, Deadline(timeout))
         if not writes:
             return
+
         self.locks.write.holding(timeout, self.index.write, self._write_unchanged)
-        fd, _, _held = self.journal.segments.open(segment.number_of(self.positions().tail), write=True)
-        disk.flush(fd)  # not on the journal's descriptor, where this would consume the error that a commit must get
+
+        # On the journal's own descriptor, this flush would consume an error that a commit must get.
+        # `_file` keeps the descriptor open.
+        tail_segment = segment.number_of(self.positions().tail)
+        fd, _, _file = self.journal.segments.open(tail_segment, write=True)
+        disk.flush(fd)
 
     def _write_unchanged(self, transaction: lmdb.Transaction) -> None:
-        """Write a byte of the journal and a row of the index over themselves."""
-        now = index.read_positions(transaction)
-        is_empty = segment.byte_of(now.tail) == segment.HEADER_SIZE  # the cleaner may write the header's last byte
-        at = now.tail - (segment.HEADER_SIZE if is_empty else 1)
+        """Write a byte of the journal and a row of the index over themselves. The caller holds WRITE."""
+        positions = index.read_positions(transaction)
+        probe_position = positions.tail - 1
+        if segment.byte_of(positions.tail) == segment.HEADER_SIZE:
+            # The segment has only its header, whose last byte the cleaner may be writing. Use the first byte.
+            probe_position = positions.tail - segment.HEADER_SIZE
         with disk.translated("cannot write to the journal"):
-            self.journal.copy_over(at, at + 1)
-        if not self.index.old_readers(transaction.id()):  # with one, the index of an idle store would grow forever
-            index.write_positions(transaction, now)
+            self.journal.copy_over(probe_position, probe_position + 1)
+
+        # An old reader keeps LMDB from reusing pages, so these writes would make an idle store's index grow forever.
+        if not self.index.old_readers(transaction.id()):
+            index.write_positions(transaction, positions)
         disk.fault_point("index commit")
 
     # Copies of the index
 
     def checkpoint_later(self, *, renews: bool = False) -> None:
-        """Have a checkpoint taken in the background, if one is due; if it `renews`, also if there is an old one."""
+        """Have the background thread call `check_checkpoint`."""
         self.committer.wants_checkpoint = False
         self.later(0, partial(Engine.check_checkpoint, renews=renews))
 
     def check_checkpoint(self, *, renews: bool = False) -> None:
+        """Start taking a checkpoint in its own thread if one is due. With `renews`, also replace any existing one."""
         with contextlib.suppress(KafkaliteError, OSError):
-            is_wanted = self.settings()["durability"] != "none" and is_free_within(self._taking_checkpoint, 0)
+            uses_checkpoints = self.settings()["durability"] != "none"
+            may_start = uses_checkpoints and is_free_within(self._taking_checkpoint, 0)
             place = self.current_location()
-            if is_wanted and ((renews and place.checkpoint.exists()) or checkpoint.is_due(self.index, place)):
-                self._checkpoints.after(0, self._task(Engine._take_checkpoint))
+            if not may_start:
+                return
+
+            must_renew = renews and place.checkpoint.exists()
+            if must_renew or checkpoint.is_due(self.index, place):
+                self._checkpoints.after(0, self._weak_task(Engine._take_checkpoint))
 
     def _take_checkpoint(self) -> None:
         """Copy the index for a later recovery; a failure is retried at the next check."""
         try:
             with self._taking_checkpoint:
                 if self.is_open:
-                    batches = checkpoint.take(
+                    covered_batches = checkpoint.take(
                         self.index,
                         self.current_location(),
                         lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)),
                         self._room_for_checkpoint,
                     )
-                    self.write_index(checkpoint.set_covered, batches)
+                    self.write_index(checkpoint.set_covered, covered_batches)
         except (KafkaliteError, OSError) as error:
             rarely.info("%s has no new checkpoint: %s", self.place.path, str(error))
 
     @contextlib.contextmanager
     def _room_for_checkpoint(self) -> Iterator[None]:
+        """Claim disk space for a checkpoint while the block runs. Raises `StoreFullError`."""
         if not self.locks.write.holding(DEFAULT_TIMEOUT, self.space.claim_checkpoint):
             raise StoreFullError("there is not enough room for one")
         try:
@@ -475,9 +586,11 @@ class Engine:
 
     def compact_index(self) -> None:
         """Replace the index by a compact copy, unless another process has the store open."""
-        with _registry():  # neither a fork nor the last close comes in between
+        # The lock keeps a fork, and the closing of the last handle, from coming in between.
+        with _registry_lock():
             self.check_open()
-            if self.users:  # otherwise this is a repartition, which holds RECOVER
+            # An engine without users belongs to a repartition, which already holds RECOVER.
+            if self.users:
                 self._opened = self.locks.recover.holding(
                     DEFAULT_TIMEOUT, opening.shrink_index, self.current_location(), self._opened, self._room_for_copy
                 )
@@ -486,7 +599,8 @@ class Engine:
     def _room_for_copy(self) -> Iterator[None]:
         """Pause the writers, and release space of the reserve for a compact copy of the index."""
         with self._pause_writers():
-            self.space.release(self.index.map.length() - self.index.unused_bytes())
+            compact_size = self.index.map.length() - self.index.unused_bytes()
+            self.space.release(compact_size)
             yield
 
     # Reading
@@ -496,20 +610,29 @@ class Engine:
         if not self.is_open:
             raise ClosedError(f"the store {self.place.path} is closed: open it again with kafkalite.connect()")
         self.index.refuse_retired()
+
         if self._needs_reopening:
-            with _registry():
+            with _registry_lock():
+                # Another thread may have reopened the store while this one waited for the lock.
                 if self._needs_reopening:
-                    self._refuse_moved()
-                    opened = opening.open_store(self.place, create=False, read_only=self.is_read_only)
-                    self._topics, self._recent_epoch = TopicStates(), -1
-                    try:
-                        self._attach(opened)
-                    except BaseException:
-                        self._needs_reopening = True
-                        opening.close_unused(opened)
-                        raise
-                    self._known_schedule_changes = -1  # a child has not inherited its parent's timer
-                    self.hooks.on_reopen()
+                    self._reopen_after_fork()
+
+    def _reopen_after_fork(self) -> None:
+        """Open the store again in a forked child. The caller holds the registry lock."""
+        self._refuse_moved()
+        opened = opening.open_store(self.place, create=False, read_only=self.is_read_only)
+        self._topics = TopicStates()
+        self._recent_epoch = -1
+        try:
+            self._attach(opened)
+        except BaseException:
+            self._needs_reopening = True
+            opening.close_unused(opened)
+            raise
+
+        # The child has not inherited its parent's delay timer. This makes the next read or commit start one.
+        self._known_schedule_changes = -1
+        self.hooks.on_reopen()
 
     def _refuse_moved(self) -> None:
         """In a forked child, before it opens the store by its path: refuse a path that now refers to another store."""
@@ -527,61 +650,99 @@ class Engine:
     def refuse_replaced(self) -> None:
         """Raise `StoreGoneError` if the store's path has other contents now, as after a restore."""
         self.check_open()
-        with contextlib.suppress(CorruptRecordError, NotAStoreError):  # it is being overwritten
-            is_in_place = self.current_location() == self.place
-            now = superblock.read(self._opened.fd, str(self.place.path)) if is_in_place else None
-            if now is not None and now.index_inode == self._opened.superblock.index_inode:
-                return
+        # The superblock may be unreadable while the store is being overwritten.
+        with contextlib.suppress(CorruptRecordError, NotAStoreError):
+            if self.current_location() == self.place:
+                on_disk = superblock.read(self._opened.fd, str(self.place.path))
+                if on_disk is not None and on_disk.index_inode == self._opened.superblock.index_inode:
+                    return
         raise StoreGoneError(f"the store {self.place.path} was moved or replaced while it was open: open it again")
 
     def is_served(self) -> bool:
         """Return whether a server serves the store to Kafka clients, in this process or another."""
-        is_ours = not self.is_read_only and self.locks.server.is_held
-        return is_ours or disk.is_locked(self._opened.fd, FIRST_BYTE + SERVER)
+        return self._is_served_by_this_process() or disk.is_locked(self._opened.fd, FIRST_BYTE + SERVER)
+
+    def _is_served_by_this_process(self) -> bool:
+        return not self.is_read_only and self.locks.server.is_held
 
     def read(self, function: Callable[[Snapshot, *Args], T], *args: *Args) -> T:
         """Return `function(snapshot, *args)`. The snapshot is valid only during that call. Raises `ClosedError`."""
         if self._needs_reopening or not self.is_open:
             self.check_open()
-        opened = self.index
-        with opened.reading, opened.snapshot() as transaction:  # a lock in a `with` is released even after Ctrl-C
+
+        # The lock is taken by a plain `with`, which releases it even after Ctrl-C.
+        environment = self.index
+        with environment.reading, environment.snapshot() as transaction:
             if self._schedule_changes[0] != self._known_schedule_changes:
                 self._on_schedule_change()
-            positions = opened.visible_positions(transaction)
+
+            positions = environment.visible_positions(transaction)
             if positions.published < positions.tail:
+                # The writer of the unpublished commits may have died before it flushed them.
                 self._publish_later(positions.tail)
             return function(Snapshot(transaction, positions), *args)
 
     def try_lookup(
         self, topic: TopicState, epoch: int, partition: int, key: bytes, page: tuple[Any, ...] = ()
     ) -> tuple[Any, ...] | None:
-        """A short form of `read`, for the accelerator's `get_record`, or with the arguments of a `page`, `find_key`.
+        """Look up a key with the accelerator. This does what `read` does, inlined for speed.
 
-        Read the topic's `epoch` before you choose the partition. Returns None if the lookup is left to Python.
+        Args:
+            topic: The topic to search.
+            epoch: `topic.epoch`, read before the partition was chosen. The lookup is declined if the catalog has
+                changed since.
+            partition: The key's partition.
+            key: The serialized key.
+            page: Empty to get the key's last record with `get_record`. Otherwise the last arguments of `find_key`,
+                which locates a page of the key's records: start, end, last, is_all and max_records.
+
+        Returns:
+            The tuple that the C function has built, or None if the lookup is left to Python. Its last item is the
+            tail if the journal has unpublished commits, and otherwise 0.
         """
-        is_usable = accelerator.is_enabled and self.is_open and not self._needs_reopening
-        if not (is_usable and topic.settings["key_index"] and 0 <= partition < len(topic.log_ids)):
+        if not accelerator.is_enabled or not self.is_open or self._needs_reopening:
             return None
-        opened, flushes, log_id = self.index, self._opened.page.flush_words, topic.log_ids[partition]
+        if not topic.settings["key_index"] or not 0 <= partition < len(topic.log_ids):
+            return None
+
+        environment = self.index
+        flush_words = self._opened.page.flush_words
+        log_id = topic.log_ids[partition]
         token = key if len(key) <= key_index.MAX_KEY_BYTES else key_index.long_token(key)
-        with opened.reading, opened.snapshot() as transaction:
+
+        lookup: tuple[Any, ...] | None
+        with environment.reading, environment.snapshot() as transaction:
             if self._schedule_changes[0] != self._known_schedule_changes:
                 self._on_schedule_change()
+
             try:
                 if page:
-                    found: Any = accelerator.c.find_key(transaction, flushes, epoch, log_id, token, *page)
-                elif current_budget() is not None:  # only a page is charged to it
+                    lookup = accelerator.c.find_key(transaction, flush_words, epoch, log_id, token, *page)
+                elif current_budget() is not None:
+                    # `get_record` cannot charge what it decodes to the budget of a server's request.
                     return None
                 else:
-                    found = accelerator.c.get_record(
-                        transaction, flushes, epoch, log_id, token, self.journal, zstd_decompress_function, Record,
-                        topic.name, partition,
-                    )  # fmt: skip
-            except CorruptRecordError:  # perhaps the batch has moved
+                    lookup = accelerator.c.get_record(
+                        transaction,
+                        flush_words,
+                        epoch,
+                        log_id,
+                        token,
+                        self.journal,
+                        zstd_decompress_function,
+                        Record,
+                        topic.name,
+                        partition,
+                    )
+            except CorruptRecordError:
+                # The cleaner may have moved the batch. The lookup in Python distinguishes that from damage.
                 return None
-            if found and found[-1]:
-                self._publish_later(found[-1])
-        return found  # type: ignore[no-any-return]
+
+            if lookup:
+                unpublished_tail = lookup[-1]
+                if unpublished_tail:
+                    self._publish_later(unpublished_tail)
+        return lookup
 
     def positions(self) -> Positions:
         """Return the journal's current positions; raises `ClosedError`."""
@@ -604,7 +765,7 @@ class Engine:
 
     @property
     def reading(self) -> threading.RLock:
-        """For `storage` only, to read raw rows: `with engine.reading, engine.snapshot() as transaction`."""
+        """The lock for reading raw rows, only in `storage`: `with engine.reading, engine.snapshot() as transaction`."""
         if self._needs_reopening or not self.is_open:
             self.check_open()
         return self.index.reading
@@ -628,17 +789,22 @@ class Engine:
     def topic(self, name: str) -> TopicState:
         """Return a topic's current state; raises `UnknownTopicError`."""
         with self.reading, self.snapshot() as transaction:
-            epoch, recent = index.read_positions(transaction).catalog, self._recent_topics
-            if epoch != self._recent_epoch or len(recent) > MAX_CACHED_TOPICS:
-                recent.clear()
+            epoch = index.read_positions(transaction).catalog
+            cache = self._recent_topics
+            if epoch != self._recent_epoch or len(cache) > MAX_CACHED_TOPICS:
+                cache.clear()
                 self._recent_epoch = epoch
-            known = recent.get(name)
-            if known is not None and known.epoch == epoch:
-                return known
-            found = catalog.read_topic(transaction, name, epoch)
-            if found is not None:
-                known = recent[name] = self._topics.keep(found)
-                return known
+
+            cached_state = cache.get(name)
+            if cached_state is not None and cached_state.epoch == epoch:
+                return cached_state
+
+            stored_state = catalog.read_topic(transaction, name, epoch)
+            if stored_state is not None:
+                shared_state = self._topics.keep(stored_state)
+                cache[name] = shared_state
+                return shared_state
+
         raise UnknownTopicError(
             f"there is no topic {name!r} in {self.place.path}: create it with store.topic({name!r})"
         )
@@ -648,11 +814,14 @@ class Engine:
         return self.read_index(catalog.topic_names, first, limit)
 
     def current(self, topic: TopicState) -> TopicState:
-        """Return the topic's current state; raises `UnknownTopicError` if it was deleted, even if a new topic has its
-        name.
+        """Update a topic's state in place, and return it.
+
+        Raises `UnknownTopicError` if the topic was deleted, even if a new topic has its name.
         """
         with self.reading, self.index.snapshot() as transaction:
-            if topic.epoch != (epoch := index.catalog_epoch(transaction)):
+            known_epoch = topic.epoch
+            epoch = index.catalog_epoch(transaction)
+            if known_epoch != epoch:
                 catalog.revalidate(transaction, topic, epoch)
         return topic
 
@@ -672,17 +841,23 @@ class Engine:
             self._release_handle()
 
     def _release_handle(self) -> None:
-        with _registry():
+        """Count one user less, and close the engine if that was the last one."""
+        with _registry_lock():
             self.users -= 1
             if self.users > 0 or not self.is_open:
                 return
+
             self.is_open = self._is_ready = False
-            for key in [key for key, engine in _engines.items() if engine is self]:
-                del _engines[key]
+            identities = [identity for identity, engine in _engines.items() if engine is self]
+            for identity in identities:
+                del _engines[identity]
+
+            # A forked child that never used the store has closed its resources right after the fork.
             if not self._needs_reopening:
                 self._close_resources()
 
     def _close_resources(self) -> None:
+        """Flush this process's commits, and close the store's files. Nothing is written to a retired replica."""
         try:
             # Wait for a checkpoint, but not for its thread: that may need a lock of `logging` that this thread holds.
             is_free_within(self._taking_checkpoint, None)
@@ -697,10 +872,15 @@ class Engine:
                 opening.close_store(self._opened, self._final_flush, self._pause_writers)
 
     def _final_flush(self) -> None:
+        """Flush the commits of all processes. The last process calls this before it marks the store as closed."""
         deadline = Deadline(DEFAULT_TIMEOUT)
-        self.locks.write.holding(deadline.timeout(), do_nothing)  # let another thread's commit finish first
+        # Taking WRITE lets another thread's commit finish first.
+        self.locks.write.holding(deadline.timeout(), do_nothing)
         self._flush(deadline)
-        with contextlib.suppress(StoreFullError):  # then it is not sealed: the next opener reads the page
+
+        # If the index has no room, the store is not marked as closed, and the next process to open it finds the
+        # flushed position in the shared page.
+        with contextlib.suppress(StoreFullError):
             self.flusher.copy_position_to_index(deadline)
 
     @contextlib.contextmanager
@@ -723,11 +903,18 @@ class Engine:
         """Close what was inherited, without unlocking: the locks are the parent's too."""
         self._needs_reopening = True
         self._is_ready = False
-        locks = [self.index.reading, self.index.copying, *(() if self.is_read_only else [self.locks.write.threads])]
-        was_in_use = any(lifecycle.is_own(one) or not is_free_within(one, 0) for one in locks)
+
+        # A fork from C code skips `before_fork`, so a thread of the parent may have been in an LMDB transaction.
+        index_locks = [self.index.reading, self.index.copying]
+        if not self.is_read_only:
+            index_locks.append(self.locks.write.threads)
+        was_in_use = any(lifecycle.is_own(lock) or not is_free_within(lock, 0) for lock in index_locks)
         self.index.abandon(is_in_use=was_in_use and lifecycle.was_fork_unprepared)
+
+        # The child will reopen the store by its path. Only the open journal knows that path if the store was moved.
         with contextlib.suppress(StoreGoneError):
             self.place = self.current_location()
+
         self.journal.close()
         self.wakeup.close()
         self.member_files.close()
@@ -743,7 +930,8 @@ def open_engine(
     """
     lifecycle.notice_fork()
     place = locate(target)
-    with _registry():
+
+    with _registry_lock():
         engine = _find_open_engine(place)
         if engine is None:
             opened = opening.open_store(place, create=create, read_only=read_only, settings=settings)
@@ -754,6 +942,7 @@ def open_engine(
                 raise
             _engines[disk.identity(opened.fd)] = engine
         engine.users += 1
+
     try:
         engine.flush_leftovers()
         if not engine.is_read_only and engine.wakeup.page.is_full[0]:
@@ -766,43 +955,53 @@ def open_engine(
 
 
 def _find_open_engine(place: Place) -> Engine | None:
+    """Return the engine that this process already has for the store at a place. The caller holds the registry lock."""
     try:
         identity = disk.path_identity(place.file)
-    except PermissionError:  # opening the store says which permission is missing
+    except PermissionError:
+        # The caller then tries to open the store, and that error says which permission is missing.
         return None
+
     engine = _engines.get(identity) if identity else None
-    if engine is not None and engine.index.is_retired():  # its directory was kept, and is opened again
+    if engine is None:
+        return None
+
+    if engine.index.is_retired():
+        # The directory of a retired replica was kept, and is now opened again. That needs a new engine.
         engine.release_retired()
         return None
-    if engine is not None:
-        engine.check_open()
+
+    engine.check_open()
     return engine
 
 
-def _compare_settings(engine: Engine, wanted: Mapping[str, Any]) -> None:
-    has = engine.settings()
-    for name, value in wanted.items():
-        if has[name] != value:
+def _compare_settings(engine: Engine, requested: Mapping[str, Any]) -> None:
+    """Raise `StoreSettingsError` unless the store has the requested settings."""
+    stored = engine.settings()
+    for name, value in requested.items():
+        if stored[name] != value:
             raise StoreSettingsError(
-                f"{name}={value!r} was passed, but the store {engine.place.path} has {has[name]!r}: omit it, or "
+                f"{name}={value!r} was passed, but the store {engine.place.path} has {stored[name]!r}: omit it, or "
                 f"change it for all processes with store.alter({name}={value!r})"
             )
 
 
 def _settings_in(environment: index.Index) -> dict[str, Any]:
+    """Return the store's settings as an index has them, with the defaults for those that were never set."""
     with environment.reading, environment.snapshot() as transaction:
         return config.defaults("store") | (index.fact(transaction, "store") or {})
 
 
 def _before_fork() -> None:
-    lifecycle.hold_for_fork(_registry())
+    lifecycle.hold_for_fork(_registry_lock())
     for engine in _open_engines():
         engine.before_fork()
 
 
 def _after_fork_in_child() -> None:
-    global _registry  # noqa: PLW0603  (a thread of the parent may have held it)
-    _registry = greenlets.late_lock()
+    # The child needs a new lock, because a thread of the parent may have held the old one.
+    global _registry_lock  # noqa: PLW0603
+    _registry_lock = greenlets.late_lock()
     for engine in _open_engines():
         engine.after_fork_in_child()
 

@@ -15,6 +15,17 @@ index, the superblock's state durably returns to open.
 The decision precedes LMDB because opening a torn LMDB file can abort the process. After a machine crash the index is
 never trusted: it is not synced, so its pages may be of different ages. Opening a sealed store rewrites both superblock
 slots. Otherwise damage to the new slot would revive the old seal, and truncate all later records.
+
+Terms:
+
+    superblock   The store's header, in two slots that are written in turn. The higher *generation* is the valid one.
+                 Variables call it `block`, because `superblock` is the module.
+    sealed       Closed cleanly: the superblock says where the journal ends, and identifies the matching index.
+    tail, chain  The position at which the journal ends, and the running checksum of its frames there.
+    era          The time between two rebuilds of the index after a crash.
+    run/         The directory of volatile files, such as the page of memory that all processes share.
+    RECOVER      The lock that a process holds while it opens or closes the store.
+    OPEN         The lock that all processes share while they have the store open. To get it exclusively is to be alone.
 """
 
 import atexit
@@ -60,8 +71,9 @@ NEW_STORE_MODE: Final = 0o664
 """Before the umask is applied. All other files of a store get their access from this first one (`Place.access`)."""
 MAX_DIGESTED_BYTES: Final = 64 * MIB
 """An index up to this size is compared with the seal's digest. That takes about 10 ms for some 800,000 batches."""
-DIGEST_PART: Final = MIB // 4
-"""Bytes to read at once: they stay in the CPU's cache, and need no new pages."""
+DIGEST_CHUNK_BYTES: Final = MIB // 4
+"""The index is hashed in chunks of this size, which stay in the CPU's cache and need no new pages."""
+STORE_ID_SIZE: Final = 16
 
 
 class Opened(NamedTuple):
@@ -73,6 +85,7 @@ class Opened(NamedTuple):
     journal: Journal
     page: SharedPage
     run: Path | None
+    """The directory `run/`; None if this user may not write to the store."""
     superblock: Superblock
 
     @property
@@ -84,57 +97,71 @@ def open_store(
     place: Place, *, create: bool, read_only: bool, settings: Mapping[str, Any] = MappingProxyType({})
 ) -> Opened:
     """Open, join, recover or create the store at a place; a new store gets these settings."""
+    may_create = create and not read_only
+    creation_settings = settings if may_create else None
+
     with disk.translated(f"cannot open {place.path}"), unwritable.explained(place, read_only=read_only):
         while True:
-            fd = _find_file(place, create=create and not read_only, read_only=read_only)
+            fd = _find_file(place, create=may_create, read_only=read_only)
             try:
-                if read_only and unwritable.applies(place):  # no process opens or closes the store meanwhile
+                if read_only and unwritable.applies(place):
+                    # A shared hold of RECOVER keeps writers from opening or closing the store in the meantime.
                     return shared_lock(fd, RECOVER).holding(OPEN_TIMEOUT, _open_unwritable, place, fd)
+
                 locks = Locks(fd)
                 locks.recover.take(OPEN_TIMEOUT)
                 try:
                     if replacement.is_current(place, fd):
-                        return _open_locked(place, fd, locks, settings if create and not read_only else None)
+                        return _open_locked(place, fd, locks, creation_settings)
                 finally:
                     locks.recover.release()
             except BaseException:
                 disk.close(fd)
                 raise
-            disk.close(fd)  # the path now refers to another file: retry with that one
+
+            # The store was replaced before this process got the lock. Retry with the file that has its path now.
+            disk.close(fd)
 
 
 def _find_file(place: Place, *, create: bool, read_only: bool) -> int:
     """Open the store's file. It is missing for a moment while the store is replaced, and must not be created then."""
     while True:
-        before = disk.path_identity(place.file)
+        identity_before = disk.path_identity(place.file)
         if replacement.finish(place):
             continue
+
         try:
-            return _open_file(place, create=create and before is None, read_only=read_only)
+            return _open_file(place, create=create and identity_before is None, read_only=read_only)
         except (FileNotFoundError, NotAStoreError):
-            if not replacement.finish(place) and disk.path_identity(place.file) == before:
+            was_replaced = replacement.finish(place) or disk.path_identity(place.file) != identity_before
+            if not was_replaced:
                 raise
 
 
 def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
+    """Open or create the file that has the superblock, and return its descriptor. Refuses a path in other use."""
     if place.is_directory and place.path.is_dir() and not place.file.exists():
-        others = place.entries()
-        if DISCARDED_NAME in others:
+        names = place.entries()
+        if DISCARDED_NAME in names:
             raise StoreNotFoundError(f"the replica {place.path} is waiting for a copy from the leader: try again later")
-        if others and SUPERBLOCK_NAME not in others:  # if it exists by now, another process is creating the store
+        # If the superblock has appeared since the check above, another process is creating the store.
+        if names and SUPERBLOCK_NAME not in names:
             raise NotAStoreError(
-                f"{place.path} is a directory that contains {others[0]!r}, not a kafkalite store: choose a new or "
+                f"{place.path} is a directory that contains {names[0]!r}, not a kafkalite store: choose a new or "
                 "empty path, such as a subdirectory"
             )
+
     if place.file.exists():
         _check_is_store_file(place)
     elif not create:
         raise StoreNotFoundError(f"there is no store at {place.path}: check the path, or open it with create=True")
     else:
-        new = [one for one in (place.directory, *place.directory.parents) if not one.exists()]
+        new_directories = [path for path in (place.directory, *place.directory.parents) if not path.exists()]
         disk.make_directory(place.directory)
-        for one in new[1:]:  # `_create` flushes the first
-            disk.flush_directory(one.parent)
+        # A new directory is durable once its parent is flushed. `_create` does that for the innermost one.
+        for directory in new_directories[1:]:
+            disk.flush_directory(directory.parent)
+
     writable = not read_only or disk.may_write(place.file)
     return disk.open_file(place.file, write=writable, create=create and writable, mode=NEW_STORE_MODE)
 
@@ -147,100 +174,129 @@ def _check_is_store_file(place: Place) -> None:
 
 
 def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any] | None) -> Opened:
-    """Under RECOVER: decide how to open the store, and return holding OPEN shared. Without `settings` no store is
-    created.
+    """Join the processes that have the store open, or else open it as the first one.
+
+    The caller holds RECOVER. On return, this process also holds OPEN shared. Without `settings` no store is created.
     """
-    found = superblock.read(fd, str(place.path))
+    block = superblock.read(fd, str(place.path))
     access = place.access()
-    if found is not None:
+    if block is not None:
         place.correct_access(access)
-    if not locks.open.try_exclusive():
-        return _join(place, fd, locks, found)
+
+    is_alone = locks.open.try_exclusive()
+    if not is_alone:
+        return _join(place, fd, locks, block)
+
     try:
-        if found is None:
+        if block is None:
             _check_is_empty(place, fd)
             if settings is None:
                 raise StoreNotFoundError(f"the store at {place.path} was never finished: open it with create=True")
-            found = _create(place, fd, settings)
+            block = _create(place, fd, settings)
             place.correct_access(access)
-        for derived in place.index_files:
-            if permissions.is_foreign(derived, access):  # only its owner could correct it
+
+        # Only its owner could correct the access of another user's index file, but the file can be derived again.
+        for index_file in place.index_files:
+            if permissions.is_foreign(index_file, access):
                 with contextlib.suppress(StorePermissionError):
-                    disk.unlink(derived)
-        is_known = is_trusted(place, fd, found)
-        space.release_for_opening(place, needs_rebuild=not is_known)
-        page = _new_page(place, is_same_boot=is_known and found.state is not SuperblockState.SEALED)
+                    disk.unlink(index_file)
+
+        is_index_trusted = is_trusted(place, fd, block)
+        space.release_for_opening(place, needs_rebuild=not is_index_trusted)
+
+        # The index of an unsealed store is trusted only if its processes died while the machine kept running.
+        were_processes_killed = is_index_trusted and block.state is not SuperblockState.SEALED
+        page = _new_page(place, is_same_boot=were_processes_killed)
         locks.attach(page)
-        page.is_full[0] = Priority.FREEING if space.is_reserve_in_use(place) else 0
-        page.claims[space.SEGMENT] = page.claims[space.CHECKPOINT] = 0
-        opened = _reopen(place, fd, found if is_known else _rebuild(place, fd, found))
+        # The word `is_full` is the lowest priority whose operations are accepted.
+        page.is_full[0] = Priority.FREEING if space.is_reserve_in_use(place) else Priority.APPEND
+        page.claims[space.SEGMENT] = 0
+        page.claims[space.CHECKPOINT] = 0
+
+        if not is_index_trusted:
+            block = _rebuild(place, fd, block)
+        open_block = _mark_open(place, fd, block)
+
         environment = Index(place.index)
-        environment.env.reader_check()
-        now = environment.positions()
-        page.begin_flushed(Flushed(now.durable, now.flushes, now.flush_us))
+        environment.env.reader_check()  # LMDB forgets the readers of dead processes.
+        positions = environment.positions()
+        page.begin_flushed(Flushed(positions.durable, positions.flushes, positions.flush_us))
         page.lock_file[0] = _inode(place.index_lock)
         environment.attach(page)
-        journal = _open_journal(place, fd, opened, page)
+
+        journal = _open_journal(place, fd, open_block, page)
     except BaseException:
         locks.open.release()
         raise
+
     locks.open.share()
-    return Opened(fd, locks, environment, journal, page, place.run, opened)
+    return Opened(fd, locks, environment, journal, page, place.run, open_block)
 
 
-def _join(place: Place, fd: int, locks: Locks, found: Superblock | None) -> Opened:
+def _join(place: Place, fd: int, locks: Locks, block: Superblock | None) -> Opened:
+    """Open a store that other processes have open, using their index and shared page. The caller holds RECOVER."""
     locks.open.share()
     try:
-        if found is None:
+        if block is None:
             raise StoreFailedError(
                 f"{place.path} is being created by a process that cannot finish: terminate it and try again"
             )
-        if found.pid_namespace != disk.pid_namespace():
-            raise StoreLocationError(
-                f"{place.path} is open in another PID namespace (a container?): open it from one namespace at a time"
-            )
-        if found.index_schema != index.SCHEMA:
-            raise StoreVersionError(
-                f"{place.path} is open in a process whose release of kafkalite has index schema {found.index_schema}, "
-                f"but this one has {index.SCHEMA}: close it in all processes, and use one release for all of them"
-            )
-        if not found.index_inode or _inode(place.index) != found.index_inode:
-            raise _replaced(place.index)
-        if found.state is SuperblockState.FAILED:
-            raise StoreFailedError(
-                f"{place.path} failed: close it in all processes, then open it again, which rebuilds it"
-            )
-        if not all(disk.path_identity(place.run / name) for name in (shared_page.FILE_NAME, member_file.DIRECTORY)):
-            raise member_file.run_directory_removed(place.run)
+        _check_can_join(place, block)
+
         page = SharedPage(place.run)
         locks.attach(page)
+
         environment = Index(place.index)
-        environment.env.reader_check()
+        environment.env.reader_check()  # LMDB forgets the readers of dead processes.
         environment.attach(page)
-        if page.lock_file[0] != _inode(place.index_lock):  # they would not see each other's LMDB transactions
+        if page.lock_file[0] != _inode(place.index_lock):
+            # Processes with different lock files would not see each other's LMDB transactions.
             environment.close()
-            raise _replaced(place.index_lock)
-        journal = _open_journal(place, fd, found, page)
+            raise _index_replaced_error(place.index_lock)
+
+        journal = _open_journal(place, fd, block, page)
     except BaseException:
         locks.open.release()
         raise
-    return Opened(fd, locks, environment, journal, page, place.run, found)
+    return Opened(fd, locks, environment, journal, page, place.run, block)
 
 
-def _open_journal(place: Place, fd: int, found: Superblock, page: SharedPage) -> Journal:
+def _check_can_join(place: Place, block: Superblock) -> None:
+    """Raise unless this process can share the files that the processes with the store open are using."""
+    if block.pid_namespace != disk.pid_namespace():
+        raise StoreLocationError(
+            f"{place.path} is open in another PID namespace (a container?): open it from one namespace at a time"
+        )
+    if block.index_schema != index.SCHEMA:
+        raise StoreVersionError(
+            f"{place.path} is open in a process whose release of kafkalite has index schema {block.index_schema}, "
+            f"but this one has {index.SCHEMA}: close it in all processes, and use one release for all of them"
+        )
+
+    if not block.index_inode or _inode(place.index) != block.index_inode:
+        raise _index_replaced_error(place.index)
+    if block.state is SuperblockState.FAILED:
+        raise StoreFailedError(f"{place.path} failed: close it in all processes, then open it again, which rebuilds it")
+
+    for name in (shared_page.FILE_NAME, member_file.DIRECTORY):
+        if not disk.path_identity(place.run / name):
+            raise member_file.run_directory_removed(place.run)
+
+
+def _open_journal(place: Place, fd: int, block: Superblock, page: SharedPage) -> Journal:
     """Return the journal. From here on no file is reached by its path, so the store may be moved.
 
     The path referred to this store before the other files were opened. If it still does, they all belong to this store.
     """
     releases_maps = place.is_directory and disk.file_system_type(place.path) in disk.FILE_SYSTEMS_WITHOUT_HOLES
-    journal = Journal(place.segments(found.store_id), found.store_id, releases_maps=releases_maps)
+    journal = Journal(place.segments(block.store_id), block.store_id, releases_maps=releases_maps)
     journal.share(page.segment_changes)
     if disk.identity(fd) != disk.path_identity(place.file):
         raise StoreGoneError(f"{place.path} was moved or deleted while it was being opened: open it again")
     return journal
 
 
-def _replaced(path: Path) -> StoreFailedError:
+def _index_replaced_error(path: Path) -> StoreFailedError:
     return StoreFailedError(
         f"{path}, a part of the index, was removed or replaced while the store is open: close the store in all "
         "processes, then reopen it to rebuild the index"
@@ -248,29 +304,44 @@ def _replaced(path: Path) -> StoreFailedError:
 
 
 def _inode(path: Path) -> int:
+    """Return a file's inode, or 0 if there is no such file."""
     identity = disk.path_identity(path)
-    return identity[1] if identity else 0
+    if identity is None:
+        return 0
+    _, inode = identity
+    return inode
 
 
 def _new_page(place: Place, *, is_same_boot: bool) -> SharedPage:
-    """Return a page in an empty `run/`. With `is_same_boot`, keep what killed processes left there."""
-    left = read_leftover_page(place.run) if is_same_boot else b""
-    disk.remove_files(place.run, keep=member_file.DIRECTORY if is_same_boot else "")
+    """Empty `run/`, and return a new shared page in it.
+
+    With `is_same_boot`, keep what killed processes left there: the old page has the outcome of their last flush, and
+    the files of group members have positions that are still to be committed.
+    """
+    old_contents = b""
+    directory_to_keep = ""
+    if is_same_boot:
+        old_contents = read_leftover_page(place.run)
+        directory_to_keep = member_file.DIRECTORY
+
+    disk.remove_files(place.run, keep=directory_to_keep)
     disk.make_directory(place.run, 0o700)
     disk.make_directory(place.run / member_file.DIRECTORY, 0o700)
     permissions.apply_access(place.run, place.access())
-    page = SharedPage(place.run, left or EMPTY)
-    if is_same_boot and not left:
-        page.set_flush_due(LONG_AGO)  # the last flush may have failed without a report
+
+    page = SharedPage(place.run, old_contents or EMPTY)
+    if is_same_boot and not old_contents:
+        # The last flush may have failed without a report. Mark it as abandoned, so the next one rewrites its frames.
+        page.set_flush_due(LONG_AGO)
     return page
 
 
-def _next_superblock(place: Place, fd: int, found: Superblock, **changes: Any) -> Superblock:
+def _next_superblock(place: Place, fd: int, block: Superblock, **changes: Any) -> Superblock:
     """Return the superblock that this process writes next: open, with this boot and place, and the next generation."""
     device, inode = disk.identity(fd)
     fields: dict[str, Any] = {
         "state": SuperblockState.OPEN,
-        "generation": found.generation + 1,
+        "generation": block.generation + 1,
         "boot_id": disk.boot_id(),
         "mount": disk.mount_number(fd),
         "device": device,
@@ -283,49 +354,66 @@ def _next_superblock(place: Place, fd: int, found: Superblock, **changes: Any) -
         "tail_chain": 0,
         "index_digest": 0,
     }
-    if found.copy and found.journal_inode != inode:  # a restored or copied file is another copy
+
+    # `copy` is a replica's id. A restored or copied file is another replica, and needs its own.
+    if block.copy and block.journal_inode != inode:
         fields["copy"] = new_replica_id()
-    return found._replace(**fields | changes)
+    return block._replace(**fields | changes)
 
 
 def new_replica_id() -> int:
-    """Return a new replica id."""
+    """Return a random replica id. It is never 0, which means that a store is not replicated."""
     return int.from_bytes(disk.random_bytes(8)) | 1
 
 
 def write_replica(place: Place, fd: int, copy: int, epoch: int) -> None:
-    """Durably record this replica's id and the highest epoch in which it participated."""
-    now = superblock.read_existing(fd, str(place.path))
-    superblock.write(fd, now._replace(generation=now.generation + 1, copy=copy, epoch=epoch))
+    """Durably record this replica's id (`copy`), and the highest epoch in which it participated."""
+    block = superblock.read_existing(fd, str(place.path))
+    superblock.write(fd, block._replace(generation=block.generation + 1, copy=copy, epoch=epoch))
 
 
 def adopt(place: Place, epoch: int) -> None:
     """Turn a backup that was moved here into a replica, keeping the index that came with it."""
     with disk.opened(place.file, write=True) as fd:
-        found = superblock.read_existing(fd, str(place.path))
-        here = _next_superblock(
-            place, fd, found, state=SuperblockState.SEALED, tail=found.tail, tail_chain=found.tail_chain
+        block = superblock.read_existing(fd, str(place.path))
+        sealed = _next_superblock(
+            place, fd, block, state=SuperblockState.SEALED, tail=block.tail, tail_chain=block.tail_chain
         )
-        superblock.write(fd, here._replace(copy=new_replica_id(), epoch=epoch, index_digest=found.index_digest))
+        superblock.write(fd, sealed._replace(copy=new_replica_id(), epoch=epoch, index_digest=block.index_digest))
 
 
 def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
-    """Create a store, or restart an unfinished creation. `_reopen` then writes the superblock."""
+    """Create a store's journal and index, or restart an unfinished creation.
+
+    Returns the superblock without writing it. `_mark_open` does that, and only then does the store exist.
+    """
     _remove_index(place)
     disk.unlink(place.checkpoint)
     disk.unlink(place.reserve)
-    store_id = disk.random_bytes(16)
+
+    store_id = disk.random_bytes(STORE_ID_SIZE)
     segments = place.segments(store_id)
     if place.is_directory:
         segments.remove([extent.number for extent in segments.extents()])
-        disk.flush_directory(place.directory)  # a segment without a superblock would belong to no store
+        # The superblock's file must be durable first: a segment without it would belong to no store.
+        disk.flush_directory(place.directory)
     else:
         if disk.file_size(fd):
             disk.truncate(fd, 0)
-            disk.flush(fd)  # or the old segment's header could survive in a file that is too short for it
+            # Without this flush, the old segment's header could survive in a file that is too short for it.
+            disk.flush(fd)
         disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)
-    header = Header(store_id, 1, segment.FIRST_SIZE, 0, clock.now_ms(), 0, 0)
-    segments.prepare(1, header.size, zeros=settings.get("durability") != "none")
+
+    header = Header(
+        store_id,
+        number=1,
+        size=segment.FIRST_SIZE,
+        era=0,
+        created_ms=clock.now_ms(),
+        predecessor=0,
+        predecessor_chain=0,
+    )
+    segments.prepare(header.number, header.size, zeros=settings.get("durability") != "none")
     with contextlib.closing(Journal(segments, store_id)) as journal:
         journal.begin_segment(header)
         end = _write_settings(journal, header, settings)
@@ -333,56 +421,91 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
         recovery.derive_first(journal, place.index, header, end)
     disk.flush_directory(place.directory)
     disk.flush_directory(place.directory.parent)
-    empty = Superblock(SuperblockState.SEALED, 0, store_id, NO_BOOT_ID, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0)
-    return _next_superblock(place, fd, empty, state=SuperblockState.SEALED, tail=end.position, tail_chain=end.chain)
+
+    blank = _blank_superblock(store_id)
+    return _next_superblock(place, fd, blank, state=SuperblockState.SEALED, tail=end.position, tail_chain=end.chain)
+
+
+def _blank_superblock(store_id: bytes) -> Superblock:
+    """Return a superblock with only a store's id and its first era, for `_next_superblock` to complete."""
+    return Superblock(
+        state=SuperblockState.SEALED,
+        generation=0,
+        store_id=store_id,
+        boot_id=NO_BOOT_ID,
+        device=0,
+        pid_namespace=0,
+        journal_inode=0,
+        index_inode=0,
+        index_schema=0,
+        era=0,
+        era_segment=1,
+        tail=0,
+        tail_chain=0,
+        index_size=0,
+    )
 
 
 def _check_is_empty(place: Place, fd: int) -> None:
-    """Refuse to create a store over an existing one. An unfinished creation leaves one segment, with at most the
-    settings in it. A single file has its full length before any byte of it differs from zero.
+    """Refuse to create a store over one that has lost its superblock.
+
+    An unfinished creation may be overwritten. It leaves one segment, with at most the settings in it. A single file
+    has its full length before any byte of it differs from zero.
     """
-    begin = disk.read(fd, superblock.SIZE, 0)
-    if not place.is_directory and len(begin) < superblock.SIZE and begin.strip(b"\0"):
-        raise CorruptRecordError(
-            f"{place.file} is truncated within its superblock, at byte {len(begin)}: restore a backup"
-        )
+    head = disk.read(fd, superblock.SIZE, 0)
     if not place.is_directory:
-        _check_is_ours(place, fd)
-    segments, settings_at = place.segments(None), segment.position_of(1, segment.HEADER_SIZE)
+        if len(head) < superblock.SIZE and head.strip(b"\0"):
+            raise CorruptRecordError(
+                f"{place.file} is truncated within its superblock, at byte {len(head)}: restore a backup"
+            )
+        _check_is_unfinished_store(place, fd)
+
+    segments = place.segments(None)
+    settings_position = segment.position_of(1, segment.HEADER_SIZE)
     with contextlib.closing(segments.root):
         for number, _, size, header in segments.extents():
-            if header or place.is_directory:  # whatever erased the superblock may have erased a header too
-                file, start, _held = segments.open(number, write=False)
-                frames = valid_frames(disk.read(file, size, start), number)
-                if (header and number > 1) or any(one.position > settings_at for one in frames):
-                    raise CorruptRecordError(
-                        f"the superblock of {place.path} is empty, and segment {number} holds records: restore a "
-                        "backup, or salvage them with `kafkalite repair`; nothing was changed"
-                    )
+            # A segment's file is searched even without a header: whatever erased the superblock may have erased that.
+            if not header and not place.is_directory:
+                continue
+
+            segment_fd, start, _file = segments.open(number, write=False)  # `_file` keeps the descriptor open.
+            frames = valid_frames(disk.read(segment_fd, size, start), number)
+            is_later_segment = header is not None and number > 1
+            if is_later_segment or any(valid_frame.position > settings_position for valid_frame in frames):
+                raise CorruptRecordError(
+                    f"the superblock of {place.path} is empty, and segment {number} holds records: restore a "
+                    "backup, or salvage them with `kafkalite repair`; nothing was changed"
+                )
 
 
-def _check_is_ours(place: Place, fd: int) -> None:
+def _check_is_unfinished_store(place: Place, fd: int) -> None:
     """Refuse a file that begins with zeros but is not an unfinished store, such as a disk image."""
-    size = disk.file_size(fd)
-    rest = disk.read(fd, segment.FIRST_SIZE, superblock.SIZE)
-    if size > superblock.SIZE + segment.FIRST_SIZE or (
-        rest.strip(b"\0") and not rest.startswith((segment.MAGIC, segment.VACANT))
-    ):
+    is_too_long = disk.file_size(fd) > superblock.SIZE + segment.FIRST_SIZE
+    first_segment = disk.read(fd, segment.FIRST_SIZE, superblock.SIZE)
+    is_blank = not first_segment.strip(b"\0")
+    has_magic = first_segment.startswith((segment.MAGIC, segment.VACANT))
+    if is_too_long or not (is_blank or has_magic):
         raise NotAStoreError(
             f"{place.file} begins with zeros, but is not a partially created store: {superblock.NOT_A_STORE_FIX}"
         )
 
 
 def _write_settings(journal: Journal, header: Header, settings: Mapping[str, Any]) -> JournalEnd:
-    """Write the new store's settings as the first record of log 0."""
+    """Write the new store's settings as the first record of the catalog, and return where the journal ends."""
     if not settings:
         return JournalEnd(header.start, header.checksum)
+
     batch = catalog.batch_of([(("store",), dict(settings))])
+    base_offset = 0
+    era = 0
+    durable = header.start
     head, chain = frame.encode_batch(
-        batch, catalog.CATALOG_LOG, 0, 0, frame.COMMIT, header.start, header.checksum, header.start
+        batch, catalog.CATALOG_LOG, base_offset, era, frame.COMMIT, durable, header.checksum, header.start
     )
+
     size = frame.padded_size(batch.size)
-    journal.write(header.start, [head, batch.payload, bytes(size - len(head) - len(batch.payload))], size)
+    padding = bytes(size - len(head) - len(batch.payload))
+    journal.write(header.start, [head, batch.payload, padding], size)
     return JournalEnd(header.start + size, chain)
 
 
@@ -392,49 +515,65 @@ def _remove_index(place: Place) -> None:
         disk.unlink(path)
 
 
-def _reopen(place: Place, fd: int, found: Superblock) -> Superblock:
-    """Mark a store as open, alone and with a trusted index. Returns the superblock written."""
-    opened = _next_superblock(place, fd, found)
-    superblock.write(fd, opened)
-    if found.state is SuperblockState.SEALED:  # else the old seal would count if this slot were damaged
-        opened = opened._replace(generation=opened.generation + 1)
-        superblock.write(fd, opened)
-    return opened
+def _mark_open(place: Place, fd: int, block: Superblock) -> Superblock:
+    """Durably mark the store as open, and return the new superblock. The caller is alone, and trusts the index."""
+    open_block = _next_superblock(place, fd, block)
+    superblock.write(fd, open_block)
+
+    if block.state is SuperblockState.SEALED:
+        # Overwrite the other slot too. Its seal would count again if the slot just written were damaged.
+        open_block = open_block._replace(generation=open_block.generation + 1)
+        superblock.write(fd, open_block)
+    return open_block
 
 
-def is_trusted(place: Place, fd: int, found: Superblock) -> bool:
-    device, inode = disk.identity(fd)
-    identity = disk.path_identity(place.index)
-    if identity is None or found.index_schema != index.SCHEMA or found.state is SuperblockState.FAILED:
+def is_trusted(place: Place, fd: int, block: Superblock) -> bool:
+    """Return whether the index matches the superblock and the journal, so that it needs no rebuild."""
+    device, journal_inode = disk.identity(fd)
+    index_identity = disk.path_identity(place.index)
+    if index_identity is None or block.index_schema != index.SCHEMA or block.state is SuperblockState.FAILED:
         return False
-    if disk.path_size(place.index) < found.index_size:
+
+    # The files must be those that the superblock describes, not truncated ones or copies.
+    if disk.path_size(place.index) < block.index_size:
         return False
-    if (found.device, found.journal_inode, found.index_inode) != (device, inode, identity[1]):
+    _, index_inode = index_identity
+    if (block.device, block.journal_inode, block.index_inode) != (device, journal_inode, index_inode):
         return False
-    if found.state is not SuperblockState.SEALED and not _is_cache_kept(fd, found):
+
+    # The index is not synced while the store is open, so an unsealed one is complete only in the page cache.
+    is_sealed = block.state is SuperblockState.SEALED
+    if not is_sealed and not _is_cache_kept(fd, block):
         return False
-    if found.index_digest and found.index_digest != _digest(place.index):
+    if block.index_digest and block.index_digest != _digest(place.index):
         return False
+
+    # The index is opened last, because a torn LMDB file can abort the process.
     end = _end_in_index(place)
     if end is None:
         return False
-    if found.state is SuperblockState.SEALED:
-        return end == (found.tail, found.tail_chain)
-    return bool(found.copy) or not _is_journal_ahead(place, found, *end)  # a replica's index may lag its journal
+    if is_sealed:
+        return end == (block.tail, block.tail_chain)
+
+    # A replica's index may lag its journal.
+    is_replica = block.copy != 0
+    return is_replica or not _is_journal_ahead(place, block, *end)
 
 
-def _is_cache_kept(fd: int, found: Superblock) -> bool:
+def _is_cache_kept(fd: int, block: Superblock) -> bool:
     """Return whether the page cache still has unflushed writes: only in the same mount of the same boot."""
-    return found.boot_id == disk.boot_id() != NO_BOOT_ID and found.mount == disk.mount_number(fd)
+    is_same_boot = block.boot_id == disk.boot_id() and block.boot_id != NO_BOOT_ID
+    return is_same_boot and block.mount == disk.mount_number(fd)
 
 
-def _is_journal_ahead(place: Place, found: Superblock, tail: int, chain: int) -> bool:
+def _is_journal_ahead(place: Place, block: Superblock, tail: int, chain: int) -> bool:
     """Return whether a frame after the index's tail says that the journal was durable beyond that tail.
 
     Then the index is an older one. A killed process may also leave frames there, but none of them says so.
     """
-    with place.journal(found.store_id) as journal, contextlib.suppress(CorruptRecordError):  # its reader reports that
-        return any(later.durable > tail for later in journal.frames(tail, chain))
+    # Damage to the journal is left for its readers to report.
+    with place.journal(block.store_id) as journal, contextlib.suppress(CorruptRecordError):
+        return any(later_frame.durable > tail for later_frame in journal.frames(tail, chain))
     return False
 
 
@@ -443,43 +582,56 @@ def _digest(path: Path) -> int:
     if not 0 < disk.path_size(path) <= MAX_DIGESTED_BYTES:
         return 0
     with disk.opened(path, write=False) as fd:
-        return hash_parts(disk.read(fd, DIGEST_PART, at) for at in range(0, disk.file_size(fd), DIGEST_PART))
+        starts = range(0, disk.file_size(fd), DIGEST_CHUNK_BYTES)
+        return hash_parts(disk.read(fd, DIGEST_CHUNK_BYTES, start) for start in starts)
 
 
 def _end_in_index(place: Place) -> tuple[int, int] | None:
     """Return the tail and chain in the index; None if it is not an index, or shorter than the pages that it counts."""
     try:
         environment = Index(place.index, read_only=True)
-    except StoreFailedError:  # not an LMDB file
+    except StoreFailedError:
+        # LMDB does not recognize the file.
         return None
+
     try:
         if disk.path_size(place.index) < environment.map.used_bytes():
-            return None  # touching the missing part would kill the process
+            # Touching the missing part of the memory map would kill the process.
+            return None
         row = environment.read(index.get, index.POSITIONS)
     except (lmdb.Error, StoreFailedError):
         return None
     finally:
-        environment.abandon()  # not `Index.close`, which reads pages
+        # `Index.close` would read pages, which may be missing.
+        environment.abandon()
+
     if row is None or len(row) != index.POSITIONS_ROW.size:
         return None
     tail, chain, *_ = index.POSITIONS_ROW.unpack(row)
     return tail, chain
 
 
-def _rebuild(place: Place, fd: int, found: Superblock) -> Superblock:
-    """Rebuild the index: after a power cut from the checkpoint, otherwise from the whole journal."""
-    was_cut = _was_power_lost(place, fd, found)
+def _rebuild(place: Place, fd: int, block: Superblock) -> Superblock:
+    """Rebuild the index: after a power cut from the checkpoint, otherwise from the whole journal.
+
+    The index gets its name only when it is complete. Returns the superblock with the new era, without writing it.
+    """
+    # This check needs the old index's file, so it precedes the removal.
+    was_power_lost = _was_power_lost(place, fd, block)
     _remove_index(place)
+
     try:
-        recovered = _resume_from_checkpoint(place, found) if was_cut else None
+        recovered = _resume_from_checkpoint(place, block) if was_power_lost else None
         if recovered is None:
-            disk.unlink(place.checkpoint)  # it does not fit the journal, or was copied from a wrong index
-            recovered = _derive(place, found)
+            # The checkpoint does not fit the journal, or may be the copy of a wrong index.
+            disk.unlink(place.checkpoint)
+            recovered = _derive_index(place, block)
     except BaseException:
         disk.unlink(place.new_index)
         raise
     finally:
         disk.unlink(place.new_index_lock)
+
     permissions.apply_access(place.new_index, place.access())
     disk.rename(place.new_index, place.index)
     disk.flush_directory(place.directory)
@@ -489,53 +641,79 @@ def _rebuild(place: Place, fd: int, found: Superblock) -> Superblock:
 def rebuild_sealed(place: Place) -> None:
     """Derive the index of a closed store again, without a new era. If it is not sealed, the next opening does that."""
     file = disk.OpenFile(disk.open_file(place.file, write=True))
-    found = superblock.read(file.fd, str(place.path))
+    block = superblock.read(file.fd, str(place.path))
     _remove_index(place)
     disk.unlink(place.checkpoint)
-    if found is not None and found.state is SuperblockState.SEALED:
-        _rebuild(place, file.fd, found._replace(copy=1))  # as for a replica, which leaves the journal as it is
-        seal = {"state": found.state, "tail": found.tail, "tail_chain": found.tail_chain}
-        superblock.write(file.fd, _next_superblock(place, file.fd, found, **seal, index_digest=_digest(place.index)))
+    if block is None or block.state is not SuperblockState.SEALED:
+        return
+
+    _rebuild(place, file.fd, _as_replica(block))
+    sealed = _next_superblock(
+        place,
+        file.fd,
+        block,
+        state=SuperblockState.SEALED,
+        tail=block.tail,
+        tail_chain=block.tail_chain,
+        index_digest=_digest(place.index),
+    )
+    superblock.write(file.fd, sealed)
 
 
-def _was_power_lost(place: Place, fd: int, found: Superblock) -> bool:
-    """Return whether the index is untrusted only because the machine stopped, or these files are a copy of an open
-    store. A deleted index needs a scan of the whole journal.
+def _as_replica(block: Superblock) -> Superblock:
+    """Return a superblock with a dummy replica id: a replica's rebuild begins no era, and writes only the index."""
+    return block._replace(copy=1)
+
+
+def _was_power_lost(place: Place, fd: int, block: Superblock) -> bool:
+    """Return whether the index is untrusted only because the machine stopped, or the store was copied while open.
+
+    Only then may the checkpoint be used. A deleted index needs a scan of the whole journal.
     """
-    is_same = _is_cache_kept(fd, found) and (found.device, found.journal_inode) == disk.identity(fd)
-    return found.state is SuperblockState.OPEN and not is_same and disk.path_size(place.index) > 0
+    has_all_writes = _is_cache_kept(fd, block) and (block.device, block.journal_inode) == disk.identity(fd)
+    return block.state is SuperblockState.OPEN and not has_all_writes and disk.path_size(place.index) > 0
 
 
-def _resume_from_checkpoint(place: Place, found: Superblock) -> Superblock | None:
+def _resume_from_checkpoint(place: Place, block: Superblock) -> Superblock | None:
     """Recover from the checkpoint and the journal after it; None if that is impossible."""
     try:
         if checkpoint.restore(place):
-            return _derive(place, found)
+            return _derive_index(place, block)
     except (CorruptRecordError, StoreFailedError) as error:
         log().info("the checkpoint of %s is not used: %s", place.path, str(error))
     disk.unlink(place.new_index)
     return None
 
 
-def _derive(place: Place, found: Superblock) -> Superblock:
-    with place.journal(found.store_id) as journal:
-        return recovery.rebuild(journal, place.new_index, found)
+def _derive_index(place: Place, block: Superblock) -> Superblock:
+    """Build `place.new_index` from the journal, and return the superblock with the resulting era."""
+    with place.journal(block.store_id) as journal:
+        return recovery.rebuild(journal, place.new_index, block)
 
 
 def _open_unwritable(place: Place, fd: int) -> Opened:
-    """Open a sealed store whose files this user may only read; see `unwritable`."""
+    """Open a sealed store whose files this user may only read. It stays usable until a writer opens it."""
     if not unwritable.is_readable(place):
         raise PermissionError(f"cannot read {place.path}")
-    found = superblock.read(fd, str(place.path))
-    if found is None or found.state is not SuperblockState.SEALED:
+    block = superblock.read(fd, str(place.path))
+    if block is None or block.state is not SuperblockState.SEALED:
         raise unwritable.LocksNeededError(unwritable.why_locks_are_needed(fd))
-    environment = Index(place.index, read_only=True) if is_trusted(place, fd, found) else _private_index(place, found)
-    environment.verify_snapshots(partial(unwritable.refuse_changed, place, fd, found))
+
+    if is_trusted(place, fd, block):  # noqa: SIM108  (too long for one expression)
+        environment = Index(place.index, read_only=True)
+    else:
+        # The index is missing or not trusted, as in a copy of the store, and this user cannot rebuild it in place.
+        environment = _private_index(place, block)
+    # This process takes no LMDB locks, so each snapshot has to check that no writer has opened the store.
+    environment.verify_snapshots(partial(unwritable.refuse_changed, place, fd, block))
+
     page = SharedPage(None)
-    return Opened(fd, Locks(fd), environment, _open_journal(place, fd, found, page), page, None, found)
+    locks = Locks(fd)
+    journal = _open_journal(place, fd, block, page)
+    return Opened(fd, locks, environment, journal, page, run=None, superblock=block)
 
 
-def _private_index(place: Place, found: Superblock) -> Index:
+def _private_index(place: Place, block: Superblock) -> Index:
     """Derive the index of a sealed store in a temporary file, which loses its name as soon as it is open."""
     import tempfile  # noqa: PLC0415  (slow to import)
 
@@ -543,19 +721,22 @@ def _private_index(place: Place, found: Superblock) -> Index:
         directory = Path(tempfile.mkdtemp(prefix="kafkalite-index-"))
     except OSError as error:
         raise unwritable.LocksNeededError("it needs a temporary index: set TMPDIR to a writable directory") from error
-    private = place._replace(index=directory / "index")
+
+    private_place = place._replace(index=directory / "index")
     try:
-        _derive(private, found._replace(copy=1))  # as for a replica, which leaves the journal as it is
-        disk.unlink(private.new_index_lock)  # py-lmdb would remember its inode, which the system reuses
-        return Index(private.new_index, read_only=True)
+        _derive_index(private_place, _as_replica(block))
+        # py-lmdb would remember the lock file's inode, which the system reuses once the directory is removed.
+        disk.unlink(private_place.new_index_lock)
+        return Index(private_place.new_index, read_only=True)
     finally:
         disk.remove_files(directory)
-        if directory.exists():  # Windows keeps a mapped file
+        if directory.exists():
+            # Windows does not delete a file while it is mapped.
             atexit.register(disk.remove_files, directory)
 
 
 def close_unused(opened: Opened) -> None:
-    """Close what was opened and never used."""
+    """Close a store's resources without flushing or sealing it."""
     opened.environment.close()
     opened.journal.close()
     opened.page.close()
@@ -576,7 +757,9 @@ def close_store(
         if opened.is_read_only:
             opened.environment.close()
             return
-        locks.recover.take(OPEN_TIMEOUT)  # held until the descriptor is closed
+
+        # RECOVER stays held until the descriptor is closed, so no process opens the store in the meantime.
+        locks.recover.take(OPEN_TIMEOUT)
         is_last = locks.open.try_exclusive()
         try:
             if is_last:
@@ -584,23 +767,22 @@ def close_store(
         finally:
             with pause_writers():
                 try:
-                    here = _current_location(opened) if is_last else None
-                    is_sealed = here is not None and _seal(here, opened)
+                    place = _current_location(opened) if is_last else None
+                    if place is not None:
+                        is_sealed = _seal(place, opened)
                 finally:
                     locks.close()
                     opened.environment.close()
                     opened.journal.close()
                     locks.open.release()
-            if here is not None and is_sealed:
-                opened.page.close()  # Windows keeps a mapped file, and so its directory
-                disk.remove_files(here.run)
-                with contextlib.suppress(StorePermissionError):  # another user's, in a directory such as /tmp
-                    disk.unlink(here.index_lock)
+
+            if place is not None and is_sealed:
+                _remove_volatile_files(place, opened.page)
     except BaseException:
         if not opened.is_read_only:
-            with (
-                pause_writers()
-            ):  # Ctrl-C may have come while this waited for a lock: other threads still use the descriptor
+            # Ctrl-C may have come while this thread waited for a lock. Then other threads still use the descriptor,
+            # and must be stopped before it is closed.
+            with pause_writers():
                 locks.close()
                 opened.environment.close()
         raise
@@ -608,6 +790,17 @@ def close_store(
         opened.journal.close()
         opened.page.close()
         disk.close(opened.fd)
+
+
+def _remove_volatile_files(place: Place, page: SharedPage) -> None:
+    """Remove `run/` and LMDB's lock file, which a sealed store does not need."""
+    # Windows deletes neither a mapped file nor its directory.
+    page.close()
+    disk.remove_files(place.run)
+
+    # In a directory such as /tmp, another user's lock file cannot be deleted.
+    with contextlib.suppress(StorePermissionError):
+        disk.unlink(place.index_lock)
 
 
 def _current_location(opened: Opened) -> Place | None:
@@ -625,43 +818,48 @@ def _seal(place: Place, opened: Opened) -> bool:
     they are.
     """
     positions = opened.environment.read(index.read_positions)
-    now = superblock.read_existing(opened.fd, str(place.path))
-    if positions.durable < positions.tail or now.state is not SuperblockState.OPEN:
-        return False  # its last flush failed, and was reported; or the index could not be updated
+    block = superblock.read_existing(opened.fd, str(place.path))
+    if positions.durable < positions.tail or block.state is not SuperblockState.OPEN:
+        # Either the last flush failed, which has been reported, or the index could not record it.
+        return False
+
     opened.environment.sync()
-    has_index = _inode(place.index) == now.index_inode
-    sealed = now._replace(
-        state=SuperblockState.SEALED,
-        generation=now.generation + 1,
-        tail=positions.tail,
-        tail_chain=positions.chain,
-        index_inode=now.index_inode if has_index else 0,
-        index_size=disk.path_size(place.index) if has_index else 0,
-        index_digest=_digest(place.index) if has_index else 0,
+
+    has_index = _inode(place.index) == block.index_inode
+    sealed = block._replace(
+        state=SuperblockState.SEALED, generation=block.generation + 1, tail=positions.tail, tail_chain=positions.chain
     )
+    if has_index:
+        sealed = sealed._replace(index_size=disk.path_size(place.index), index_digest=_digest(place.index))
+    else:
+        sealed = sealed._replace(index_inode=0, index_size=0, index_digest=0)
     superblock.write(opened.fd, sealed)
     return has_index
 
 
 def shrink_index(place: Place, opened: Opened, pause_writers: Callable[[], AbstractContextManager[object]]) -> Opened:
-    """Replace the index by a copy without free pages, unless another process has the store open. Under RECOVER.
+    """Replace the index by a copy without free pages, unless another process has the store open.
 
-    After a kill, the superblock may name the old index. Then the next process rebuilds it.
+    The caller holds RECOVER. Returns `opened` with a superblock that names the index now in use. After a kill, the
+    stored superblock may still name the old index. Then the next process rebuilds it.
     """
     try:
         if not opened.locks.open.try_exclusive():
             return opened
+
         with pause_writers():
-            now = superblock.read_existing(opened.fd, str(place.path))
-            if now.state is SuperblockState.OPEN and opened.environment.shrink(place.index, place.new_index):
-                now = now._replace(index_inode=_inode(place.index), index_size=disk.path_size(place.index))
-                superblock.write(opened.fd, now._replace(generation=now.generation + 1))
-            return opened._replace(superblock=now)
+            block = superblock.read_existing(opened.fd, str(place.path))
+            if block.state is SuperblockState.OPEN:
+                has_shrunk = opened.environment.shrink(place.index, place.new_index)
+                if has_shrunk:
+                    block = block._replace(index_inode=_inode(place.index), index_size=disk.path_size(place.index))
+                    superblock.write(opened.fd, block._replace(generation=block.generation + 1))
+            return opened._replace(superblock=block)
     finally:
         opened.locks.open.share()
 
 
 def mark_failed(place: Place, fd: int) -> None:
     """Durably record that a failed flush cannot be repaired: the next process to open the store alone rebuilds it."""
-    now = superblock.read_existing(fd, str(place.path))
-    superblock.write(fd, now._replace(state=SuperblockState.FAILED, generation=now.generation + 1))
+    block = superblock.read_existing(fd, str(place.path))
+    superblock.write(fd, block._replace(state=SuperblockState.FAILED, generation=block.generation + 1))

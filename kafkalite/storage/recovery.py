@@ -3,6 +3,17 @@
 `JournalScan` finds the valid frames; `Derivation` turns them into the index's rows. Both serve the rebuild after a
 machine crash, and `check`, which compares the result with the index in use.
 
+Terms:
+
+    frame        One batch in the journal. The last frame of a commit has the COMMIT flag. Each frame also records the
+                 position up to which the journal was `durable` when it was written.
+    chain        The running checksum that ties each frame to the one before it.
+    roll         The move to the next segment: an END frame, and then that segment's header.
+    era          The time between two rebuilds.
+    copy         A batch that the cleaner has appended to replace earlier ones, with the same offsets.
+    checkpoint   An earlier state of the index, from which a rebuild can continue.
+    state row    The index's row with the last value of a key in an internal log. Log 0 is the catalog.
+
 The rules:
 
 - Segments form a path: each header names where its predecessor ends, by position and chain. The newest segment is the
@@ -61,18 +72,24 @@ _OFFSETS: Final = b"\xff"
 CATALOG_TABLES: Final = (index.TOPICS, index.CATALOG, index.LOGS)
 """The tables that records of log 0 set."""
 
+_Gap = tuple[int, int, int]
+"""Offsets that a log lacks: the first one, their end, and the position of the batch that follows them."""
+
 
 class SegmentPath(NamedTuple):
-    """The segments that make up a journal, oldest first, and the extents of those that do not belong to it: prepared
-    segments, rolls that were never committed, and segments with a damaged header.
-    """
+    """The segments that make up a journal."""
 
     headers: Sequence[Header]
+    """The journal's segments, oldest first."""
     unreachable: Sequence[Extent]
+    """The other segments: prepared ones, rolls that were never committed, and those with a damaged header."""
 
 
 class JournalScan:
-    """One pass over a journal. Iterate `frames()`; afterward `end`, `durable` and `entered` have the results."""
+    """One pass over a journal. Iterate `frames()`; afterward `end`, `durable` and `entered` have the results.
+
+    Pass `end` if it is known where the journal must end, and `start` to continue from a checkpoint.
+    """
 
     def __init__(
         self, journal: Journal, path: SegmentPath, end: JournalEnd | None, start: JournalEnd | None = None
@@ -80,84 +97,123 @@ class JournalScan:
         self._journal = journal
         self._path = path.headers
         self._unreachable = path.unreachable
-        self._must_end = end
+        self._required_end = end
         self._has_rolled = False
+        """Whether the last commit that was read is the END frame of its segment."""
+
         self.entered: list[tuple[Header, int]] = []
+        """The segments that the scan has reached, each with the position at which its commits end."""
         self.end = JournalEnd(self._path[0].start, self._path[0].checksum)
+        """The end of the last complete commit so far."""
         self.durable = end.position if end else 0
+        """The position up to which the journal is known to have been on disk."""
         self.pending_start = start
         """Where the checkpoint was taken, until the scan reaches it. Earlier frames are skipped."""
 
     def frames(self) -> Iterator[Frame]:
         """Yield the frames of all complete commits, in order; raises `CorruptRecordError` for damage."""
-        for number, header in enumerate(self._path):
-            following = self._path[number + 1] if number + 1 < len(self._path) else None
-            bound = following.previous if following else self._must_end
-            if header.link:  # the cleaner removes only what is durable and published
+        for path_index, header in enumerate(self._path):
+            next_header = None
+            expected_end = self._required_end
+            if path_index + 1 < len(self._path):
+                next_header = self._path[path_index + 1]
+                expected_end = next_header.previous
+
+            if header.link:
+                # The cleaner has removed the predecessor, and it removes only what is durable and published.
                 self.durable = max(self.durable, header.start)
-            if self.pending_start and bound and header.number < segment.number_of(self.pending_start.position):
-                self.end = bound
-                self.entered.append((header, bound.position))
+
+            if self.pending_start and expected_end and header.number < segment.number_of(self.pending_start.position):
+                # The checkpoint covers this whole segment.
+                self.end = expected_end
+                self.entered.append((header, expected_end.position))
                 continue
-            self.end, self._has_rolled = JournalEnd(header.start, header.checksum), False
-            yield from self._segment(bound)
+
+            self.end = JournalEnd(header.start, header.checksum)
+            self._has_rolled = False
+            yield from self._frames_of_segment(expected_end)
             self.entered.append((header, self.end.position))
-            if bound is not None and self.end != bound:
-                self._search(self._path[number:])
-                if self._must_end is not None:
-                    raise CorruptRecordError(
-                        f"the journal was closed at {self._must_end.position:#x}, and can be followed only "
-                        f"to {self.end.position:#x}"
-                    )
-                if following is not None and (following.era > header.era or following.link):
-                    raise CorruptRecordError(
-                        f"the journal was durable up to {bound.position:#x}, and can be followed only to "
-                        f"{self.end.position:#x}"
-                    )
+
+            if expected_end is not None and self.end != expected_end:
+                # The chain breaks in this segment. The journal ends here, unless that loses acknowledged records.
+                self._check_nothing_acknowledged(self._path[path_index:])
+                self._check_may_end_early(header, next_header)
                 return
-        if self._must_end is None:
-            self._search(self._path[-1:])
+
+        if self._required_end is None:
+            self._check_nothing_acknowledged(self._path[-1:])
             if self._has_rolled and self._journal.segments.is_single_file:
                 _check_has_no_gap(self._journal.segments.extents())
 
-    def _segment(self, bound: JournalEnd | None) -> Iterator[Frame]:
-        group: list[Frame] = []
-        self._check_start()
-        for found in self._journal.frames(*self.end):
-            if bound == (found.position, found.previous):
-                break
-            group.append(found)
-            if found.is_commit:
-                self.end = JournalEnd(found.end, found.chain)
-                self.durable, self._has_rolled = max(self.durable, found.durable), found.kind == frame.END
-                if self.pending_start is None:
-                    yield from (one for one in group if one.kind == frame.BATCH)
-                self._check_start()
-                group.clear()
+    def _frames_of_segment(self, expected_end: JournalEnd | None) -> Iterator[Frame]:
+        """Yield the BATCH frames of the complete commits from `self.end` on, within its segment, and advance it."""
+        commit_frames: list[Frame] = []
+        self._stop_skipping_at_checkpoint()
 
-    def _check_start(self) -> None:
+        for next_frame in self._journal.frames(*self.end):
+            if expected_end == (next_frame.position, next_frame.previous):
+                # The frames from here on are valid, but do not count. An earlier recovery may have cut them off.
+                break
+            commit_frames.append(next_frame)
+            if not next_frame.is_commit:
+                continue
+
+            self.end = JournalEnd(next_frame.end, next_frame.chain)
+            self.durable = max(self.durable, next_frame.durable)
+            self._has_rolled = next_frame.kind == frame.END
+            if self.pending_start is None:
+                for commit_frame in commit_frames:
+                    if commit_frame.kind == frame.BATCH:
+                        yield commit_frame
+            self._stop_skipping_at_checkpoint()
+            commit_frames.clear()
+
+    def _stop_skipping_at_checkpoint(self) -> None:
+        """Clear `pending_start` if the scan has reached it. The journal was flushed up to there for the checkpoint."""
         if self.end == self.pending_start:
             self.durable = max(self.durable, self.end.position)
             self.pending_start = None
 
-    def _search(self, headers: Sequence[Header]) -> None:
-        """Raise if a later frame says that the journal was durable beyond where its chain can be followed."""
+    def _check_may_end_early(self, header: Header, next_header: Header | None) -> None:
+        """Raise if the segment of `header`, whose chain breaks at `self.end`, is known to have been durable."""
+        if self._required_end is not None:
+            raise CorruptRecordError(
+                f"the journal was closed at {self._required_end.position:#x}, and can be followed only "
+                f"to {self.end.position:#x}"
+            )
+
+        # A new era and a link are both written only after everything before them is durable.
+        if next_header is not None and (next_header.era > header.era or next_header.link):
+            raise CorruptRecordError(
+                f"the journal was durable up to {next_header.previous.position:#x}, and can be followed only to "
+                f"{self.end.position:#x}"
+            )
+
+    def _check_nothing_acknowledged(self, headers: Sequence[Header]) -> None:
+        """Raise if a later frame says that the journal was durable beyond where its chain can be followed.
+
+        This searches the segments of `headers` after `self.end`, and those that are not on the path.
+        """
         end = self.end.position
-        later = [self._journal.search(max(end, header.start)) for header in headers]
-        later += [self._journal.search_headless(extent) for extent in self._unreachable if extent.number > 0]
-        witnesses = ((f"the frame at {found.position:#x}", found.durable) for found in chain.from_iterable(later))
-        unnumbered = (
-            (f"a frame after byte {extent.start} of the file", self._journal.claimed_durable(extent))
-            for extent in self._unreachable
-            if extent.number == segment.UNKNOWN
-        )
-        for witness, durable in chain(witnesses, unnumbered):
-            if durable > end:
-                raise CorruptRecordError(
-                    f"segment {segment.number_of(end)} is damaged at byte {segment.byte_of(end)}, or the one after it "
-                    f"is: {witness} proves that data beyond it was acknowledged. Nothing was "
-                    "changed: restore a backup, or salvage the intact records with `kafkalite repair`"
-                )
+        searches = [self._journal.search(max(end, header.start)) for header in headers]
+        searches += [self._journal.search_headless(extent) for extent in self._unreachable if extent.number > 0]
+        for witness in chain.from_iterable(searches):
+            if witness.durable > end:
+                raise _damage_error(end, f"the frame at {witness.position:#x}")
+
+        # In a single file, a segment that has lost its header has no number, so its frames have no position.
+        for extent in self._unreachable:
+            if extent.number == segment.UNKNOWN and self._journal.claimed_durable(extent) > end:
+                raise _damage_error(end, f"a frame after byte {extent.start} of the file")
+
+
+def _damage_error(end: int, witness: str) -> CorruptRecordError:
+    """Return the error for a chain that breaks at position `end`. `witness` describes the frame that proves a loss."""
+    return CorruptRecordError(
+        f"segment {segment.number_of(end)} is damaged at byte {segment.byte_of(end)}, or the one after it "
+        f"is: {witness} proves that data beyond it was acknowledged. Nothing was "
+        "changed: restore a backup, or salvage the intact records with `kafkalite repair`"
+    )
 
 
 def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None = None) -> SegmentPath:
@@ -167,18 +223,25 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
     `CorruptRecordError` when the first segment of the current era is missing from the path.
     """
     extents = journal.segments.extents()
-    last = segment.number_of(sealed_at.position) if sealed_at else None
-    headers = {
-        extent.number: extent.header for extent in extents if extent.header and (last is None or extent.number <= last)
-    }
+    headers = {extent.number: extent.header for extent in extents if extent.header}
+    if sealed_at:
+        last_number = segment.number_of(sealed_at.position)
+        headers = {number: header for number, header in headers.items() if number <= last_number}
+
     for newest in sorted(headers, reverse=True):
         path = _path_from(journal, headers, newest)
         if path is None:
             continue
-        is_linked = any(header.link for number, header in headers.items() if number > newest)
-        if is_linked or not any(header.number == era_segment or header.skips(era_segment) for header in path):
-            break  # a segment with a link was durable, so it must be on the path
-        return SegmentPath(path, [one for one in extents if one.header is None or one.number > newest])
+
+        # A segment with a link was durable, so it must be on the path.
+        omits_linked_segment = any(header.link for number, header in headers.items() if number > newest)
+        covers_era_start = any(header.number == era_segment or header.skips(era_segment) for header in path)
+        if omits_linked_segment or not covers_era_start:
+            break
+
+        unreachable = [extent for extent in extents if extent.header is None or extent.number > newest]
+        return SegmentPath(path, unreachable)
+
     raise CorruptRecordError(
         f"segment {era_segment}, with which the journal's era began, is missing or damaged, or one between it and the "
         "newest: restore it, or a backup, or salvage the intact records with `kafkalite repair`"
@@ -187,9 +250,9 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
 
 def _check_has_no_gap(extents: Sequence[Extent]) -> None:
     """The newest segment of a single file has ended. Check that the next one is not missing because of damage."""
-    last = max(extent.start for extent in extents)
+    last_start = max(extent.start for extent in extents)
     for gap in extents:
-        if gap.number == segment.UNKNOWN and gap.start < last:
+        if gap.number == segment.UNKNOWN and gap.start < last_start:
             raise CorruptRecordError(
                 f"the {gap.size} bytes from byte {gap.start} of the file on have no segment header, and a segment "
                 "follows them: the header was damaged or misplaced. Nothing was changed: restore a backup"
@@ -197,12 +260,19 @@ def _check_has_no_gap(extents: Sequence[Extent]) -> None:
 
 
 def _path_from(journal: Journal, headers: dict[int, Header], newest: int) -> list[Header] | None:
-    path = [headers[newest]]
-    while (end := path[-1].previous).position:
-        before = headers.get(segment.number_of(end.position))
-        if before is None or before.number >= path[-1].number or not _ends_at(journal, before, end):
+    """Follow the predecessors of segment `newest`. Return the path, oldest first, or None if it is incomplete."""
+    header = headers[newest]
+    path = [header]
+    while header.previous.position:
+        previous_end = header.previous
+        predecessor = headers.get(segment.number_of(previous_end.position))
+        if predecessor is None or predecessor.number >= header.number:
             return None
-        path.append(before)
+        if not _ends_at(journal, predecessor, previous_end):
+            return None
+
+        path.append(predecessor)
+        header = predecessor
     return path[::-1]
 
 
@@ -211,26 +281,30 @@ def _ends_at(journal: Journal, header: Header, end: JournalEnd) -> bool:
     if end == (header.start, header.checksum):
         return True
     with contextlib.suppress(CorruptRecordError):
-        return any(found.end == end.position and found.chain == end.chain for found in _last_frames(journal, end))
+        return any((candidate.end, candidate.chain) == end for candidate in _last_frames(journal, end))
     return False
 
 
 def _last_frames(journal: Journal, end: JournalEnd) -> Iterator[Frame]:
     """Yield candidates for the frame before `end`: the END frame just before it, then all frames of the segment."""
-    at = end.position - frame.HEADER_SIZE
-    data = journal.read(at, frame.HEADER_SIZE)
-    found = frame.decode(data, 0, at)
-    if found is not None:
-        yield found
-    yield from journal.search(segment.position_of(segment.number_of(at), segment.HEADER_SIZE))
+    position = end.position - frame.HEADER_SIZE
+    data = journal.read(position, frame.HEADER_SIZE)
+    end_frame = frame.decode(data, 0, position)
+    if end_frame is not None:
+        yield end_frame
+
+    first_position = segment.position_of(segment.number_of(position), segment.HEADER_SIZE)
+    yield from journal.search(first_position)
 
 
 def whole_path(journal: Journal, tail: int) -> SegmentPath:
     """Return the path of a journal whose tail is known."""
-    headers, position = [], tail
+    headers = []
+    position = tail
     while number := segment.number_of(position):
-        headers.append(journal.header(number))
-        position = headers[-1].previous.position
+        header = journal.header(number)
+        headers.append(header)
+        position = header.previous.position
     return SegmentPath(headers[::-1], ())
 
 
@@ -242,103 +316,144 @@ class Derivation:
 
     def __init__(self, target: Index) -> None:
         self._target = target
+
+        # What is gathered for the next `write`.
         self._rows: dict[bytes, bytes | None] = {}
-        self._latest: dict[int, int] = {}
-        self._producers: dict[tuple[int, int], ProducerState] = {}
-        self._catalog: list[tuple[int, Sequence[tuple[bytes, bytes | None]]]] = []
-        """Rows that records of log 0 set, with the offset of their batch."""
+        """The rows to put, or to delete where the value is None."""
         self._state_bytes = 0
         """The size of the gathered rows of internal logs, whose values may be large."""
-        self._checkpoint_ends: dict[int, int] = {}
-        self._missing: dict[int, list[tuple[int, int, int]]] = {}
-        """For each log, the missing offsets in order: first, end, and the position of the batch that follows."""
+        self._replaced: list[tuple[int, int, int]] = []
+        """The offsets that copies replace: log id, first and last offset."""
+
+        # What is gathered over the whole journal.
+        self._max_timestamps: dict[int, int] = {}
+        """The maximum timestamp of each log so far."""
+        self._producers: dict[tuple[int, int], ProducerState] = {}
+        """The state of each idempotent producer, by log id and producer id."""
+        self._catalog: list[tuple[int, Sequence[tuple[bytes, bytes | None]]]] = []
+        """Rows that records of log 0 set, with the offset of their batch."""
+        self._gaps: dict[int, list[_Gap]] = {}
+        """The missing offsets of each log, in order. A later copy or removal must account for each gap."""
         self.copied: set[int] = set()
         """Logs with batches that the cleaner copied."""
-        self._replaced: list[tuple[int, int, int]] = []
-        """The offsets that copies replace, since rows were last written: log id, first and last offset."""
         self.ends: dict[int, int] = {}
+        """The end offset of each log so far."""
+        self.frame_count = 0
+
+        # What comes from a checkpoint.
+        self._checkpoint_ends: dict[int, int] = {}
+        """The end offset of each log when the checkpoint was taken."""
         self.indexed: dict[int, int] = {}
         """For each log whose key index in the checkpoint still counts, the offset up to which its keys are indexed."""
-        self.frame_count = 0
         self.start: JournalEnd | None = None
-        if target.read(index.get, index.POSITIONS) is not None:  # a checkpoint
+
+        is_checkpoint = target.read(index.get, index.POSITIONS) is not None
+        if is_checkpoint:
             target.read(self._resume_from)
             target.write(_delete_changing_rows)
 
     def _resume_from(self, transaction: lmdb.Transaction) -> None:
-        """Load a checkpoint's rows."""
+        """Load from a checkpoint what a scan would have gathered up to there."""
         positions = index.read_positions(transaction)
         self.start = JournalEnd(positions.tail, positions.chain)
+
         for log_id in index.logs_in(transaction, index.BATCHES, index.LOGS):
-            self.ends[log_id], self._latest[log_id] = index.log_end(transaction, log_id)
+            self.ends[log_id], self._max_timestamps[log_id] = index.log_end(transaction, log_id)
+        self._checkpoint_ends = dict(self.ends)
+
         for key, value in index.rows(transaction, index.PRODUCERS):
             _, log_id, producer_id = index.PRODUCER_KEY.unpack(key)
             self._producers[log_id, producer_id] = ProducerState.decode(value)
-        self._checkpoint_ends = dict(self.ends)
-        indexed = key_index.log_ids(transaction)
-        self.indexed = {log_id: end for log_id, end in self.ends.items() if log_id in indexed}
-        facts = [row for table in CATALOG_TABLES for row in index.rows(transaction, table)]
-        self._catalog.append((self.ends.get(CATALOG_LOG, 0) - 1, facts))
 
-    def add(self, found: Frame) -> Envelope:
+        indexed_logs = key_index.log_ids(transaction)
+        self.indexed = {log_id: end for log_id, end in self.ends.items() if log_id in indexed_logs}
+
+        # The checkpoint's catalog counts as one batch, at the last offset of log 0.
+        catalog_rows = [row for table in CATALOG_TABLES for row in index.rows(transaction, table)]
+        last_offset = self.ends.get(CATALOG_LOG, 0) - 1
+        self._catalog.append((last_offset, catalog_rows))
+
+    def add(self, batch_frame: Frame) -> Envelope:
         """Add one BATCH frame; returns its batch's envelope. Raises `CorruptRecordError` if it is not valid here."""
-        envelope = validation.check_batch(found.log_id, found.batch, with_groups=False)
+        log_id = batch_frame.log_id
+        envelope = validation.check_batch(log_id, batch_frame.batch, with_groups=False)
         self.frame_count += 1
-        key = index.BATCH_KEY.pack(index.BATCH, found.log_id, envelope.last_offset)
-        if found.flags & frame.RELOCATED:
-            self._rows[key] = BatchRow(0, found.position, found.length, envelope.max_timestamp, is_copy=True).encode()
-            self._replace(found.log_id, envelope, found.position)
-            self._track_producer(found, envelope, state_with_copy)
+
+        key = index.BATCH_KEY.pack(index.BATCH, log_id, envelope.last_offset)
+        if batch_frame.flags & frame.RELOCATED:
+            # The last offset is 0 here, because only the key stores it.
+            row = BatchRow(0, batch_frame.position, batch_frame.length, envelope.max_timestamp, is_copy=True)
+            self._rows[key] = row.encode()
+            self._add_copy(log_id, envelope, batch_frame.position)
+            self._track_producer(batch_frame, envelope, state_with_copy)
         else:
-            latest = max(self._latest.get(found.log_id, index.NO_TIMESTAMP), envelope.max_timestamp)
-            self._rows[key] = index.BATCH_ROW.pack(found.position, found.length, latest)
-            self._extend(found, envelope, latest)
+            max_timestamp = max(self._max_timestamps.get(log_id, index.NO_TIMESTAMP), envelope.max_timestamp)
+            self._rows[key] = index.BATCH_ROW.pack(batch_frame.position, batch_frame.length, max_timestamp)
+            self._extend_log(batch_frame, envelope, max_timestamp)
+
         if len(self._rows) >= ROWS_PER_TRANSACTION or self._state_bytes >= BYTES_PER_TRANSACTION:
             self.write()
         return envelope
 
-    def _extend(self, found: Frame, envelope: Envelope, latest: int) -> None:
-        log_id = found.log_id
+    def _extend_log(self, batch_frame: Frame, envelope: Envelope, max_timestamp: int) -> None:
+        """Add a batch that is not a copy to the end of its log, with the rows that its records set."""
+        log_id = batch_frame.log_id
         end = self.ends.get(log_id, 0)
         if envelope.base_offset < end:
-            raise _gap(log_id, end, envelope.base_offset, found.position)
-        self._check_continues(log_id, end, envelope, found.position)
-        self._latest[log_id] = latest
-        self._track_producer(found, envelope, next_state)
+            raise _offset_error(log_id, end, envelope.base_offset, batch_frame.position)
+
+        self._advance_end(log_id, end, envelope, batch_frame.position)
+        self._max_timestamps[log_id] = max_timestamp
+        self._track_producer(batch_frame, envelope, next_state)
+
         if log_id == CATALOG_LOG:
-            self._catalog.append((envelope.base_offset, internal_logs.rows(CATALOG_LOG, found.batch)))
-        elif log_id < FIRST_USER_LOG:  # in the log's order: a later record replaces an earlier one
-            rows = internal_logs.rows(log_id, found.batch)
+            self._catalog.append((envelope.base_offset, internal_logs.rows(CATALOG_LOG, batch_frame.batch)))
+        elif log_id < FIRST_USER_LOG:
+            # Batches arrive in the log's order, so a later record replaces an earlier one.
+            rows = internal_logs.rows(log_id, batch_frame.batch)
             self._rows.update(rows)
+            # `_delete_old_states` compares these offsets with the log's start, which is known only at the end.
             offset = envelope.base_offset.to_bytes(8)
-            self._rows.update((_OFFSETS + key[1:], None if value is None else offset) for key, value in rows)
-            self._state_bytes += found.length
+            for key, value in rows:
+                self._rows[_OFFSETS + key[1:]] = None if value is None else offset
+            self._state_bytes += batch_frame.length
 
-    def _track_producer(self, found: Frame, envelope: Envelope, advance: Callable[..., ProducerState | None]) -> None:
-        if envelope.producer_id >= 0:
-            key = found.log_id, envelope.producer_id
-            if state := advance(self._producers.get(key), without_payload(envelope, found), envelope.base_offset):
-                self._producers[key] = state
+    def _track_producer(
+        self, batch_frame: Frame, envelope: Envelope, advance: Callable[..., ProducerState | None]
+    ) -> None:
+        """Update the state of the batch's producer, if it has one. `advance` returns the new state, or None."""
+        if envelope.producer_id < 0:
+            return
 
-    def _check_continues(self, log_id: int, end: int, envelope: Envelope, position: int) -> None:
+        key = (batch_frame.log_id, envelope.producer_id)
+        state = advance(self._producers.get(key), without_payload(envelope, batch_frame), envelope.base_offset)
+        if state:
+            self._producers[key] = state
+
+    def _advance_end(self, log_id: int, end: int, envelope: Envelope, position: int) -> None:
+        """Move a log's `end` past a batch, and record the gap if the batch skips offsets."""
         if envelope.base_offset > end:
-            self._missing.setdefault(log_id, []).append((end, envelope.base_offset, position))
+            self._gaps.setdefault(log_id, []).append((end, envelope.base_offset, position))
         self.ends[log_id] = envelope.last_offset + 1
 
-    def _replace(self, log_id: int, envelope: Envelope, position: int) -> None:
-        """Replace batches by their copy. The journal may still have them or not."""
-        first, end = envelope.base_offset, envelope.last_offset + 1
+    def _add_copy(self, log_id: int, envelope: Envelope, position: int) -> None:
+        """Replace batches by their copy. The journal may or may not still have the originals."""
+        first = envelope.base_offset
+        end = envelope.last_offset + 1
         self.copied.add(log_id)
         self._replaced.append((log_id, first, end - 1))
-        if end > self.ends.get(log_id, 0):
-            self._check_continues(log_id, self.ends.get(log_id, 0), envelope, position)
-        _fill(self._missing.get(log_id, []), first, end)
-        if envelope.count < end - first:  # without some records, perhaps a key's last one
+
+        log_end = self.ends.get(log_id, 0)
+        if end > log_end:
+            self._advance_end(log_id, log_end, envelope, position)
+        _fill_gaps(self._gaps.get(log_id, []), first, end)
+
+        if envelope.count < end - first:
+            # The copy lacks some records, perhaps a key's last one, so the checkpoint's key index no longer counts.
             self.indexed.pop(log_id, None)
 
     def finish(self, headers: Sequence[Header]) -> None:
-        """Write the tables that are complete only at the end: segments, producers, and the catalog in its log's
-        order.
+        """Write the tables that are complete only at the end: segments, producers, the catalog, and those they imply.
 
         Raises `CorruptRecordError` when batches are missing that were never removed.
         """
@@ -347,31 +462,47 @@ class Derivation:
             self._rows[index.PRODUCER_KEY.pack(index.PRODUCER, log_id, producer_id)] = state.encode()
         self._rows.update(self._catalog_rows())
         self.write()
+
+        # The index now has the catalog, which says where each log starts.
         starts = self._target.write(self._apply_removals)
         next_key = index.STATE
         while next_key:
             next_key = self._target.write(self._delete_old_states, starts, next_key)
+
         secondary.rebuild(self._target)
         self._target.write(ledger.mark_all)
         self._target.write(replacements.rebuild)
 
     def _apply_removals(self, transaction: lmdb.Transaction) -> Mapping[int, int]:
-        """Correct the rows for what was removed; return the log start offsets."""
+        """Validate the catalog, and correct the rows for the records that it removes. Return the log start offsets."""
         topics = ((key[1:].decode(), value) for key, value in index.rows(transaction, index.TOPICS))
-        for _, problem in validation.conflicts(topics, index.fact(transaction, "next_log") or FIRST_USER_LOG):
+        next_log = index.fact(transaction, "next_log") or FIRST_USER_LOG
+        for _, problem in validation.conflicts(topics, next_log):
             raise CorruptRecordError(problem)
+
+        # Offsets may be missing only before a log's start, or in a deleted topic.
         removed = StaleRows(transaction)
-        for log_id, missing in self._missing.items():
-            for first, end, position in missing:
+        for log_id, gaps in self._gaps.items():
+            for first, end, position in gaps:
                 if end > removed.starts.get(log_id, 0) and not removed.is_deleted(log_id):
-                    raise _gap(log_id, first, end, position)
+                    raise _offset_error(log_id, first, end, position)
+
+        # A producer's state from before the log's start may be outdated, because its later batches may be gone.
         for (log_id, producer_id), state in self._producers.items():
-            offset = state.batches[-1][2] if state.batches else state.last_offset
-            if offset < removed.starts.get(log_id, 0):  # its later batches may be gone already
+            if state.batches:
+                _, _, offset = state.batches[-1]
+            else:
+                offset = state.last_offset
+            if offset < removed.starts.get(log_id, 0):
                 transaction.delete(index.PRODUCER_KEY.pack(index.PRODUCER, log_id, producer_id))
+
+        # A log's end is read from its last batch. If the last batches are gone, earlier ones would give a wrong end.
         for log_id, start in removed.starts.items():
-            if index.log_end(transaction, log_id)[0] < start:  # its last rows are gone, so no row has its end
+            log_end, _ = index.log_end(transaction, log_id)
+            if log_end < start:
                 delete_batches(transaction, log_id, 0, start)
+
+        # The row of a copy has only its own maximum timestamp so far, but needs that of the log up to there.
         for log_id in self.copied:
             index.raise_timestamps(transaction, log_id)
         return removed.starts
@@ -383,45 +514,65 @@ class Derivation:
         """
         keys = [key for key, _ in islice(index.rows(transaction, index.STATE, first), ROWS_PER_TRANSACTION)]
         for key in keys:
-            row = transaction.pop(_OFFSETS + key[1:])
-            offset = self._checkpoint_ends[key[1]] - 1 if row is None else int.from_bytes(row)
-            if offset < starts.get(key[1], 0):
+            log_id = key[1]
+            offset_row = transaction.pop(_OFFSETS + key[1:])
+            # A state row without an offset comes from the checkpoint, and counts as the last record before it.
+            offset = self._checkpoint_ends[log_id] - 1 if offset_row is None else int.from_bytes(offset_row)
+            if offset < starts.get(log_id, 0):
                 transaction.delete(key)
-        return keys[-1] + b"\0" if len(keys) == ROWS_PER_TRANSACTION else b""
+
+        if len(keys) < ROWS_PER_TRANSACTION:
+            return b""
+        return keys[-1] + b"\0"
 
     def _catalog_rows(self) -> dict[bytes, bytes | None]:
-        """Return the rows that the records of log 0 set, from the log's start on. Its last records determine that
-        start.
+        """Return the rows that the records of log 0 set, from the log's start on.
+
+        That start is itself a record of log 0, so a first pass over all records finds it.
         """
         batches = sorted(self._catalog, key=itemgetter(0))
-        key = index.LOG_KEY.pack(index.LOG, CATALOG_LOG)
-        row = dict(chain.from_iterable(rows for _, rows in batches)).get(key)
-        start = index.LOG_ROW.unpack(row)[0] if row else 0
-        return dict(chain.from_iterable(rows for offset, rows in batches if offset >= start))
+        start_key = index.LOG_KEY.pack(index.LOG, CATALOG_LOG)
+        start_row = dict(chain.from_iterable(rows for _, rows in batches)).get(start_key)
+        start = 0
+        if start_row:
+            start, _, _ = index.LOG_ROW.unpack(start_row)
+
+        live_rows: dict[bytes, bytes | None] = {}
+        for offset, rows in batches:
+            if offset >= start:
+                live_rows.update(rows)
+        return live_rows
 
     def begin(self, header: Header) -> None:
-        """Begin the next segment."""
-        self._rows.update([segment_row(header)])
+        """Add the row of a segment that was begun after `finish`."""
+        key, value = segment_row(header)
+        self._rows[key] = value
 
     def positions(self, header: Header, end: JournalEnd) -> Positions:
-        """Return the positions of a journal that ends at `end`, in the segment of `header`, all of it durable and
-        visible.
-        """
+        """Return the positions of a durable and visible journal that ends at `end`, in the segment of `header`."""
         return Positions(
-            tail=end.position, chain=end.chain, durable=end.position, published=end.position,
-            flush_failed=0, era=header.era, catalog=self.ends.get(CATALOG_LOG, 0), segment_size=header.size,
+            tail=end.position,
+            chain=end.chain,
+            durable=end.position,
+            published=end.position,
+            flush_failed=0,
+            era=header.era,
+            catalog=self.ends.get(CATALOG_LOG, 0),
+            segment_size=header.size,
             spare_size=0,
-        )  # fmt: skip
+        )
 
     def write(self, positions: Positions | None = None) -> None:
         """Write the gathered rows; with `positions`, also the row that makes this an index in use."""
 
         def write_rows(transaction: lmdb.Transaction) -> None:
             _put_all(transaction, self._rows)
+            # The row with the last offset is now that of the copy, so it stays.
             for log_id, first, last in self._replaced:
                 delete_batches(transaction, log_id, first, last)
             if positions is not None:
                 index.write_positions(transaction, positions)
+                # The index's count of batches restarts at 0, but the next recovery would replay these frames too.
                 checkpoint.set_covered(transaction, -self.frame_count)
 
         self._target.write(write_rows)
@@ -443,36 +594,50 @@ def delete_batches(transaction: lmdb.Transaction, log_id: int, first: int, end: 
         transaction.delete(index.BATCH_KEY.pack(index.BATCH, log_id, row.last_offset))
 
 
-def _gap(log_id: int, end: int, found: int, position: int) -> CorruptRecordError:
-    return CorruptRecordError(f"log {log_id} continues at offset {found} instead of {end} (frame at {position:#x})")
+def _offset_error(log_id: int, expected: int, actual: int, position: int) -> CorruptRecordError:
+    return CorruptRecordError(
+        f"log {log_id} continues at offset {actual} instead of {expected} (frame at {position:#x})"
+    )
 
 
-def _fill(missing: list[tuple[int, int, int]], first: int, end: int) -> None:
-    """Remove the offsets [first, end) from the missing ones."""
-    low = bisect_right(missing, first, key=itemgetter(1))
-    high = bisect_left(missing, end, low, key=itemgetter(0))
-    parts = [part for start, stop, at in missing[low:high] for part in ((start, first, at), (end, stop, at))]
-    missing[low:high] = [part for part in parts if part[0] < part[1]]
+def _fill_gaps(gaps: list[_Gap], first: int, end: int) -> None:
+    """Remove the offsets [first, end) from a log's sorted gaps, in place."""
+    # The gaps from `low` to before `high` end after `first`, and begin before `end`.
+    low = bisect_right(gaps, first, key=itemgetter(1))
+    high = bisect_left(gaps, end, low, key=itemgetter(0))
+
+    remainders = []
+    for gap_first, gap_end, position in gaps[low:high]:
+        if gap_first < first:
+            remainders.append((gap_first, first, position))
+        if end < gap_end:
+            remainders.append((end, gap_end, position))
+    gaps[low:high] = remainders
 
 
 def _put_all(transaction: lmdb.Transaction, rows: Mapping[bytes, bytes | None]) -> None:
     """Put rows, and delete those whose value is None."""
-    transaction.cursor().putmulti(sorted((key, value) for key, value in rows.items() if value is not None))
-    for key in [key for key, value in rows.items() if value is None]:
-        transaction.delete(key)
+    rows_to_put = sorted((key, value) for key, value in rows.items() if value is not None)
+    transaction.cursor().putmulti(rows_to_put)
+
+    for key, value in rows.items():
+        if value is None:
+            transaction.delete(key)
 
 
-def without_payload(envelope: Envelope, found: Frame) -> SealedBatch:
+def without_payload(envelope: Envelope, batch_frame: Frame) -> SealedBatch:
     """Return what the producers table needs of a batch, without the cost of hashing its payload."""
-    return sealed(envelope, found.batch[:HEADER_SIZE])
+    return sealed(envelope, batch_frame.batch[:HEADER_SIZE])
 
 
-def sealed_end(found: Superblock) -> JournalEnd | None:
+def sealed_end(superblock: Superblock) -> JournalEnd | None:
     """Return where the journal ends, if the store was closed cleanly."""
-    return JournalEnd(found.tail, found.tail_chain) if found.state is SuperblockState.SEALED else None
+    if superblock.state is not SuperblockState.SEALED:
+        return None
+    return JournalEnd(superblock.tail, superblock.tail_chain)
 
 
-def rebuild(journal: Journal, target: Path, found: Superblock) -> Superblock:
+def rebuild(journal: Journal, target: Path, superblock: Superblock) -> Superblock:
     """Build the index at `target` from the journal, and begin the next era. Return the superblock with that era.
 
     No other process has the store open. `target` is absent, or a checkpoint: then only the journal after it is read.
@@ -482,28 +647,41 @@ def rebuild(journal: Journal, target: Path, found: Superblock) -> Superblock:
 
     Raises `CorruptRecordError` if acknowledged records are damaged, before it changes anything.
     """
-    end = sealed_end(found)
-    path = find_path(journal, found.era_segment, end)
-    with contextlib.closing(Index(target, create=True)) as built:
-        derivation = Derivation(built)
-        if found.copy:
-            end = end or _published_end(journal, path, derivation.start)
-            path = SegmentPath([one for one in path.headers if one.number <= segment.number_of(end.position)], ())
-        scan = JournalScan(journal, path, end, derivation.start)
-        for one in scan.frames():
-            derivation.add(one)
+    is_replica = superblock.copy != 0
+    known_end = sealed_end(superblock)
+    path = find_path(journal, superblock.era_segment, known_end)
+
+    with contextlib.closing(Index(target, create=True)) as new_index:
+        derivation = Derivation(new_index)
+        if is_replica:
+            if known_end is None:
+                known_end = _published_end(journal, path, derivation.start)
+            last_number = segment.number_of(known_end.position)
+            path = SegmentPath([header for header in path.headers if header.number <= last_number], ())
+
+        scan = JournalScan(journal, path, known_end, derivation.start)
+        for batch_frame in scan.frames():
+            derivation.add(batch_frame)
         if scan.pending_start:
             raise CorruptRecordError(f"the journal has no commit that ends at {scan.pending_start.position:#x}")
-        derivation.finish([entered for entered, _ in scan.entered])
-        key_index.derive(built, journal, derivation.indexed)
-        header, end = path.headers[-1], scan.end
-        if not found.copy:
-            header = _begin_era(journal, scan, max(found.era, header.era) + 1)
-            derivation.begin(header)
-            end = JournalEnd(header.start, header.checksum)
-        derivation.write(derivation.positions(header, end))
-        built.sync()
-    return found._replace(era=header.era, era_segment=found.era_segment if found.copy else header.number)
+
+        derivation.finish([header for header, _ in scan.entered])
+        key_index.derive(new_index, journal, derivation.indexed)
+
+        # All checks have passed, so the journal may be changed from here on.
+        last_header = path.headers[-1]
+        end = scan.end
+        era_segment = superblock.era_segment
+        if not is_replica:
+            next_era = max(superblock.era, last_header.era) + 1
+            last_header = _begin_era(journal, scan, next_era)
+            derivation.begin(last_header)
+            end = JournalEnd(last_header.start, last_header.checksum)
+            era_segment = last_header.number
+
+        derivation.write(derivation.positions(last_header, end))
+        new_index.sync()
+    return superblock._replace(era=last_header.era, era_segment=era_segment)
 
 
 def _published_end(journal: Journal, path: SegmentPath, start: JournalEnd | None) -> JournalEnd:
@@ -511,37 +689,45 @@ def _published_end(journal: Journal, path: SegmentPath, start: JournalEnd | None
     scan = JournalScan(journal, path, None, start)
     for _ in scan.frames():
         pass
-    durable = scan.durable or path.headers[0].start  # a store that was never written to has no frames
-    chain = journal.chain_at(durable, *scan.end)
-    assert chain is not None, "every witnessed position is the end of a commit"
-    return JournalEnd(durable, chain)
+
+    # A store that was never written to has no frames, so `scan.durable` is 0.
+    durable = scan.durable or path.headers[0].start
+    durable_chain = journal.chain_at(durable, *scan.end)
+    assert durable_chain is not None, "every witnessed position is the end of a commit"
+    return JournalEnd(durable, durable_chain)
 
 
 def derive_first(journal: Journal, target: Path, header: Header, end: JournalEnd) -> None:
-    """Build the index of a new store at `target` (absent). Its only segment ends at `end`."""
-    with contextlib.closing(Index(target, create=True)) as built:
-        derivation = Derivation(built)
-        for found in JournalScan(journal, SegmentPath([header], ()), end).frames():
-            derivation.add(found)
+    """Create the index of a new store at `target`. Its only segment ends at `end`."""
+    with contextlib.closing(Index(target, create=True)) as new_index:
+        derivation = Derivation(new_index)
+        scan = JournalScan(journal, SegmentPath([header], ()), end)
+        for batch_frame in scan.frames():
+            derivation.add(batch_frame)
+
         derivation.finish([header])
         derivation.write(derivation.positions(header, end))
-        built.sync()
+        new_index.sync()
 
 
 def _begin_era(journal: Journal, scan: JournalScan, era: int) -> Header:
     """Make the accepted frames durable, begin a new segment after them, then remove the segments that do not count."""
+    # After a failed flush, frames may be only in the page cache, and another flush alone would not write them.
     for header, end in scan.entered:
         if end > scan.durable:
             journal.begin_segment(header)
             journal.copy_over(max(header.start, scan.durable), end)
             journal.flush(header.start, end)
+
     extents = journal.segments.extents()
     number = max(extent.number for extent in extents) + 1
     size = segment.FIRST_SIZE
     journal.segments.prepare(number, size, zeros=True)
-    header = journal.next_header(size, era, *scan.end, number=number)
-    journal.begin_segment(header)
-    journal.flush(header.start, header.start)
-    unused = {extent.number for extent in extents} - {known.number for known, _ in scan.entered}
-    journal.remove([*unused, segment.FREE])  # a copy of a single file may have no holes
-    return header
+    new_header = journal.next_header(size, era, *scan.end, number=number)
+    journal.begin_segment(new_header)
+    journal.flush(new_header.start, new_header.start)
+
+    # The FREE ranges are freed again, because a copy of a single file may have lost its holes.
+    unused = {extent.number for extent in extents} - {header.number for header, _ in scan.entered}
+    journal.remove([*unused, segment.FREE])
+    return new_header

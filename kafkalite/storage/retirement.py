@@ -23,10 +23,15 @@ def retire(path: Path) -> None:
     Call it after the directory was renamed, so that no process opens it afterward, and before its files are removed.
     It takes no lock and no disk space, and the directory may be damaged or missing.
     """
-    run = place_at(path, is_directory=True).run
+    run_directory = place_at(path, is_directory=True).run
     with contextlib.suppress(OSError, KafkaliteError):
-        if read_leftover_page(run):
-            with contextlib.closing(SharedPage(run)) as page:
-                page.retirements[0] += 1
-                page.segment_changes[0] += 1  # a reader that has already located its batches drops its maps
-                Wakeup(run, page).notify(range(ARMED_MASK + 1))
+        # Without a complete page, `SharedPage` would write a new one, which no process has mapped.
+        if not read_leftover_page(run_directory):
+            return
+
+        with contextlib.closing(SharedPage(run_directory)) as page:
+            page.retirements[0] += 1
+            # A reader that has already located its batches takes no new snapshot. This makes it drop its maps.
+            page.segment_changes[0] += 1
+            all_logs = range(ARMED_MASK + 1)
+            Wakeup(run_directory, page).notify(all_logs)

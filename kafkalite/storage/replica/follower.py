@@ -10,10 +10,14 @@ headers of new segments.
     begin     starts this replica's first segment as leader
 
 The caller calls one of them at a time. Other processes read concurrently.
+
+A *frame* is one batch in the journal, and its *chain* is the running checksum that ties it to the frame before it. What
+is *published* is visible to readers. The *spare* is the segment after the one in which the index ends. SPARE and WRITE
+are the locks, across processes, for preparing segments and for changing the index.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 import lmdb
@@ -25,7 +29,7 @@ from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.noop import do_nothing
 from kafkalite.storage import internal_logs
-from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, only_trims, read_topic
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, NO_EPOCH, only_trims, read_topic
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import checkpoint, index, key_index, ledger, replacements, secondary
@@ -37,9 +41,8 @@ from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.recovery import without_payload
 from kafkalite.system import disk
 
-HEAD_SIZE: Final = frame.HEADER_SIZE
 FLUSH_BYTES: Final = 8 << 20
-"""A larger commit is flushed in parts, so that a slow disk shows progress."""
+"""A larger commit is flushed in chunks, so that a slow disk shows progress."""
 
 
 class _Part(NamedTuple):
@@ -51,25 +54,41 @@ class _Part(NamedTuple):
 
     @property
     def is_boundary(self) -> bool:
+        """Whether the journal may end after this part: it is a header, or the last frame of a commit."""
         return self.frame is None or self.frame.is_commit
 
 
+def _first_header(parts: Iterable[_Part]) -> Header | None:
+    """Return the first segment header among these parts, if there is one."""
+    for part in parts:
+        if part.header is not None:
+            return part.header
+    return None
+
+
 class FollowerJournal:
-    """The tail of one replica. `on_progress` is called again and again during a long call."""
+    """The tail of one replica. `on_progress` is called repeatedly during a long call."""
 
     def __init__(self, engine: Engine, on_progress: Callable[[], object] = do_nothing) -> None:
         self._on_progress = on_progress
         self._engine = engine
         self._journal = engine.journal
         self._parts: deque[_Part] = deque()
+
         positions = engine.index.positions()
-        self.published = self.end = JournalEnd(positions.tail, positions.chain)
-        """Where the index ends, and where the journal ends."""
-        self._indexed = (-1, dict[int, bool]())
-        """An end of the catalog, and whether logs had a key index then."""
-        self._size = positions.segment_size
+        self.published = JournalEnd(positions.tail, positions.chain)
+        """Where the index ends."""
+        self.end = self.published
+        """Where the journal ends."""
+        self._segment_size = positions.segment_size
+        """The size of the segment in which the journal ends."""
         self._is_clean = True
         """False if a failed `append` or `cut` may have left bytes after `end`."""
+
+        self._key_index_cache: dict[int, bool] = {}
+        """Whether each log has a key index, as of the catalog version `_cache_epoch`."""
+        self._cache_epoch = NO_EPOCH
+
         self._load()
 
     # The journal
@@ -78,40 +97,52 @@ class FollowerJournal:
         """Find the tail that an earlier process left, and ensure that it is on disk."""
         while self._load_segment():
             pass
-        for part in self._parts:  # the page cache may have what an earlier flush has not written
+
+        # After a failed flush, the tail may be only in the page cache, and another flush alone would not write it.
+        for part in self._parts:
             if part.header is not None:
                 self._journal.begin_segment(part.header)
             elif part.frame is not None:
                 self._journal.copy_over(part.frame.position, part.frame.end)
+
         if self._parts:
             self._journal.flush(self.published.position, self.end.position)
-            self._announce()
+            self._announce_spare()
 
     def _load_segment(self) -> bool:
-        """Add the commits up to the end of a segment; return whether another segment follows."""
+        """Add the commits up to the end of a segment, and the next header; return whether another segment follows."""
         try:
-            header = self._journal.header(segment.number_of(self.end.position) + 1)
+            next_header = self._journal.header(segment.number_of(self.end.position) + 1)
         except CorruptRecordError:
-            header = None
-        bound = None if header is None else JournalEnd(header.predecessor, header.predecessor_chain)
-        group: list[_Part] = []
-        if self.end != bound:
-            for found in self._journal.frames(*self.end):
-                group.append(_Part(JournalEnd(found.end, found.chain), found))
-                if found.is_commit:
-                    self._add(group)
-                    group = []
-                    if self.end == bound:
+            next_header = None
+
+        # The next header says where this segment ends. Any frames after that do not count.
+        segment_end = None
+        if next_header is not None:
+            segment_end = JournalEnd(next_header.predecessor, next_header.predecessor_chain)
+
+        commit_parts: list[_Part] = []
+        if self.end != segment_end:
+            for next_frame in self._journal.frames(*self.end):
+                commit_parts.append(_Part(JournalEnd(next_frame.end, next_frame.chain), next_frame))
+                if next_frame.is_commit:
+                    self._extend_tail(commit_parts)
+                    commit_parts = []
+                    if self.end == segment_end:
                         break
-        if header is None or self.end != bound:
+
+        if next_header is None or self.end != segment_end:
             return False
-        self._add([_Part(JournalEnd(header.start, header.checksum), header=header)])
+        self._extend_tail([_Part(JournalEnd(next_header.start, next_header.checksum), header=next_header)])
         return True
 
-    def _add(self, parts: Sequence[_Part]) -> None:
+    def _extend_tail(self, parts: Sequence[_Part]) -> None:
+        """Add parts that the journal already has to the tail in memory."""
         self._parts += parts
         self.end = parts[-1].end
-        self._size = next((part.header.size for part in reversed(parts) if part.header), self._size)
+        last_header = _first_header(reversed(parts))
+        if last_header is not None:
+            self._segment_size = last_header.size
 
     @property
     def era(self) -> int:
@@ -127,71 +158,90 @@ class FollowerJournal:
 
         Raises `CorruptRecordError` unless they follow this journal.
         """
-        start = 0
-        if not segment.byte_of(position):
+        frames_start = 0
+        begins_segment = segment.byte_of(position) == 0
+        if begins_segment:
             header = segment.decode_header(data, self._journal.store_id)
             if header is None or (header.predecessor, header.predecessor_chain) != self.end:
-                raise self._refused(position)
-            self._begin(header)
-            start = segment.HEADER_SIZE
+                raise self._mismatch_error(position)
+            self._begin_segment(header)
+            frames_start = segment.HEADER_SIZE
         elif position != self.end.position:
-            raise self._refused(position)
-        parts = self._decoded(data, start)
-        if parts:
-            assert self._is_clean, "`cut` comes first after a failure"
-            self._is_clean = False
-            for at in range(start, len(data), FLUSH_BYTES):
-                piece = memoryview(data)[at : at + FLUSH_BYTES]
-                self._journal.write(self.end.position + at - start, [piece], len(piece))
-                self._journal.flush(self.end.position, self.end.position)
-                self._on_progress()
-            self._add(parts)
-            self._is_clean = True
+            raise self._mismatch_error(position)
 
-    def _decoded(self, data: bytes, at: int) -> list[_Part]:
+        parts = self._decode_frames(data, frames_start)
+        if not parts:
+            return
+
+        assert self._is_clean, "`cut` comes first after a failure"
+        self._is_clean = False
+        for chunk_start in range(frames_start, len(data), FLUSH_BYTES):
+            chunk = memoryview(data)[chunk_start : chunk_start + FLUSH_BYTES]
+            chunk_position = self.end.position + chunk_start - frames_start
+            self._journal.write(chunk_position, [chunk], len(chunk))
+            # A flush covers the whole segment that its positions are in.
+            self._journal.flush(self.end.position, self.end.position)
+            self._on_progress()
+
+        self._extend_tail(parts)
+        self._is_clean = True
+
+    def _decode_frames(self, data: bytes, start: int) -> list[_Part]:
+        """Return the frames in `data` from byte `start` on.
+
+        Raises `CorruptRecordError` unless they continue the journal's chain, fit into its segment, and end a commit.
+        """
         parts: list[_Part] = []
         end = self.end
-        while at < len(data):
-            found = frame.decode(data, at, end.position)
-            if found is None or found.previous != end.chain or segment.byte_of(found.end) > self._size:
-                raise self._refused(end.position)
-            at += found.end - found.position
-            end = JournalEnd(found.end, found.chain)
-            parts.append(_Part(end, found))
+        while start < len(data):
+            next_frame = frame.decode(data, start, end.position)
+            if next_frame is None or next_frame.previous != end.chain:
+                raise self._mismatch_error(end.position)
+            if segment.byte_of(next_frame.end) > self._segment_size:
+                raise self._mismatch_error(end.position)
+
+            start += next_frame.end - next_frame.position
+            end = JournalEnd(next_frame.end, next_frame.chain)
+            parts.append(_Part(end, next_frame))
+
         if parts and not parts[-1].is_boundary:
-            raise self._refused(end.position)
+            raise self._mismatch_error(end.position)
         return parts
 
-    def _refused(self, position: int) -> CorruptRecordError:
+    def _mismatch_error(self, position: int) -> CorruptRecordError:
         return CorruptRecordError(
             f"bytes for {position:#x} do not follow the journal, which ends at {self.end.position:#x}"
         )
 
     def begin(self, era: int) -> None:
         """Start this replica's first segment as the leader of epoch `era`."""
+        # Cutting at the end removes only what a failed call may have left after it.
         self.cut(self.end.position)
         self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._remove_later_segments)
-        self._begin(self._journal.next_header(segment.FIRST_SIZE, era, *self.end))
-
-    def _begin(self, header: Header) -> None:
-        self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._begin_segment, header)
+        self._begin_segment(self._journal.next_header(segment.FIRST_SIZE, era, *self.end))
 
     def _begin_segment(self, header: Header) -> None:
         """Begin a segment under SPARE, so that no process prepares a segment that is already in use."""
-        now = self._engine.index.positions()
-        is_next = header.number == segment.number_of(now.tail) + 1
-        if not is_next or now.spare_size < header.size:
+        self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._begin_segment_locked, header)
+
+    def _begin_segment_locked(self, header: Header) -> None:
+        """Create a segment unless it is prepared, and durably write its header. The caller holds SPARE."""
+        positions = self._engine.index.positions()
+        is_spare = header.number == segment.number_of(positions.tail) + 1
+        if not is_spare or positions.spare_size < header.size:
             self._engine.allocator.announce(header.number, 0)
+            # Only the smallest size may use a full store's reserve. An election or a deletion needs no more.
             priority = Priority.APPEND if header.size > segment.FIRST_SIZE else Priority.FREEING
             self._engine.allocator.create(header.number, header.size, header.size, priority)
+
         self._journal.begin_segment(header)
         self._journal.flush(header.start, header.start)
-        self._add([_Part(JournalEnd(header.start, header.checksum), header=header)])
-        self._announce()
+        self._extend_tail([_Part(JournalEnd(header.start, header.checksum), header=header)])
+        self._announce_spare()
 
-    def _announce(self) -> None:
+    def _announce_spare(self) -> None:
         """Record in the index that the next segment is in use, so that it is not prepared again."""
-        header = next((part.header for part in self._parts if part.header), None)
+        header = _first_header(self._parts)
         if header is not None:
             self._engine.allocator.announce(header.number, header.size)
 
@@ -200,26 +250,37 @@ class FollowerJournal:
         if position == self.end.position and self._is_clean:
             return
         assert position in [end.position for end in self.boundaries()], "what is published stays"
-        self._size = self._journal.header(segment.number_of(position)).size
-        self._is_clean = False  # nothing relies on data after `position` from here on
+
+        # The tail in memory is cut first, so that nothing relies on the data after `position` if the disk fails.
+        self._segment_size = self._journal.header(segment.number_of(position)).size
+        self._is_clean = False
         while self._parts and self._parts[-1].end.position > position:
             self._parts.pop()
         self.end = self._parts[-1].end if self._parts else self.published
+
         self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._remove_later_segments)
-        room = min(HEAD_SIZE, self._size - segment.byte_of(position))
-        if room:
-            self._journal.write(position, [bytes(room)], room)
+
+        # Erasing the header of the next frame breaks the chain, so that no scan reaches the frames after it.
+        erase_size = min(frame.HEADER_SIZE, self._segment_size - segment.byte_of(position))
+        if erase_size:
+            self._journal.write(position, [bytes(erase_size)], erase_size)
             self._journal.flush(position, position)
         self._is_clean = True
 
     def _remove_later_segments(self) -> None:
-        """Remove later segments durably, before anything is acknowledged that replaces them. Under SPARE."""
-        last = segment.number_of(self.end.position)
-        number = segment.number_of(self.published.position) + 1
-        if number > last:
-            self._engine.allocator.announce(number, 0)
-        later = [extent.number for extent in self._journal.segments.extents() if extent.number > last]
-        self._journal.remove(later[::-1])  # so that there is never a gap
+        """Durably remove the segments after `end`, before anything that replaces them is acknowledged.
+
+        The caller holds SPARE.
+        """
+        last_number = segment.number_of(self.end.position)
+        spare_number = segment.number_of(self.published.position) + 1
+        if spare_number > last_number:
+            # The spare is about to be removed, so the index must no longer show it as prepared.
+            self._engine.allocator.announce(spare_number, 0)
+
+        # The newest segment goes first, so that a crash leaves no gap.
+        later_numbers = [extent.number for extent in self._journal.segments.extents() if extent.number > last_number]
+        self._journal.remove(later_numbers[::-1])
         disk.flush_directory(self._engine.current_location().directory)
 
     # The index
@@ -229,97 +290,151 @@ class FollowerJournal:
         count = sum(1 for part in self._parts if part.end.position <= position)
         if not count:
             return
-        parts = [self._parts[number] for number in range(count)]
-        spare = next((part.header.size for part in list(self._parts)[count:] if part.header), None)
-        self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._write, parts, spare)
+
+        tail = list(self._parts)
+        parts = tail[:count]
+        unpublished_header = _first_header(tail[count:])
+        self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._index_parts, parts, unpublished_header)
         for _ in parts:
             self._parts.popleft()
         self.published = parts[-1].end
-        self._engine.wakeup.notify({part.frame.log_id for part in parts if part.frame and part.frame.length})
+
+        # The frame that ends a segment has no batch, so its length is 0.
+        grown_logs = {part.frame.log_id for part in parts if part.frame and part.frame.length}
+        self._engine.wakeup.notify(grown_logs)
+
         if self._engine.committer.wants_checkpoint:
             self._engine.checkpoint_later()
-        if spare is None and segment.byte_of(self.published.position) > self._size >> 1:
+        # The next segment is prepared when the last one is half full.
+        if unpublished_header is None and segment.byte_of(self.published.position) > self._segment_size // 2:
             self._engine.allocator.prepare_later()
 
-    def _write(self, parts: Sequence[_Part], spare: int | None) -> None:
-        """Write the rows of these parts, in one transaction."""
+    def _index_parts(self, parts: Sequence[_Part], unpublished_header: Header | None) -> None:
+        """Write the rows of these parts, in one transaction. The caller holds WRITE.
+
+        If the rest of the tail begins another segment, `unpublished_header` is its header. That segment is recorded as
+        the spare, so that no process prepares it again.
+        """
 
         def write(transaction: lmdb.Transaction) -> int:
-            now = index.read_positions(transaction)
-            check_at = checkpoint.next_check(now.batches)
+            positions = index.read_positions(transaction)
+            batches_at_next_check = checkpoint.next_check(positions.batches)
             for part in parts:
-                now = self._add_part(transaction, part, now)
+                positions = self._index_part(transaction, part, positions)
                 self._on_progress()
-            (end, chain), size = parts[-1].end, now.spare_size if spare is None else spare
-            now = now._replace(tail=end, chain=chain, durable=end, published=end, spare_size=size)
-            index.write_positions(transaction, now)
-            self._engine.committer.wants_checkpoint |= now.batches >= check_at
+
+            end, chain = parts[-1].end
+            spare_size = positions.spare_size if unpublished_header is None else unpublished_header.size
+            positions = positions._replace(tail=end, chain=chain, durable=end, published=end, spare_size=spare_size)
+            index.write_positions(transaction, positions)
+
+            if positions.batches >= batches_at_next_check:
+                self._engine.committer.wants_checkpoint = True
             disk.fault_point("index commit")
             return transaction.id()
 
-        number = self._engine.index.write(write)
-        if not number % index.READER_CHECK_INTERVAL:
-            self._engine.index.check_readers(number)
+        transaction_id = self._engine.index.write(write)
+        # A killed reader would keep LMDB from reusing pages.
+        if transaction_id % index.READER_CHECK_INTERVAL == 0:
+            self._engine.index.check_readers(transaction_id)
 
-    def _add_part(self, transaction: lmdb.Transaction, part: _Part, now: Positions) -> Positions:
+    def _index_part(self, transaction: lmdb.Transaction, part: _Part, positions: Positions) -> Positions:
+        """Write the rows of one part. Return `positions` with the segment, catalog version and counters after it."""
         if part.header is not None:
             transaction.put(*segment_row(part.header))
-            return now._replace(era=part.header.era, segment_size=part.header.size, spare_size=0)
-        found = part.frame
-        assert found is not None, "a part is a header or a frame"
-        if found.kind != frame.BATCH:
-            return now
-        now = now._replace(bytes=now.bytes + found.end - found.position, commits=now.commits + found.is_commit)
-        batch = parse(found.batch)
-        if found.flags & frame.RELOCATED:
-            copy = BatchRow(batch.last_offset, found.position, found.length, batch.max_timestamp, is_copy=True)
-            whole = envelope.sealed(batch, found.batch)
-            key_index.remove_dropped(transaction, self._journal, found.log_id, whole, batch.base_offset)
-            ledger.replace_batches(transaction, found.log_id, [(batch.base_offset, copy)])
-            replacements.add_unknown(transaction, found.log_id)
-            return now
-        self._add_batch(transaction, found, batch, now.catalog)
-        is_change = found.log_id == CATALOG_LOG and not only_trims(internal_logs.rows(CATALOG_LOG, found.batch))
-        catalog = batch.last_offset + 1 if is_change else now.catalog
-        return now._replace(catalog=catalog, batches=now.batches + 1, records=now.records + batch.count)
+            return positions._replace(era=part.header.era, segment_size=part.header.size, spare_size=0)
 
-    def _add_batch(self, transaction: lmdb.Transaction, found: Frame, batch: Envelope, catalog: int) -> None:
-        log_id = found.log_id
-        end, latest = index.log_end(transaction, log_id)
+        batch_frame = part.frame
+        assert batch_frame is not None, "a part is a header or a frame"
+        if batch_frame.kind != frame.BATCH:
+            return positions
+
+        frame_size = batch_frame.end - batch_frame.position
+        commits = positions.commits + 1 if batch_frame.is_commit else positions.commits
+        positions = positions._replace(bytes=positions.bytes + frame_size, commits=commits)
+
+        batch = parse(batch_frame.batch)
+        if batch_frame.flags & frame.RELOCATED:
+            self._index_copy(transaction, batch_frame, batch)
+            return positions
+
+        catalog_epoch = positions.catalog
+        self._index_batch(transaction, batch_frame, batch, catalog_epoch)
+        if batch_frame.log_id == CATALOG_LOG and not only_trims(internal_logs.rows(CATALOG_LOG, batch_frame.batch)):
+            catalog_epoch = batch.last_offset + 1
+        return positions._replace(
+            catalog=catalog_epoch, batches=positions.batches + 1, records=positions.records + batch.count
+        )
+
+    def _index_copy(self, transaction: lmdb.Transaction, batch_frame: Frame, batch: Envelope) -> None:
+        """Replace the rows of earlier batches by that of the copy that the leader's cleaner has made of them."""
+        log_id = batch_frame.log_id
+        row = BatchRow(batch.last_offset, batch_frame.position, batch_frame.length, batch.max_timestamp, is_copy=True)
+        sealed_batch = envelope.sealed(batch, batch_frame.batch)
+
+        # The key index comes first, because it needs the old rows to find the records that the copy lacks.
+        key_index.remove_dropped(transaction, self._journal, log_id, sealed_batch, batch.base_offset)
+        ledger.replace_batches(transaction, log_id, [(batch.base_offset, row)])
+        replacements.add_unknown(transaction, log_id)
+
+    def _index_batch(
+        self, transaction: lmdb.Transaction, batch_frame: Frame, batch: Envelope, catalog_epoch: int
+    ) -> None:
+        """Write the rows of a batch that extends its log, as the leader's commit has done."""
+        log_id = batch_frame.log_id
+        end, max_timestamp = index.log_end(transaction, log_id)
         if batch.base_offset != end:
             raise CorruptRecordError(f"log {log_id} continues at offset {batch.base_offset} instead of {end}")
+
         key = index.BATCH_KEY.pack(index.BATCH, log_id, batch.last_offset)
-        row = index.BATCH_ROW.pack(found.position, found.length, max(latest, batch.max_timestamp))
+        row = index.BATCH_ROW.pack(batch_frame.position, batch_frame.length, max(max_timestamp, batch.max_timestamp))
         rows: list[tuple[bytes, bytes | None]] = [(key, row), *ledger.mark(transaction, log_id)]
+
         if batch.producer_id >= 0:
-            known = index.producer_state(transaction, log_id, batch.producer_id)
-            if (state := next_state(known, without_payload(batch, found), end)) is not None:
-                rows.append((index.PRODUCER_KEY.pack(index.PRODUCER, log_id, batch.producer_id), state.encode()))
+            old_state = index.producer_state(transaction, log_id, batch.producer_id)
+            new_state = next_state(old_state, without_payload(batch, batch_frame), end)
+            if new_state is not None:
+                rows.append((index.PRODUCER_KEY.pack(index.PRODUCER, log_id, batch.producer_id), new_state.encode()))
+
         if log_id < FIRST_USER_LOG:
-            rows += internal_logs.rows(log_id, found.batch)
-        elif self._has_key_index(transaction, log_id, catalog):
-            key_index.add(transaction, key_index.entries_of(log_id, envelope.sealed(batch, found.batch), end))
+            rows += internal_logs.rows(log_id, batch_frame.batch)
+        elif self._has_key_index(transaction, log_id, catalog_epoch):
+            sealed_batch = envelope.sealed(batch, batch_frame.batch)
+            key_index.add(transaction, key_index.entries_of(log_id, sealed_batch, end))
+
+        # The rows are written last, because a change of the catalog is compared with the topics' old rows.
         if log_id == CATALOG_LOG:
             ledger.mark_affected(transaction, rows)
             self._build_key_indexes(transaction, rows)
         secondary.write(transaction, rows)
 
-    def _has_key_index(self, transaction: lmdb.Transaction, log_id: int, catalog: int) -> bool:
-        if self._indexed[0] != catalog:
-            self._indexed = catalog, {}
-        known = self._indexed[1]
-        if log_id not in known:
-            topic = ledger.owner(transaction, log_id)
-            known[log_id] = topic is not None and topic.settings["key_index"]
-        return known[log_id]
+    def _has_key_index(self, transaction: lmdb.Transaction, log_id: int, catalog_epoch: int) -> bool:
+        """Return whether a log's topic has a key index. The answer is cached until the catalog changes."""
+        if self._cache_epoch != catalog_epoch:
+            self._key_index_cache = {}
+            self._cache_epoch = catalog_epoch
 
-    def _build_key_indexes(self, transaction: lmdb.Transaction, facts: ledger.Rows) -> None:
+        if log_id not in self._key_index_cache:
+            topic = ledger.owner(transaction, log_id)
+            self._key_index_cache[log_id] = topic is not None and topic.settings["key_index"]
+        return self._key_index_cache[log_id]
+
+    def _build_key_indexes(self, transaction: lmdb.Transaction, rows: ledger.Rows) -> None:
         """Index the earlier records of the topics whose key index these rows of the catalog are about to switch on."""
-        for key, value in facts:
-            if key[:1] == index.TOPICS and value and msgpack.unpackb(value)["settings"].get("key_index"):
-                topic = read_topic(transaction, key[1:].decode(), -1)
-                if topic is not None and not topic.settings["key_index"]:
-                    for log_id in topic.log_ids:
-                        key_index.delete_log_rows(transaction, log_id, self._on_progress)  # rows of an earlier index
-                    builder = key_index.KeyIndexBuilder(self._journal, topic.log_ids, on_progress=self._on_progress)
-                    builder.finish(transaction)
+        for key, value in rows:
+            if key[:1] != index.TOPICS or not value:
+                continue
+            new_settings = msgpack.unpackb(value)["settings"]
+            if not new_settings.get("key_index"):
+                continue
+
+            name = key[1:].decode()
+            old_topic = read_topic(transaction, name, NO_EPOCH)
+            if old_topic is None or old_topic.settings["key_index"]:
+                continue
+
+            # Rows may be left from a time when the topic had a key index before.
+            for log_id in old_topic.log_ids:
+                key_index.delete_log_rows(transaction, log_id, self._on_progress)
+            builder = key_index.KeyIndexBuilder(self._journal, old_topic.log_ids, on_progress=self._on_progress)
+            builder.finish(transaction)

@@ -14,12 +14,12 @@ from kafkalite.errors import NotLeaderError, OutcomeUnknownError
 from kafkalite.system import disk
 
 LEADER_FILE: Final = "leader"
-"""In `run/`: the leader's address, as this host's node knows it."""
+"""The file in the store's directory `run/` that has the leader's address, as this host's node knows it."""
 MAX_ADDRESS_SIZE: Final = 300
 
 
 class Leadership(Protocol):
-    """The checks that `Committer` makes for each transaction, under WRITE."""
+    """The checks that `Committer` makes for each transaction, while it holds WRITE, the lock for appending."""
 
     def check(self) -> None:
         """Raise `NotLeaderError` or `NotEnoughReplicasError` before anything is written."""
@@ -31,7 +31,7 @@ class Leadership(Protocol):
         """
 
     def confirm(self, end: int, chain: int) -> None:
-        """Return when all in-sync replicas have the journal up to `end` on disk; `chain` is its chain there.
+        """Return when all in-sync replicas have the journal up to `end` on disk; `chain` is its checksum there.
 
         Raises `OutcomeUnknownError` when that is not known in time: another leader may publish what was written.
         """
@@ -44,19 +44,19 @@ class Leadership(Protocol):
 
 
 class NotLeader:
-    """The leadership of a process that does not lead: it refuses every append."""
+    """The leadership of a process that does not lead. `check` refuses every append, so none gets any further."""
 
-    def __init__(self, place: Path, run: Path | None) -> None:
+    def __init__(self, place: Path, run_directory: Path | None) -> None:
         self._place = place
-        self._run = run
+        self._run_directory = run_directory
 
     def check(self) -> None:
-        leader = "" if self._run is None else read_leader(self._run)
+        leader = "" if self._run_directory is None else read_leader(self._run_directory)
         if leader:
-            where = f"append through its leader, as a Kafka client of {leader}"
+            advice = f"append through its leader, as a Kafka client of {leader}"
         else:
-            where = "start this host with `kafkalite cluster run`, and append through the leader"
-        raise NotLeaderError(f"{self._place} is a replica, which is read-only for this process: {where}")
+            advice = "start this host with `kafkalite cluster run`, and append through the leader"
+        raise NotLeaderError(f"{self._place} is a replica, which is read-only for this process: {advice}")
 
     def request_segment(self, sizes: Sequence[int]) -> int:
         raise AssertionError(f"an append that needs a segment of {sizes} bytes was not refused")
@@ -71,19 +71,19 @@ class NotLeader:
         raise NotLeaderError(f"this host stopped leading during purge {number}: try again")
 
 
-def read_leader(run: Path) -> str:
+def read_leader(run_directory: Path) -> str:
     """Return the leader's address; empty when it is not known."""
     try:
-        return disk.read_file(run / LEADER_FILE, MAX_ADDRESS_SIZE).decode()
+        return disk.read_file(run_directory / LEADER_FILE, MAX_ADDRESS_SIZE).decode()
     except OSError:
         return ""
 
 
-def write_leader(run: Path, address: str) -> None:
-    """Record the leader's address for the other processes of this host."""
-    new = run / f"{LEADER_FILE}-new"
-    disk.unlink(new)
-    with disk.opened(new, write=True, create=disk.access_of(run)) as fd:
+def write_leader(run_directory: Path, address: str) -> None:
+    """Record the leader's address for the other processes of this host. The rename hides an incomplete file."""
+    new_file = run_directory / f"{LEADER_FILE}-new"
+    disk.unlink(new_file)
+    with disk.opened(new_file, write=True, create=disk.access_of(run_directory)) as fd:
         data = address.encode()
         disk.write(fd, [data], 0, len(data))
-    disk.rename(new, run / LEADER_FILE)
+    disk.rename(new_file, run_directory / LEADER_FILE)

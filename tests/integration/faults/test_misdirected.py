@@ -248,7 +248,7 @@ def test_canary_a_chain_that_does_not_cover_the_position(tmp_path: Path, monkeyp
 def test_canary_zeros_taken_for_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A scan that asks no witness loses what lies behind a lost block."""
     truth = small_store.make(tmp_path / "s", killed=True)
-    monkeypatch.setattr("kafkalite.storage.recovery.JournalScan._search", lambda *_: None)
+    monkeypatch.setattr("kafkalite.storage.recovery.JournalScan._check_nothing_acknowledged", lambda *_: None)
     file = tmp_path / "s" / f"{1:020d}.segment"
     with LEDGER.isolated() as mine, damage.zero_block(file, SECTOR):
         assert outcome(truth, may_lose_from=len(truth.answers) - 1) == "wrong"

@@ -200,7 +200,7 @@ def stopped_in(store: kafkalite.Store, where: str) -> Iterator[None]:
         if where == "snapshot":
             engine_of(store).read(stop)
         elif where == "opening":
-            with engine_module._registry():
+            with engine_module._registry_lock():
                 stop()
         else:
             disk.on_fault_point = stop

@@ -111,7 +111,7 @@ def abandon(store: kafkalite.Store) -> None:
 def abandon_engine(engine: Engine) -> None:
     """The same for an engine, whoever uses it."""
     engine.is_open = engine._is_ready = False
-    with engine_module._registry():
+    with engine_module._registry_lock():
         for key in [key for key, known in engine_module._engines.items() if known is engine]:
             del engine_module._engines[key]
     engine.wakeup.close()
