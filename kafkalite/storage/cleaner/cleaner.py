@@ -1,10 +1,10 @@
 """The cleaner: removes records that topics need not keep, and frees disk space.
 
-A cleaning has five steps. It can be stopped after any write; the next cleaning continues.
+A cleaning has five phases. It can be stopped after any write; the next cleaning continues.
 
     1  changes     for each log that has changed, deletes the index rows of removed batches, counts the new ones, and
-                   records when steps 2 and 3 are due (`changed_logs`). It is repeated after each of the next steps
-    2  retention   raises the start offsets of logs by records of log 0; earlier records can no longer be read
+                   records when phases 2 and 3 are due (`changed_logs`). It is repeated after each of the next phases
+    2  retention   raises the start offsets of logs by records of the catalog; earlier records can no longer be read
                    (`retention`, and `Groups` for `delete_finished`). Removes the groups that have been unused for
                    `offsets_retention_minutes`
     3  compaction  replaces batches by copies with only the latest record of each key (`compaction`)
@@ -12,8 +12,8 @@ A cleaning has five steps. It can be stopped after any write; the next cleaning 
     5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
                    transactional ids that have been for `transactional_id_expiration_ms` (`producer_expiration`)
 
-Small batches are merged after a cleaning in the cleaner's own thread, a second at a time, and before step 4 of one that
-the user asks for (`merging`). In a full store they are merged after step 4, a segment at a time.
+Small batches are merged after a cleaning in the cleaner's own thread, a second at a time, and before phase 4 of one
+that the user asks for (`merging`). In a full store they are merged after phase 4, a segment at a time.
 
 A cleaning costs what has changed or expired since the last one, and in an idle store it writes nothing. Only a *sweep*
 reads a whole table: all groups, offsets, producers or transactional ids. A large table is swept `SWEEPS` times in its
@@ -26,7 +26,10 @@ In a replicated store the leader's cleaner appends. The followers receive its re
 
 A cleaning that a user asks for may also erase the removed records from the files (`purge`).
 
-CLEANER allows one cleaning at a time. WRITE is held for one small transaction at a time.
+A store's *bound* is its `max_store_bytes`. A backup, a check or a replica *retains* the segments that it still has to
+read; to *evict* them is to free them anyway. The *ledger* is the cleaner's own tables in the index.
+
+The lock CLEANER allows one cleaning at a time. WRITE, the lock of all appends, is held only for small transactions.
 """
 
 import contextlib
@@ -36,6 +39,7 @@ import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import chain
 from typing import Final, Protocol, TypeVar
 
 import lmdb
@@ -81,22 +85,32 @@ RETRY_SECONDS: Final = 10.0
 """Seconds until a requested cleaning is tried again."""
 MAX_INLINE_ROWS: Final = 100_000
 """Maximum number of index rows to process while a caller waits: a few tenths of a second."""
-MAX_INLINE_BOUND, RECLAIM_TIMEOUT = 128 * MIB, 5.0
-"""The largest store in which a commit waits for `reclaim`, and the seconds that it waits for another cleaning."""
-RECLAIM_PAUSE_FACTOR, MIN_RECLAIM_PAUSE_MS, RECLAIMS_PER_BOUND = 10, 100, 16
-"""`reclaim` pauses this many times as long as it took, or until the journal has grown by this part of the bound."""
-FORCED, REGULAR = ledger.MEMOS + b"forced", ledger.MEMOS + b"regular"
-"""When each kind of cleaning by `reclaim` last ended, its pause, and `Positions.bytes` then."""
+MAX_INLINE_BOUND: Final = 128 * MIB
+"""The largest store in which a commit waits for `reclaim`."""
+RECLAIM_TIMEOUT: Final = 5.0
+"""Seconds that `reclaim` waits for another cleaning."""
+RECLAIM_PAUSE_FACTOR: Final = 10
+"""After a cleaning, `reclaim` pauses this many times as long as the cleaning took."""
+MIN_RECLAIM_PAUSE_MS: Final = 100
+RECLAIMS_PER_BOUND: Final = 16
+"""The pause of `reclaim` ends early when the journal has grown by the bound divided by this."""
+FORCED: Final = ledger.MEMOS + b"forced"
+REGULAR: Final = ledger.MEMOS + b"regular"
+"""The keys of a row for each kind of cleaning by `reclaim`: when it last ended, its pause, and `Positions.bytes`."""
 MERGE_SECONDS: Final = 1.0
+"""Seconds for which background merging holds CLEANER at a time."""
 MERGE_PAUSE: Final = 0.25
-"""Seconds for which merging holds CLEANER, and for which it then leaves that to others."""
+"""Seconds for which background merging then leaves CLEANER to others."""
 SWEEPS: Final = 16
+"""How often a large table is swept in its expiration period."""
 SMALL_TABLE_ROWS: Final = 100
 """A table with at most this many rows is swept in every cleaning."""
 WARNING_PERIOD_MS: Final = 86_400_000
 """The period for the sweeps that find groups whose unread records were removed."""
 NOT_COMPACTED: Final = "topic {!r}, partition {} is not compacted further"
 SWEPT: Final = ledger.MEMOS + b"swept"
+"""The key of the row that says when any process last swept each large table."""
+MINUTE_MS: Final = 60_000
 
 
 class Groups(Protocol):
@@ -122,14 +136,21 @@ class Cleaner:
         """Whether a cleaning was ever deferred. If so, closing the store calls `catch_up`."""
         self._outage = Outage("cleaning")
         self._warned: set[tuple[str, str]] = set()
+        """The warnings that were logged already, as (topic, group id) or (subject, "")."""
+
         self.cleaned_ms = 0
         """When this process last began a cleaning that it completed."""
-        self._swept: dict[str, int] = {}
+        self._swept_ms: dict[str, int] = {}
         """When each large table was last swept."""
-        self._removed: dict[str, dict[int, int]] = {}
+        self._raised_starts: dict[str, dict[int, int]] = {}
         """By topic and partition, the starts that retention has set since the offsets were last swept."""
-        self._was_blocked = self._can_evict = False
-        self._exhausted_at = 0
+        self._was_blocked = False
+        """Whether another process's memory map kept the last attempt from freeing a segment."""
+        self._can_evict = False
+        """Whether evicting retained segments may free more space."""
+        self._exhausted_tail = 0
+        """The journal's end after the last thorough cleaning that left nothing more to try."""
+
         self._reset()
         lifecycle.reset_in_child(self._reset)
 
@@ -138,72 +159,101 @@ class Cleaner:
         self._thread = background.BackgroundThread(THREAD)
         self._is_pending = False
         """Whether the space of removed records is still to be freed."""
-        self._is_merging = self._is_closing = False
+        self._is_merging = False
+        self._is_closing = False
 
     # Scheduling
 
     def start(self, then: Callable[[], object], *, is_regular: bool = True) -> None:
-        """Clean in the cleaner's own thread, or only compact early, then call `then` there."""
-        for task in (self._run_once, self._start_merging, then) if is_regular else (self._compact_early, then):
-            self._thread.after(0, task)
+        """Start a cleaning in the cleaner's own thread, and call `then` there afterward.
+
+        Unless `is_regular`, only the topics with their own compaction settings are compacted.
+        """
+        if is_regular:
+            self._thread.after(0, self._run_once)
+            self._thread.after(0, self._start_merging)
+        else:
+            self._thread.after(0, self._compact_early)
+        self._thread.after(0, then)
 
     def _compact_early(self) -> None:
-        """Compact the topics that tune their compaction. The next cleaning frees the space."""
+        """Compact the topics that have their own compaction settings. The next cleaning frees the space."""
         engine = self._engine()
-        if engine is not None and engine.is_open and not engine.is_following:
-            with self._logged(engine), self.locked(engine, 0):
-                changed_logs.update(engine)
-                for topic, due in _due_logs(engine):
-                    for number in due if topic.tunes_compaction else ():
-                        with self._isolated(NOT_COMPACTED.format(topic.name, number), []):
-                            self._compact(engine, topic, number, force=False)
-                changed_logs.update(engine)
+        if engine is None or not engine.is_open or engine.is_following:
+            return
 
-    def _compact(self, engine: Engine, topic: TopicState, partition: int, *, force: bool) -> int:
-        removed = compaction.compact(engine, topic.log_id(partition), topic.settings, force=force)
-        if removed and (groups := self._groups()):
-            groups.forget_retries(engine, topic, [partition])
-        return removed
+        with self._logging_errors(engine), self.locked(engine, 0):
+            changed_logs.update(engine)
+            for topic, due_logs in _due_logs(engine):
+                if not topic.tunes_compaction:
+                    continue
+                for partition in due_logs:
+                    with self._isolated(NOT_COMPACTED.format(topic.name, partition), problems=[]):
+                        self._compact_partition(engine, topic, partition, force=False)
+            changed_logs.update(engine)
+
+    def _compact_partition(self, engine: Engine, topic: TopicState, partition: int, *, force: bool) -> int:
+        """Compact a partition if that is due, or with `force`; return how many records were removed."""
+        removed_count = compaction.compact(engine, topic.log_id(partition), topic.settings, force=force)
+        if removed_count:
+            groups = self._groups()
+            if groups:
+                groups.forget_retries(engine, topic, [partition])
+        return removed_count
 
     def _start_merging(self) -> None:
         if not self._is_merging:
             self._continue_merging()
 
     def _continue_merging(self) -> None:
-        engine, self._is_merging = self._engine(), False
+        """Merge for a while, and schedule the next turn if there is more to merge, or if a lock was busy."""
+        engine = self._engine()
+        self._is_merging = False
         if engine is None or not engine.is_open or engine.is_following or self._is_closing:
             return
-        with self._logged(engine):
+
+        with self._logging_errors(engine):
             try:
-                self._is_merging = self._merge_some(engine)
+                self._is_merging = self._merge_due_logs(engine)
             except StoreBusyError:
                 self._is_merging = True
         if self._is_merging:
             self._thread.after(MERGE_PAUSE, self._continue_merging)
 
-    def _merge_some(self, engine: Engine) -> bool:
-        """Merge for a while, and return whether there is more. At the end, free the space."""
-        due = [(topic, log_id) for topic, logs in _due_logs(engine) for log_id in logs.values()]
-        if not (due := [(topic, log_id) for topic, log_id in due if engine.read_index(merging.is_due, log_id, topic)]):
+    def _merge_due_logs(self, engine: Engine) -> bool:
+        """Merge for about `MERGE_SECONDS`, and return whether there is more. If not, free the space."""
+        logs_to_merge: list[tuple[TopicState, int]] = []
+        for topic, due_logs in _due_logs(engine):
+            log_ids = due_logs.values()
+            logs_to_merge += [(topic, log_id) for log_id in log_ids if engine.read_index(merging.is_due, log_id, topic)]
+        if not logs_to_merge:
             return False
+
         deadline = clock.Deadline(MERGE_SECONDS)
+        has_more = False
         with self.locked(engine, 0):
-            merge = partial(merging.merge, engine, stops=lambda: self._is_closing or deadline.passed())
-            if not (has_more := any(merge(log_id, topic)[1] for topic, log_id in due)):
+            for topic, log_id in logs_to_merge:
+                _, has_more = merging.merge(engine, log_id, topic, stops=lambda: self._is_closing or deadline.passed())
+                if has_more:
+                    break
+            if not has_more:
                 self._free(engine)
         engine.checkpoint_later()
         return has_more
 
     def clean_for_space(self) -> None:
         """Clean early, because the journal needs another segment."""
-        self._thread.after(0, self._run_if_any_expires)
+        self._thread.after(0, self._clean_if_worthwhile)
 
-    def _run_if_any_expires(self) -> None:
+    def _clean_if_worthwhile(self) -> None:
         """Clean only if records may have expired; otherwise the gain does not justify slowing down appends."""
         engine = self._engine()
+        if engine is None:
+            return
+
         with contextlib.suppress(ClosedError, StoreBusyError):
-            # Under WRITE: beside a fast writer, even a short snapshot makes the index grow by megabytes.
-            if engine is not None and engine.locks.write.holding(DEFAULT_TIMEOUT, _may_have_work, engine):
+            # The check holds WRITE: beside a fast writer, even a short snapshot makes the index grow by megabytes.
+            if engine.locks.write.holding(DEFAULT_TIMEOUT, _may_have_work, engine):
                 self._run_once()
 
     def free_space(self) -> None:
@@ -218,29 +268,39 @@ class Cleaner:
         if engine.index.row_count() > MAX_INLINE_ROWS:
             self._defer(0)
             return
+
         try:
             with self.locked(engine, 0):
                 self._free(engine)
-        except (KafkaliteError, OSError):  # the caller's records are removed in any case
+        except (KafkaliteError, OSError):
+            # The caller's records are already removed, so its call must not fail.
             self._defer(RETRY_SECONDS)
 
     def make_room(self, effort: Effort, needed: int, timeout: float) -> None:
-        """Clean in this thread, because a commit of `needed` bytes would be refused. Raises as `locked`.
+        """Clean in this thread, because a commit of `needed` bytes would be refused.
 
         A thorough cleaning is not repeated until the journal changes, unless it has merged batches, which it does only
-        as far as necessary.
+        as far as necessary. Raises `StoreBusyError` if CLEANER is not free within the timeout.
         """
-        engine, merged = self._engine(), 0
-        if engine is None or (effort is Effort.THOROUGH and engine.positions().tail == self._exhausted_at):
+        engine = self._engine()
+        if engine is None:
             return
-        if effort is not Effort.EVICTING or self._can_evict:
-            with contextlib.suppress(StoreFullError), self.locked(engine, timeout):
-                merged = self._clean(engine, effort, needed).merged
-            if effort and not merged:
-                self._exhausted_at = engine.positions().tail
+        if effort is Effort.THOROUGH and engine.positions().tail == self._exhausted_tail:
+            return
+        if effort is Effort.EVICTING and not self._can_evict:
+            return
+
+        merged_count = 0
+        with contextlib.suppress(StoreFullError), self.locked(engine, timeout):
+            merged_count = self._clean(engine, effort, needed).merged
+        if effort >= Effort.THOROUGH and not merged_count:
+            self._exhausted_tail = engine.positions().tail
 
     def reclaim(self, engine: Engine, timeout: float) -> None:
-        """Clean, because a commit would leave too little free (`free_space`). All processes share the pauses."""
+        """Clean, because a commit would leave less free space than it requires (`storage.free_space`).
+
+        A small store is cleaned in this thread, and a large one in the background.
+        """
         if engine.index.bound <= MAX_INLINE_BOUND:
             self._reclaim(min(timeout, RECLAIM_TIMEOUT))
         elif engine.read(_due_reclaiming, engine.index.bound):
@@ -248,19 +308,31 @@ class Cleaner:
             self._thread.after(0, partial(self._reclaim, 0))
 
     def _reclaim(self, timeout: float) -> None:
-        if (engine := self._engine()) is None:
+        """Clean if a pause is over, and store the next pause in the index, so that all processes observe it."""
+        engine = self._engine()
+        if engine is None:
             return
-        with self._logged(engine), self.locked(engine, timeout):
-            if kind := engine.read(_due_reclaiming, engine.index.bound):
-                started = clock.monotonic()
-                with contextlib.suppress(StoreFullError):
-                    self._clean(engine, Effort.REGULAR, 0, force=kind == FORCED)
-                pause_ms = max(MIN_RECLAIM_PAUSE_MS, 1000 * RECLAIM_PAUSE_FACTOR * (clock.monotonic() - started))
-                memo = msgpack.packb((clock.now_ms(), pause_ms, engine.positions().bytes))
-                engine.write_index(index.put_rows, [(kind, memo)])
+
+        with self._logging_errors(engine), self.locked(engine, timeout):
+            kind = engine.read(_due_reclaiming, engine.index.bound)
+            if kind is None:
+                return
+
+            start_time = clock.monotonic()
+            with contextlib.suppress(StoreFullError):
+                self._clean(engine, Effort.REGULAR, 0, force=kind == FORCED)
+            elapsed_seconds = clock.monotonic() - start_time
+
+            pause_ms = max(MIN_RECLAIM_PAUSE_MS, 1000 * RECLAIM_PAUSE_FACTOR * elapsed_seconds)
+            memo = msgpack.packb((clock.now_ms(), pause_ms, engine.positions().bytes))
+            engine.write_index(index.put_rows, [(kind, memo)])
 
     def replace_batches(self, engine: Engine, commit: Callable[[], T], needed: int) -> T:
-        """Call a function that replaces batches, under CLEANER. If it finds the store full, clean and call it again."""
+        """Call a function that replaces batches by copies of `needed` bytes, under CLEANER.
+
+        If it finds the store full, clean with increasing effort, and call it again. An ordinary commit does that by
+        itself, but not in a thread that holds CLEANER.
+        """
         with self.locked(engine, DEFAULT_TIMEOUT):
             for effort in Effort:
                 with contextlib.suppress(StoreFullError):
@@ -287,6 +359,7 @@ class Cleaner:
             self._thread.finish(None)
         finally:
             self._is_closing = False
+
         if self._is_pending:
             self._run_once()
 
@@ -294,11 +367,12 @@ class Cleaner:
         """Clean, unless another process does. No caller waits for it, so errors are logged."""
         engine = self._engine()
         if engine is not None and engine.is_open:
-            with self._logged(engine):
+            with self._logging_errors(engine):
                 self.clean(timeout=0)
 
     @contextlib.contextmanager
-    def _logged(self, engine: Engine) -> Iterator[None]:
+    def _logging_errors(self, engine: Engine) -> Iterator[None]:
+        """Log an error of the block instead of raising it. A busy or closed store is not worth a message."""
         try:
             yield
             self._outage.end()
@@ -307,10 +381,11 @@ class Cleaner:
         except (KafkaliteError, OSError) as error:
             self._outage.record(WARNING, f"{engine.place.path} could not be cleaned: {error}")
         except Exception as error:  # noqa: BLE001  (a bug, which must not keep the store from being closed or cleaned)
-            if engine.is_open:  # closing releases the shared page under a cleaning in progress
+            # Closing the store releases the shared page during a cleaning in progress. That error is not a bug.
+            if engine.is_open:
                 self._outage.record(ERROR, f"{engine.place.path} could not be cleaned", error)
 
-    # The steps
+    # The phases
 
     def clean(
         self,
@@ -323,20 +398,23 @@ class Cleaner:
         """Remove records that topics need not keep, and free their space; forget idle producers.
 
         With `force`, also compact logs with few new records, and merge. If it `purges`, also erase the bytes of removed
-        records (`purge`). Raises as `locked`.
+        records (`purge`). Raises `StoreBusyError` if CLEANER is not free within the timeout.
         """
         engine = self._engine()
         if engine is None:
             return CompactReport()
         engine.check_open()
+
         with self.locked(engine, timeout):
             report = self._clean(engine, Effort.REGULAR, math.inf, force=force, purges=purges, progress=progress)
         if not purges:
             return report
-        work = purge.Purge(engine, partial(self._free, engine))
-        work.run(partial(self.locked, engine, timeout), progress)
+
+        # A purge acquires CLEANER for one part at a time, so that appends can make room in between.
+        purger = purge.Purge(engine, partial(self._free, engine))
+        purger.run(partial(self.locked, engine, timeout), progress)
         engine.checkpoint_later(renews=True)
-        return report._replace(freed_bytes=report.freed_bytes + work.freed, problems=(*report.problems, *work.problems))
+        return _with_purge(report, purger)
 
     def _clean(
         self,
@@ -348,58 +426,94 @@ class Cleaner:
         purges: bool = False,
         progress: Progress | None = None,
     ) -> CompactReport:
-        """Clean under CLEANER. In a full store, merging stops once there is room for `needed` bytes."""
-        is_short, evicts = effort >= Effort.THOROUGH, effort is Effort.EVICTING
+        """Run all phases of a cleaning. The caller holds CLEANER.
+
+        In a full store, merging stops once there is room for `needed` bytes. `purges` says that the caller will purge.
+        """
+        is_short_of_space = effort >= Effort.THOROUGH
+        evicts = effort is Effort.EVICTING
         self._is_pending = False
-        started_ms, report = clock.now_ms(), CompactReport()
-        with engine.reading, engine.snapshot() as transaction:
-            for name, swept_ms in (ledger.memo(transaction, SWEPT) or {}).items():
-                self._swept[name] = max(swept_ms, self._swept.get(name, 0))
-            last_tail = index.cleaned(transaction, CATALOG_LOG).end
-        if is_short:
+        started_ms = clock.now_ms()
+        last_cleaned_tail = engine.read_index(self._load_last_cleaning)
+
+        if is_short_of_space:  # The checkpoint takes space, and only makes recovery faster.
             checkpoint.remove(engine.current_location())
             engine.space.end_claim(CHECKPOINT)
-        freed = 0
-        while not engine.is_following:
+
+        report = CompactReport()
+        freed_bytes = 0
+        while not engine.is_following:  # A follower cannot append. It receives the leader's removals instead.
             try:
-                report = self._remove(engine, force or is_short, progress or do_nothing, merges=force)
+                report = self._remove_records(engine, force or is_short_of_space, progress or do_nothing, merges=force)
                 break
-            except StoreFullError:  # free what was removed so far, which may make room for the rest
-                room = engine.space.room(Priority.FREEING)
-                freed += (gain := self._free(engine, is_short=True, evicts=evicts))
-                if not gain or engine.space.room(Priority.FREEING) <= room:
+            except StoreFullError:
+                # Free what was removed so far, and try again if that has made room.
+                room_before = engine.space.room(Priority.FREEING)
+                gain = self._free(engine, is_short_of_space=True, evicts=evicts)
+                freed_bytes += gain
+                if not gain or engine.space.room(Priority.FREEING) <= room_before:
                     raise
+
+        # The room is measured before freeing, to learn whether the merging above had to stop for lack of it.
         is_too_full_to_merge = force and engine.space.room(Priority.APPEND) < merging.MIN_ROOM
-        freed += self._free(engine, is_short=is_short, evicts=evicts)
-        if (is_short or is_too_full_to_merge) and not engine.is_following:
-            wanted, problems = needed + 2 * engine.space.segment_limit(), list[str]()
-            with contextlib.suppress(StoreFullError):
-                for merged in merge_segments(engine, wanted, [] if purges else problems):
-                    report = report._replace(merged=report.merged + merged)
-                    freed += (gain := self._free(engine, evicts=evicts) or self._free(engine, is_short=True))
-                    if not gain:  # a copy retains the segment
-                        break
-            report = report._replace(problems=(*report.problems, *problems))
-        if is_purged := not purges and purge.is_pending(engine):
-            work = purge.Purge(engine, partial(self._free, engine))
-            work.follow()
-            freed, report = freed + work.freed, report._replace(problems=(*report.problems, *work.problems))
-        self._sweep(engine, "producers", engine.settings()["producer_id_expiration_ms"], expire_producers)
+        freed_bytes += self._free(engine, is_short_of_space=is_short_of_space, evicts=evicts)
+        report = report._replace(freed_bytes=freed_bytes)
+        if (is_short_of_space or is_too_full_to_merge) and not engine.is_following:
+            report = self._merge_for_room(engine, report, needed, evicts=evicts, purges=purges)
+
+        follows_purge = not purges and purge.is_pending(engine)
+        if follows_purge:
+            purger = purge.Purge(engine, partial(self._free, engine))
+            purger.follow()
+            report = _with_purge(report, purger)
+
+        self._sweep_if_due(engine, "producers", engine.settings()["producer_id_expiration_ms"], expire_producers)
+
         self.cleaned_ms = started_ms
-        if engine.positions().tail != last_tail:
-            with contextlib.suppress(StoreFullError):  # then the next cleaning comes early
-                engine.write_index(self._record)
-        if report.merged or is_purged:  # a purge has probably freed the segment in which the checkpoint ends
-            engine.checkpoint_later(renews=is_purged)
-        return report._replace(freed_bytes=freed)
+        if engine.positions().tail != last_cleaned_tail:  # Cleaning an idle store writes nothing.
+            with contextlib.suppress(StoreFullError):  # Without the row, the next cleaning merely comes early.
+                engine.write_index(self._save_last_cleaning)
+        if report.merged or follows_purge:
+            # Recovery would have to replay the merges. A purge has probably freed the checkpoint's last segment.
+            engine.checkpoint_later(renews=follows_purge)
+        return report
+
+    def _merge_for_room(
+        self, engine: Engine, report: CompactReport, needed: float, *, evicts: bool, purges: bool
+    ) -> CompactReport:
+        """Merge and free one segment at a time, until there is room for `needed` bytes and two more segments.
+
+        Return `report` with the results added.
+        """
+        target_room = needed + 2 * engine.space.segment_limit()
+        problems: list[str] = []
+        with contextlib.suppress(StoreFullError):
+            for merged_count in merge_segments(engine, target_room, problems):
+                report = report._replace(merged=report.merged + merged_count)
+                gain = self._free(engine, evicts=evicts)
+                if not gain:
+                    gain = self._free(engine, is_short_of_space=True)
+                if not gain:
+                    break  # The emptied segment is retained, so more merging would only use up space.
+                report = report._replace(freed_bytes=report.freed_bytes + gain)
+
+        if purges:  # A problem would say that the purge is incomplete, but unmerged batches do not affect it.
+            return report
+        return report._replace(problems=(*report.problems, *problems))
 
     def compact(self, purges: bool, progress: Progress | None = None) -> CompactReport:
         """Clean because a user has asked for it. A purge then waits for the other replicas."""
         report = self.clean(force=True, purges=purges, progress=progress)
-        if purges and (engine := self._engine()) and (leadership := engine.committer.leadership):
-            others = leadership.wait_for_purge(purge.progress_of(engine)[0])
-            return report._replace(problems=(*report.problems, *others))
-        return report
+        if not purges:
+            return report
+
+        engine = self._engine()
+        leadership = engine.committer.leadership if engine else None
+        if not engine or not leadership:
+            return report
+        last_purge, _ = purge.progress_of(engine)
+        replica_problems = leadership.wait_for_purge(last_purge)
+        return report._replace(problems=(*report.problems, *replica_problems))
 
     @contextlib.contextmanager
     def locked(self, engine: Engine, timeout: float) -> Iterator[None]:
@@ -408,39 +522,63 @@ class Cleaner:
             raise StoreBusyError("this thread is already cleaning the store: try again after that call has returned")
         with TaskLock(engine.current_location().file, CLEANER, timeout=timeout):
             try:
+                # This keeps a commit of this thread from starting a second cleaning if it finds the store full.
                 engine.allocator.cleaning_thread = threading.get_ident()
                 yield
             finally:
                 engine.allocator.cleaning_thread = 0
 
-    def _record(self, transaction: lmdb.Transaction) -> None:
+    def _load_last_cleaning(self, transaction: lmdb.Transaction) -> int:
+        """Learn when other processes last swept each table. Return the journal's end after the last cleaning."""
+        stored_sweeps = ledger.memo(transaction, SWEPT) or {}
+        for name, swept_ms in stored_sweeps.items():
+            self._swept_ms[name] = max(swept_ms, self._swept_ms.get(name, 0))
+        return index.cleaned(transaction, CATALOG_LOG).end
+
+    def _save_last_cleaning(self, transaction: lmdb.Transaction) -> None:
         """Record the last cleaning for other processes."""
-        index.set_cleaned(
-            transaction, CATALOG_LOG, index.Cleaned(index.read_positions(transaction).tail, self.cleaned_ms)
-        )
-        transaction.put(SWEPT, msgpack.packb(self._swept))
+        tail = index.read_positions(transaction).tail
+        index.set_cleaned(transaction, CATALOG_LOG, index.Cleaned(tail, self.cleaned_ms))
+        transaction.put(SWEPT, msgpack.packb(self._swept_ms))
 
-    def _sweep(self, engine: Engine, name: str, period_ms: int, sweep: Callable[[Engine, int], int]) -> None:
-        """Call `sweep` with the time a period ago, if that is due. It returns the number of rows that it has read."""
+    def _sweep_if_due(self, engine: Engine, name: str, period_ms: int, sweep: Callable[[Engine, int], int]) -> None:
+        """Sweep a table whose rows expire after `period_ms`, or never if that is negative.
+
+        `sweep` gets the time one period ago, and returns how many rows it has read.
+        """
         now_ms = clock.now_ms()
-        is_due = period_ms >= 0 and not 0 <= now_ms - self._swept.get(name, -period_ms) < period_ms // SWEEPS
-        if is_due and sweep(engine, now_ms - period_ms) > SMALL_TABLE_ROWS:
-            self._swept[name] = now_ms
+        if period_ms < 0:
+            return
+        elapsed_ms = now_ms - self._swept_ms.get(name, -period_ms)
+        if 0 <= elapsed_ms < period_ms // SWEEPS:  # A negative time means that the clock was set back.
+            return
 
-    def _free(self, engine: Engine, *, is_short: bool = False, evicts: bool = False) -> int:
-        """Free the rows and segments of removed records; return the freed bytes."""
-        space, path = (squeeze_segments if is_short else free_segments)(engine, evicts=evicts), engine.place.path
-        self._can_evict = space.can_evict or (self._can_evict and not is_short)
-        counted = changed_logs.update(engine, finishes_sweeps=True)
+        row_count = sweep(engine, now_ms - period_ms)
+        if row_count > SMALL_TABLE_ROWS:
+            self._swept_ms[name] = now_ms
+
+    def _free(self, engine: Engine, *, is_short_of_space: bool = False, evicts: bool = False) -> int:
+        """Free the rows and segments of removed records; return the freed bytes. The caller holds CLEANER."""
+        if is_short_of_space:
+            space = squeeze_segments(engine, evicts=evicts)
+            self._can_evict = space.can_evict
+        else:
+            space = free_segments(engine, evicts=evicts)
+            if space.can_evict:  # This attempt considers fewer segments, so it cannot rule out a gain from evicting.
+                self._can_evict = True
+
+        counted_position = changed_logs.update(engine, finishes_sweeps=True)
         if engine.index.bound:
             with contextlib.suppress(StoreFullError):
-                engine.write_index(free_space.record_live_bytes, counted)
-        if space.freed:
+                engine.write_index(free_space.record_live_bytes, counted_position)
+        if space.freed:  # Restore the reserve that the store keeps for operations that free space.
             with contextlib.suppress(StoreFullError):
                 engine.locks.write.holding(DEFAULT_TIMEOUT, engine.space.refill)
+
         if space.blocked:
             self._defer(RETRY_SECONDS)
             if self._was_blocked:
+                path = engine.place.path
                 self._warn_once(f"{path} is mapped by another process, so its disk space is freed only after that ends")
         self._was_blocked = bool(space.blocked)
         return space.freed
@@ -450,125 +588,224 @@ class Cleaner:
             self._warned.add((subject, ""))
             rarely.warning("%s", subject + details, exc_info=exc_info)
 
-    def _remove(self, engine: Engine, force: bool, progress: Progress, *, merges: bool) -> CompactReport:
-        """Run the steps that append to the journal."""
+    def _remove_records(self, engine: Engine, force: bool, progress: Progress, *, merges: bool) -> CompactReport:
+        """Apply retention, expire groups and transactional ids, and compact. All of that appends to the journal.
+
+        With `force`, logs that are not due are compacted too. If `merges` is also set, the other logs are merged.
+        """
         changed_logs.update(engine)
-        problems, old, superseded, merged = list[str](), 0, 0, 0
-        groups, finished = self._groups(), 0
-        for topic, due in _due_logs(engine):
-            with self._isolated(f"topic {topic.name!r} keeps its old records", problems):
-                if groups and topic.settings["delete_finished"]:
-                    finished += raise_starts(engine, due, groups.finished(engine, topic, due))
-                starts, count = apply_retention(engine, topic, due)
-                old += count
-                if count:
-                    self._removed.setdefault(topic.name, {}).update(starts)
-        if finished:
-            with contextlib.suppress(StoreFullError):
-                end_drained_segment(engine, force=force)
-        if self._removed:
-            self._sweep(engine, "offsets", WARNING_PERIOD_MS, self._warn)
+        problems: list[str] = []
+        groups = self._groups()
+        expired_count = self._expire_records(engine, groups, problems, force=force)
         with self._isolated("unused groups and transactional ids are not removed", problems):
-            settings = engine.settings()
-            if groups:
-                self._sweep(engine, "groups", 60_000 * settings["offsets_retention_minutes"], groups.delete_unused)
-            self._sweep(engine, "transactions", settings["transactional_id_expiration_ms"], expire_transactional_ids)
+            self._expire_unused_ids(engine, groups)
+
         if force:
-            while queues := engine.read(delayed.due_queues, 0, 1):  # of deleted topics: the timer would take seconds
-                deliver = partial(delayed.deliver, journal=engine.journal, queue=queues[0], now_ms=0)
-                engine.commit(InternalWrite(decide=deliver, priority=Priority.FREEING), waits=False)
-            rows = published.table(engine, index.TOPICS)
-            topics = [TopicState(key[1:].decode(), msgpack.unpackb(value), -1) for key, value in rows]
-            changed_logs.sweep_keys(
-                engine, (one for topic in topics if topic.settings["key_index"] for one in topic.log_ids)
-            )
-            topics = [topic for topic in topics if topic.is_compacted or (merges and merging.max_bytes(topic))]
-            logs = [(topic, *one) for topic in topics for one in enumerate(topic.log_ids)]
+            _discard_orphaned_scheduled_records(engine)
+            topics = _all_topics(engine)
+            indexed_logs = (topic.log_ids for topic in topics if topic.settings["key_index"])
+            changed_logs.sweep_keys(engine, chain.from_iterable(indexed_logs))
+            partitions = _rewritable_partitions(topics, merges=merges)
         else:
             changed_logs.update(engine)
-            logs = [(topic, *one) for topic, due in _due_logs(engine) if topic.is_compacted for one in due.items()]
-        for done, (topic, number, log_id) in enumerate(logs):
-            progress(done, len(logs))
-            with self._isolated(NOT_COMPACTED.format(topic.name, number), problems):
+            partitions = _due_compacted_partitions(engine)
+
+        superseded_count = 0
+        merged_count = 0
+        for number, (topic, partition, log_id) in enumerate(partitions):
+            progress(number, len(partitions))
+            with self._isolated(NOT_COMPACTED.format(topic.name, partition), problems):
                 if topic.is_compacted:
-                    superseded += self._compact(engine, topic, number, force=force)
+                    superseded_count += self._compact_partition(engine, topic, partition, force=force)
                 else:
-                    merged += merging.merge(engine, log_id, topic, force=True)[0]
-        progress(len(logs), len(logs))
-        return CompactReport(superseded, 0, tuple(problems), old + finished, merged)
+                    batch_count, _ = merging.merge(engine, log_id, topic, force=True)
+                    merged_count += batch_count
+        progress(len(partitions), len(partitions))
+
+        return CompactReport(
+            superseded=superseded_count, problems=tuple(problems), expired=expired_count, merged=merged_count
+        )
+
+    def _expire_records(self, engine: Engine, groups: Groups | None, problems: list[str], *, force: bool) -> int:
+        """Apply `delete_finished` and retention to the logs that are due; return how many records were removed."""
+        finished_count = 0
+        expired_count = 0
+        for topic, due_logs in _due_logs(engine):
+            with self._isolated(f"topic {topic.name!r} keeps its old records", problems):
+                if groups and topic.settings["delete_finished"]:
+                    finished_count += raise_starts(engine, due_logs, groups.finished(engine, topic, due_logs))
+                starts, count = apply_retention(engine, topic, due_logs)
+                expired_count += count
+                if count:
+                    self._raised_starts.setdefault(topic.name, {}).update(starts)
+
+        if finished_count:
+            with contextlib.suppress(StoreFullError):
+                end_drained_segment(engine, force=force)
+        if self._raised_starts:
+            self._sweep_if_due(engine, "offsets", WARNING_PERIOD_MS, self._warn_of_unread_records)
+        return expired_count + finished_count
+
+    def _expire_unused_ids(self, engine: Engine, groups: Groups | None) -> None:
+        """Remove the groups and transactional ids that have been unused for too long."""
+        settings = engine.settings()
+        if groups:
+            retention_ms = MINUTE_MS * settings["offsets_retention_minutes"]
+            self._sweep_if_due(engine, "groups", retention_ms, groups.delete_unused)
+        self._sweep_if_due(engine, "transactions", settings["transactional_id_expiration_ms"], expire_transactional_ids)
 
     @contextlib.contextmanager
     def _isolated(self, consequence: str, problems: list[str]) -> Iterator[None]:
-        """Report the failure of one part of a cleaning, and log it once. Failures of the whole store are raised."""
+        """Add a failure of the block to `problems`, and log it once. Failures of the whole store are raised."""
         try:
             yield
         except Exception as error:
             is_bug = not isinstance(error, (KafkaliteError, OSError))
-            if not is_bug and not isinstance(error, (CorruptRecordError, UnsupportedError, RecordTooLargeError)):
+            is_caused_by_records = isinstance(error, (CorruptRecordError, UnsupportedError, RecordTooLargeError))
+            if not is_bug and not is_caused_by_records:
                 raise
             problems.append(f"{consequence}: {error}")
             self._warn_once(consequence, f": {error}", exc_info=is_bug)
 
-    def _warn(self, engine: Engine, _oldest_ms: int) -> int:
+    def _warn_of_unread_records(self, engine: Engine, _oldest_ms: int) -> int:
         """Log the groups that had not read removed records; return the number of committed offsets."""
-        prefix = internal_logs.state_key(internal_logs.OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2))
-        removed, self._removed, count = self._removed, {}, 0
-        for key, value in published.table(engine, prefix):
-            count += 1
-            found = decode(internal_logs.OFFSETS_LOG, key[2:], value)
-            if not isinstance(found, OffsetCommit) or (found.topic, found.group_id) in self._warned:
+        log_prefix = internal_logs.state_key(internal_logs.OFFSETS_LOG, b"")
+        raised_starts = self._raised_starts
+        self._raised_starts = {}
+
+        row_count = 0
+        for key, value in published.table(engine, log_prefix + OffsetCommit.KIND.to_bytes(2)):
+            row_count += 1
+            commit = decode(internal_logs.OFFSETS_LOG, key.removeprefix(log_prefix), value)
+            if not isinstance(commit, OffsetCommit) or (commit.topic, commit.group_id) in self._warned:
                 continue
-            start = removed.get(found.topic, {}).get(found.partition, 0)
-            if 0 <= found.offset < start:
-                self._warned.add((found.topic, found.group_id))
+
+            start = raised_starts.get(commit.topic, {}).get(commit.partition, 0)
+            if 0 <= commit.offset < start:
+                self._warned.add((commit.topic, commit.group_id))
                 rarely.warning(
                     "group %r had not read all records that retention removed from topic %r (partition %d, offsets "
                     "%d to %d): it continues according to auto_offset_reset; increase retention_ms or retention_bytes",
-                    found.group_id, found.topic, found.partition, found.offset, start - 1,
-                )  # fmt: skip
-        return count
+                    commit.group_id,
+                    commit.topic,
+                    commit.partition,
+                    commit.offset,
+                    start - 1,
+                )
+        return row_count
+
+
+def _with_purge(report: CompactReport, purger: purge.Purge) -> CompactReport:
+    """Return a report with the results of a purge added."""
+    return report._replace(freed_bytes=report.freed_bytes + purger.freed, problems=(*report.problems, *purger.problems))
+
+
+def _discard_orphaned_scheduled_records(engine: Engine) -> None:
+    """Discard the scheduled records of deleted topics now, which the delay timer would do only seconds later.
+
+    Their queues are due at time 0, and delivering such a queue discards it.
+    """
+    now_ms = 0
+    max_queues = 1
+    while queues := engine.read(delayed.due_queues, now_ms, max_queues):
+        deliver = partial(delayed.deliver, journal=engine.journal, queue=queues[0], now_ms=now_ms)
+        engine.commit(InternalWrite(decide=deliver, priority=Priority.FREEING), waits=False)
+
+
+def _all_topics(engine: Engine) -> list[TopicState]:
+    topics = []
+    for key, value in published.table(engine, index.TOPICS):
+        name = key.removeprefix(index.TOPICS).decode()
+        topics.append(TopicState(name, msgpack.unpackb(value), epoch=-1))
+    return topics
+
+
+def _rewritable_partitions(topics: Iterable[TopicState], *, merges: bool) -> list[tuple[TopicState, int, int]]:
+    """Return (topic, partition, log id) for all compacted partitions; with `merges`, also for those that are merged."""
+    partitions = []
+    for topic in topics:
+        if topic.is_compacted or (merges and merging.max_bytes(topic)):
+            partitions += [(topic, partition, log_id) for partition, log_id in enumerate(topic.log_ids)]
+    return partitions
+
+
+def _due_compacted_partitions(engine: Engine) -> list[tuple[TopicState, int, int]]:
+    """Return (topic, partition, log id) for the compacted partitions in which the cleaner has work."""
+    partitions = []
+    for topic, due_logs in _due_logs(engine):
+        if topic.is_compacted:
+            partitions += [(topic, partition, log_id) for partition, log_id in due_logs.items()]
+    return partitions
 
 
 def _due_logs(engine: Engine) -> list[tuple[TopicState, dict[int, int]]]:
-    """Return the topics in which the cleaner has work, each with those logs by partition."""
-    found = dict[bytes, tuple[TopicState, dict[int, int]]]()
-    for topic, log_id in published.owned(engine, sorted(published.due(engine))):  # a topic's logs have ascending ids
-        found.setdefault(topic.topic_id, (topic, {}))[1][bisect_left(topic.log_ids, log_id)] = log_id
-    return list(found.values())
+    """Return the topics in which the cleaner has work, each with the ids of those logs by partition."""
+    by_topic_id: dict[bytes, tuple[TopicState, dict[int, int]]] = {}
+    for topic, log_id in published.owned(engine, sorted(published.due(engine))):
+        _, due_logs = by_topic_id.setdefault(topic.topic_id, (topic, {}))
+        partition = bisect_left(topic.log_ids, log_id)  # A topic's logs have ascending ids.
+        due_logs[partition] = log_id
+    return list(by_topic_id.values())
 
 
 def _due_reclaiming(snapshot: Snapshot, bound: int) -> bytes | None:
-    """Return the most thorough kind of cleaning whose pause is over."""
+    """Return the most thorough kind of cleaning whose pause is over: `FORCED`, `REGULAR`, or None for neither."""
     for kind in (FORCED, REGULAR):
-        ended_ms, pause_ms, written = ledger.memo(snapshot.lmdb_transaction, kind) or (0, 0, 0)
-        grown = index.read_positions(snapshot.lmdb_transaction).bytes - written
-        if not 0 <= clock.now_ms() - ended_ms < pause_ms or grown > bound // RECLAIMS_PER_BOUND:
+        ended_ms, pause_ms, bytes_at_end = ledger.memo(snapshot.lmdb_transaction, kind) or (0, 0, 0)
+        growth = index.read_positions(snapshot.lmdb_transaction).bytes - bytes_at_end
+        is_pausing = 0 <= clock.now_ms() - ended_ms < pause_ms
+        if not is_pausing or growth > bound // RECLAIMS_PER_BOUND:
             return kind
     return None
 
 
 def _may_have_work(engine: Engine) -> bool:
-    """Return whether space is short, a log is due, or one with a retention or compaction may have changed."""
+    """Return whether space is short, a log is due, or a log with retention or compaction may have changed."""
     if engine.space.room(Priority.APPEND) < FIRST_SIZE:
         return True
     with engine.reading, engine.snapshot() as transaction:
-        first, _ = next(index.rows(transaction, ledger.DUE), (None, b""))
-        if first and ledger.DUE_KEY.unpack(first)[1] <= clock.now_ms():
+        return _is_any_log_due(transaction) or _may_changed_logs_expire(transaction)
+
+
+def _is_any_log_due(transaction: lmdb.Transaction) -> bool:
+    earliest_key, _ = next(index.rows(transaction, ledger.DUE), (None, b""))
+    if earliest_key is None:
+        return False
+    _, due_ms, _ = ledger.DUE_KEY.unpack(earliest_key)
+    return bool(due_ms <= clock.now_ms())
+
+
+def _may_changed_logs_expire(transaction: lmdb.Transaction) -> bool:
+    """Return whether a changed log may have records to remove. If too many topics have changed, assume so."""
+    next_log = 0
+    for _ in range(SMALL_TABLE_ROWS + 1):
+        log_id = index.next_log(transaction, ledger.CHANGED, next_log)
+        if log_id is None:
+            return False
+
+        topic = ledger.owner(transaction, log_id)
+        if topic is None:
+            next_log = log_id + 1
+        elif _may_expire(transaction, topic, log_id):
             return True
-        log_id = -1
-        for _ in range(SMALL_TABLE_ROWS + 1):
-            if (changed := index.next_log(transaction, ledger.CHANGED, log_id + 1)) is None:
-                return False
-            if topic := ledger.owner(transaction, log_id := changed):
-                if _may_expire(transaction, topic, changed):
-                    break
-                log_id = min(end for end in map(sum, topic.extents) if end > changed) - 1  # skip its other partitions
-        return True
+        else:
+            # Skip the topic's other partitions in this range of log ids.
+            extent_ends = (first_log + count for first_log, count in topic.extents)
+            next_log = min(end for end in extent_ends if end > log_id)
+    return True
 
 
 def _may_expire(transaction: lmdb.Transaction, topic: TopicState, log_id: int) -> bool:
-    """Of many partitions, one stands for all: cleaning them at each new segment would halve the rate of appends."""
+    """Return whether a topic, one of whose logs has changed, may have records to remove.
+
+    Usually its settings decide. With many partitions, `retention_ms` counts only if this log has an expired batch:
+    cleaning them all at each new segment would halve the rate of appends.
+    """
     retention_ms, retention_bytes = limits(topic)
-    oldest = index.batch_at(transaction, log_id, 0) if topic.partition_count > SMALL_TABLE_ROWS else None
-    is_old = retention_ms >= 0 and (oldest is None or oldest.max_timestamp < clock.now_ms() - retention_ms)
-    return is_old or retention_bytes >= 0 or topic.is_compacted or bool(topic.settings["delete_finished"])
+    oldest_row = None
+    if topic.partition_count > SMALL_TABLE_ROWS:
+        oldest_row = index.batch_at(transaction, log_id, 0)
+
+    if retention_ms >= 0 and (oldest_row is None or oldest_row.max_timestamp < clock.now_ms() - retention_ms):
+        return True
+    return retention_bytes >= 0 or topic.is_compacted or bool(topic.settings["delete_finished"])

@@ -16,10 +16,10 @@ transactions    Compaction ends before the first open transaction. Before that, 
                 librdkafka's position passes that, but not an empty batch, and applications wait for it to reach the
                 high watermark.
 producers       The last batches of a Kafka client's producer stay separate batches, even if they are empty: from them
-                the index knows what the producer sent last.
+                the index knows what the producer sent last. They are called *remembered* batches.
 sizes           Batches are joined up to a size that counts their records uncompressed, and that the topic's
                 `max_message_bytes` limits. Retention looks inside them, so no record outlives it (`retention.expired`).
-readers         Before records are removed, the index notes where their replacements are (`index.replacements`).
+readers         Before records are removed, the index records where their replacements are (`index.replacements`).
 null keys       Records without a key, from before the topic was compacted, stay.
 undecodable     A batch stays as it is if its bytes are those that were appended, but not records.
 
@@ -69,21 +69,26 @@ from kafkalite.system import clock
 KEYS_BYTES: Final = 128 * MIB
 """Approximate memory for the keys of one compaction. A log with more keys is compacted in several."""
 KEY_OVERHEAD: Final = 130
+"""Approximate memory that a key takes in a `KeyOffsetMap`, in addition to its bytes."""
 COPY_BYTES: Final = 256 * KIB
 """The maximum uncompressed size of joined batches, and the approximate size of one commit of copies."""
 RECORD_OVERHEAD: Final = 32
 HEADER_OVERHEAD: Final = 11
 """The maximum overhead in bytes of a record, and of a header, in either batch format."""
-ROWS_PER_STEP: Final = 1000
+ROWS_PER_COMMIT: Final = 1000
 """Maximum number of batches that one commit replaces: for each it deletes a row."""
-INDEXED_RECORDS_PER_STEP: Final = 5000
+INDEXED_RECORDS_PER_COMMIT: Final = 5000
 """About how many records one commit removes from a key index."""
 LARGE_BYTES: Final = COPY_BYTES // 4
 """An unchanged batch of this size is not rewritten just to be joined to its neighbors."""
-MIN_LOOKUP_RECORDS, LOOKUP_RECORDS, LOOKUP_BYTES = 5, 24, 2 * KIB
-"""A copy for lookups exceeds these bytes only to reach the minimum of records: fewer would hardly compress."""
+MIN_LOOKUP_RECORDS: Final = 5
+LOOKUP_RECORDS: Final = 24
+"""The maximum number of records in a copy that is made for lookups by key."""
+LOOKUP_BYTES: Final = 2 * KIB
+"""A copy for lookups exceeds this size only to reach `MIN_LOOKUP_RECORDS`: fewer records would hardly compress."""
 NO_PRODUCER: Final = (-1, -1, -1)
-MAX_SPAN: Final = 2**31 - 1
+"""The producer id, producer epoch and base sequence of a batch without a producer."""
+MAX_OFFSET_DELTA: Final = 2**31 - 1
 NO_COLUMNS: Final = Columns((), (), (), (), ())
 
 
@@ -95,6 +100,7 @@ class LogBatch(NamedTuple):
     payload: memoryview | bytes
 
     def columns(self, with_headers: bool = True) -> Columns:
+        """Decode the records. Raises `CorruptRecordError`."""
         return native.checked(self.envelope, batch.columns(self.envelope, self.payload, with_headers))
 
 
@@ -108,52 +114,71 @@ class KeyOffsetMap:
         self.size = 0
         """Approximate memory of the keys."""
         self._undecided: dict[int, list[tuple[int, Columns]]] = {}
+        """By producer id, the base offset and records of each batch whose transaction has not ended yet."""
 
-    def add(self, one: LogBatch) -> None:
-        envelope = one.envelope
+    def add(self, log_batch: LogBatch) -> None:
+        """Add the next batch. The records of a transaction count only once its commit marker is added."""
+        envelope = log_batch.envelope
         if envelope.is_control:
-            self._decide(envelope.producer_id, control.decode(envelope, one.payload).type)
+            self._end_transaction(envelope.producer_id, control.decode(envelope, log_batch.payload).type)
         elif envelope.is_transactional:
-            keys = one.columns(with_headers=False)._replace(timestamps_ms=(), values=(), headers=())
-            self._undecided.setdefault(envelope.producer_id, []).append((envelope.base_offset, keys))
+            # Only the keys and offsets have to stay in memory until the marker.
+            columns = log_batch.columns(with_headers=False)._replace(timestamps_ms=(), values=(), headers=())
+            self._undecided.setdefault(envelope.producer_id, []).append((envelope.base_offset, columns))
         elif envelope.count:
-            with contextlib.suppress(CorruptRecordError):
-                self._take(one.columns(with_headers=False))
+            with contextlib.suppress(CorruptRecordError):  # An undecodable batch supersedes nothing.
+                self._set_latest(log_batch.columns(with_headers=False))
 
-    def _take(self, columns: Columns) -> None:
-        before = len(self.offsets)
+    def _set_latest(self, columns: Columns) -> None:
+        """Make these records the latest ones of their keys."""
+        old_key_count = len(self.offsets)
         self.offsets.update(zip(columns.keys, columns.offsets, strict=True))
-        self.offsets.pop(None, None)
-        grown = len(self.offsets) - before
-        if grown > 0:
-            mean = sum(map(len, filter(None, columns.keys))) // len(columns.keys)
-            self.size += grown * (KEY_OVERHEAD + mean)
+        self.offsets.pop(None, None)  # Records without a key do not supersede each other.
 
-    def _decide(self, producer_id: int, kind: int) -> None:
+        new_key_count = len(self.offsets) - old_key_count
+        if new_key_count > 0:
+            mean_key_bytes = _total_length(columns.keys) // len(columns.keys)
+            self.size += new_key_count * (KEY_OVERHEAD + mean_key_bytes)
+
+    def _end_transaction(self, producer_id: int, marker_type: int) -> None:
         """Apply a control batch: it commits or aborts what its producer sent before."""
         for base_offset, columns in self._undecided.pop(producer_id, ()):
-            if kind == control.COMMIT:
-                kept = [self.offsets.get(key, -1) < offset for key, offset in _keyed(columns)]
-                self._take(_picked(columns, kept))
+            if marker_type == control.COMMIT:
+                # Other producers may have written the same keys between this batch and its marker.
+                records = zip(columns.keys, columns.offsets, strict=True)
+                latest_mask = [self.offsets.get(key, -1) < offset for key, offset in records]
+                self._set_latest(_select(columns, latest_mask))
             else:
                 self.aborted.add(base_offset)
 
-    def decide_as(self, known: "KeyOffsetMap") -> None:
-        """Resolve the batches whose markers come after the added batches, using the outcomes in `known`."""
-        for producer_id, batches in list(self._undecided.items()):
-            self._decide(producer_id, control.ABORT if batches[0][0] in known.aborted else control.COMMIT)
+    def decide_as(self, longer_map: "KeyOffsetMap") -> None:
+        """End the undecided transactions, using the outcomes in a map that has read on to their markers."""
+        for producer_id, first_offset in self._transaction_starts().items():
+            marker_type = control.ABORT if first_offset in longer_map.aborted else control.COMMIT
+            self._end_transaction(producer_id, marker_type)
 
     def first_undecided(self) -> int | None:
-        """Return the offset at which the first undecided transaction begins."""
-        return min((batches[0][0] for batches in self._undecided.values()), default=None)
+        """Return the offset at which the first undecided transaction begins; None if there is none."""
+        return min(self._transaction_starts().values(), default=None)
+
+    def _transaction_starts(self) -> dict[int, int]:
+        """Return the first offset of each undecided transaction, by producer id."""
+        starts = {}
+        for producer_id, batches in self._undecided.items():
+            base_offset, _ = batches[0]
+            starts[producer_id] = base_offset
+        return starts
 
 
-def _keyed(columns: Columns) -> Iterable[tuple[bytes | None, int]]:
-    return zip(columns.keys, columns.offsets, strict=True)
+def _total_length(strings: Iterable[bytes | None]) -> int:
+    return sum(map(len, filter(None, strings)))
 
 
-def _picked(columns: Columns, kept: Sequence[bool]) -> Columns:
-    return columns if all(kept) else Columns._make(list(compress(column, kept)) for column in columns)
+def _select(columns: Columns, mask: Sequence[bool]) -> Columns:
+    """Return the records for which the mask is true. If that is all of them, return the same object."""
+    if all(mask):
+        return columns
+    return Columns._make(list(compress(column, mask)) for column in columns)
 
 
 class RetainedBatch(NamedTuple):
@@ -163,57 +188,69 @@ class RetainedBatch(NamedTuple):
     envelope: Envelope
     columns: Columns
     is_changed: bool
+    """Whether it has to be rewritten, even if it is not joined to others."""
     horizon_ms: int | None
     """When its tombstones may be removed; None if it has none."""
     is_separate: bool
     """Whether it is not joined to others: one of a producer's last batches, or one that cannot be decoded."""
     size: int = 0
     """An upper bound of the bytes of its records, uncompressed."""
-    steps: Sequence[replacements.Step] = ()
+    spans: Sequence[replacements.Span] = ()
     """Where the replacements of its removed records are."""
 
     @property
     def append_time_ms(self) -> int | None:
         """The timestamp of all records, if the topic uses LogAppendTime."""
-        return self.envelope.max_timestamp if self.envelope.is_log_append_time and self.columns.values else None
+        if self.envelope.is_log_append_time and self.columns.values:
+            return self.envelope.max_timestamp
+        return None
 
 
 def filter_batch(
-    one: LogBatch, latest: KeyOffsetMap, remembered: Collection[int], now_ms: int, delete_retention_ms: int
+    log_batch: LogBatch, latest: KeyOffsetMap, remembered: Collection[int], now_ms: int, delete_retention_ms: int
 ) -> RetainedBatch:
-    """Return the part of a batch that survives compaction."""
-    row, envelope, _ = one
+    """Return the part of a batch that survives compaction. `remembered` has the base offsets of remembered batches."""
+    row, envelope, _ = log_batch
     is_separate = envelope.base_offset in remembered
     if not envelope.count or envelope.is_control or envelope.base_offset in latest.aborted:
-        return RetainedBatch(row, envelope, NO_COLUMNS, bool(envelope.count), None, is_separate)
+        is_changed = bool(envelope.count)
+        return RetainedBatch(row, envelope, NO_COLUMNS, is_changed, horizon_ms=None, is_separate=is_separate)
     try:
-        columns, horizon_ms = one.columns(), None
+        columns = log_batch.columns()
     except CorruptRecordError:
+        # A batch that is unchanged and separate gets no copy, so the undecodable bytes stay as they are.
         return RetainedBatch(row, envelope, NO_COLUMNS, is_changed=False, horizon_ms=None, is_separate=True)
-    has_horizon = bool(envelope.attributes & DELETE_HORIZON)
-    latest_offsets = list(map(latest.offsets.get, columns.keys, repeat(-1)))
-    kept = list(map(le, latest_offsets, columns.offsets))
-    steps = replacements.of_batch(columns.offsets, latest_offsets)
 
+    # A record stays unless its key has a later offset. `map` keeps these two loops over all records in C.
+    latest_offsets = list(map(latest.offsets.get, columns.keys, repeat(-1)))
+    keep_mask = list(map(le, latest_offsets, columns.offsets))
+    spans = replacements.of_batch(columns.offsets, latest_offsets)
+
+    has_horizon = bool(envelope.attributes & DELETE_HORIZON)
+    horizon_ms = None
     if None in columns.values:
-        tombstones = [
-            value is None and key is not None for key, value in zip(columns.keys, columns.values, strict=True)
-        ]
-        horizon_ms = envelope.base_timestamp if has_horizon else min(now_ms + delete_retention_ms, LATEST_TIMESTAMP)
+        records = zip(columns.keys, columns.values, strict=True)
+        tombstone_mask = [value is None and key is not None for key, value in records]
+        new_horizon_ms = min(now_ms + delete_retention_ms, LATEST_TIMESTAMP)
+        horizon_ms = envelope.base_timestamp if has_horizon else new_horizon_ms
         if horizon_ms <= now_ms:
-            kept = [is_kept and not gone for is_kept, gone in zip(kept, tombstones, strict=True)]
-        if not any(compress(kept, tombstones)):
+            flags = zip(keep_mask, tombstone_mask, strict=True)
+            keep_mask = [is_kept and not is_tombstone for is_kept, is_tombstone in flags]
+        keeps_tombstones = any(compress(keep_mask, tombstone_mask))
+        if not keeps_tombstones:
             horizon_ms = None
-    left = _picked(columns, kept)
-    is_changed = left is not columns or envelope.is_transactional or (horizon_ms is not None and not has_horizon)
-    return RetainedBatch(row, envelope, left, is_changed, horizon_ms, is_separate, size_of(left), steps)
+
+    survivors = _select(columns, keep_mask)
+    gains_horizon = horizon_ms is not None and not has_horizon
+    is_changed = survivors is not columns or envelope.is_transactional or gains_horizon
+    return RetainedBatch(row, envelope, survivors, is_changed, horizon_ms, is_separate, size_of(survivors), spans)
 
 
 def size_of(columns: Columns) -> int:
     """Return an upper bound of the bytes of records, uncompressed."""
-    contents = sum(map(len, filter(None, chain(columns.keys, columns.values))))
-    named = record_size(None, None, chain.from_iterable(columns.headers), HEADER_OVERHEAD)
-    return RECORD_OVERHEAD * len(columns.values) + contents + named
+    content_bytes = _total_length(chain(columns.keys, columns.values))
+    header_bytes = record_size(None, None, chain.from_iterable(columns.headers), HEADER_OVERHEAD)
+    return RECORD_OVERHEAD * len(columns.values) + content_bytes + header_bytes
 
 
 @dataclass(slots=True)
@@ -223,110 +260,170 @@ class Merge:
     log_id: int
     max_bytes: int
     has_index: bool = False
-    """If so, the replaced batches are read again, and the removed records' entries are deleted under WRITE."""
+    """Whether the log has a key index. That limits the replaced batches too: they are read again, and appends wait
+    while the entries of their removed records are deleted.
+    """
     codec: int = compression.NONE
     """The copy is also compressed if any of the batches is."""
     is_for_lookups: bool = False
-    """If so, the copy is small and decompresses quickly: a lookup decompresses all of it for one record."""
-    rests: list[RetainedBatch] = field(default_factory=list)
-    size: int = 0
-    replaced_bytes: int = 0
-    replaced_count: int = 0
+    """Whether the copy must be small and quick to decompress: a lookup by key decompresses all of it for one record."""
+
+    batches: list[RetainedBatch] = field(default_factory=list)
     count: int = 0
+    size: int = 0
+    """The number of surviving records, and an upper bound of their uncompressed bytes."""
+    replaced_count: int = 0
+    replaced_bytes: int = 0
+    """The number of records and the stored bytes of the original batches."""
     latest_ms: int = index.NO_TIMESTAMP
+    """The maximum timestamp of the original batches."""
     horizon_ms: int | None = None
+    """When the copy's tombstones may be removed; None if it has none."""
     append_time_ms: int | None = None
     """The timestamp of all records, if the topic uses LogAppendTime."""
 
-    def accepts(self, rest: RetainedBatch) -> bool:
+    def accepts(self, candidate: RetainedBatch) -> bool:
         """Return whether another batch can be merged with these."""
-        if not self.rests:
+        if not self.batches:
             return True
-        first = self.rests[0]
-        is_large = not rest.is_changed and rest.size >= LARGE_BYTES
-        return not (
-            is_large
-            or rest.is_separate
-            or first.is_separate
-            or rest.envelope.base_offset != self.rests[-1].row.last_offset + 1
-            or self._differs(rest)
-            or (self.has_index and self.replaced_bytes + rest.row.length > COPY_BYTES)
-            or (self.has_index and self.replaced_count + rest.envelope.count > INDEXED_RECORDS_PER_STEP)
-            or (self.size > 0 and HEADER_SIZE + self.size + rest.size > self.max_bytes)
-            or self.count + len(rest.columns.values) > (LOOKUP_RECORDS if self.is_for_lookups else MAX_BATCH_RECORDS)
-            or (self.is_for_lookups and self.count >= MIN_LOOKUP_RECORDS and self.size + rest.size > LOOKUP_BYTES)
-            or len(self.rests) >= ROWS_PER_STEP
-            or rest.envelope.last_offset - first.envelope.base_offset > MAX_SPAN
-        )
+        if not candidate.is_changed and candidate.size >= LARGE_BYTES:
+            return False
+        if candidate.is_separate or self.batches[0].is_separate:
+            return False
 
-    def _differs(self, rest: RetainedBatch) -> bool:
-        """Return whether leader epochs, append times or delete horizons differ: one batch cannot hold both."""
-        first, other = self.rests[0].envelope, rest.envelope
-        if first.leader_epoch != other.leader_epoch or (first.attributes ^ other.attributes) & NO_TIMESTAMPS:
-            return True
-        append_time_ms = self.append_time_ms if self.count else rest.append_time_ms
-        have = self.append_time_ms, self.horizon_ms
-        if self.count and rest.columns.values and have != (rest.append_time_ms, rest.horizon_ms):
-            return True
-        return append_time_ms is not None and append_time_ms != max(self.latest_ms, rest.envelope.max_timestamp)
+        is_adjacent = candidate.envelope.base_offset == self.batches[-1].row.last_offset + 1
+        return is_adjacent and self._can_share_header(candidate) and self._has_room_for(candidate)
 
-    def add(self, rest: RetainedBatch) -> None:
+    def _can_share_header(self, candidate: RetainedBatch) -> bool:
+        """Return whether leader epochs, append times and delete horizons agree: a batch has only one of each."""
+        first_envelope = self.batches[0].envelope
+        envelope = candidate.envelope
+        if first_envelope.leader_epoch != envelope.leader_epoch:
+            return False
+        if (first_envelope.attributes & NO_TIMESTAMPS) != (envelope.attributes & NO_TIMESTAMPS):
+            return False
+
+        if self.count and candidate.columns.values:
+            if self.append_time_ms != candidate.append_time_ms:
+                return False
+            if self.horizon_ms != candidate.horizon_ms:
+                return False
+
+        # The append time is stored as the maximum timestamp, so not even an emptied batch may have a later one.
+        append_time_ms = self.append_time_ms if self.count else candidate.append_time_ms
+        return append_time_ms is None or append_time_ms == max(self.latest_ms, envelope.max_timestamp)
+
+    def _has_room_for(self, candidate: RetainedBatch) -> bool:
+        """Return whether the copy and its commit stay within their limits with another batch."""
+        if self.has_index:
+            if self.replaced_bytes + candidate.row.length > COPY_BYTES:
+                return False
+            if self.replaced_count + candidate.envelope.count > INDEXED_RECORDS_PER_COMMIT:
+                return False
+
+        new_size = self.size + candidate.size
+        if self.size > 0 and HEADER_SIZE + new_size > self.max_bytes:
+            return False
+        if self.is_for_lookups and self.count >= MIN_LOOKUP_RECORDS and new_size > LOOKUP_BYTES:
+            return False
+
+        max_records = LOOKUP_RECORDS if self.is_for_lookups else MAX_BATCH_RECORDS
+        if self.count + len(candidate.columns.values) > max_records:
+            return False
+        offset_delta = candidate.envelope.last_offset - self.batches[0].envelope.base_offset
+        return len(self.batches) < ROWS_PER_COMMIT and offset_delta <= MAX_OFFSET_DELTA
+
+    def add(self, retained_batch: RetainedBatch) -> None:
         """Add the next batch."""
-        if rest.columns.values and not self.count:
-            self.horizon_ms, self.append_time_ms = rest.horizon_ms, rest.append_time_ms
-        self.rests.append(rest)
-        self.latest_ms = max(self.latest_ms, rest.envelope.max_timestamp)
-        self.count += len(rest.columns.values)
-        self.size += rest.size
-        self.replaced_bytes += rest.row.length
-        self.replaced_count += rest.envelope.count
+        if retained_batch.columns.values and not self.count:  # The first batch with records sets these for the copy.
+            self.horizon_ms = retained_batch.horizon_ms
+            self.append_time_ms = retained_batch.append_time_ms
+
+        self.batches.append(retained_batch)
+        self.latest_ms = max(self.latest_ms, retained_batch.envelope.max_timestamp)
+        self.count += len(retained_batch.columns.values)
+        self.size += retained_batch.size
+        self.replaced_bytes += retained_batch.row.length
+        self.replaced_count += retained_batch.envelope.count
 
     def copies(self) -> Iterator[Copy]:
-        """Yield the copy, unless all batches can stay unchanged."""
-        if len(self.rests) > 1 or (self.rests and self.rests[0].is_changed):
-            rows = [rest.row for rest in self.rests]
-            first, last = self.rests[0].envelope, self.rests[-1].envelope
-            yield Copy(self.log_id, self._sealed(first, last), first.base_offset, last.leader_epoch, rows)
+        """Yield the copy, unless there is nothing to join or to change."""
+        if not self.batches:
+            return
+        if len(self.batches) == 1 and not self.batches[0].is_changed:
+            return
 
-    def _sealed(self, first: Envelope, last: Envelope) -> SealedBatch:
-        """Return the remaining records as one batch."""
+        rows = [part.row for part in self.batches]
+        first = self.batches[0].envelope
+        last = self.batches[-1].envelope
+        yield Copy(self.log_id, self._seal(first, last), first.base_offset, last.leader_epoch, rows)
+
+    def _seal(self, first: Envelope, last: Envelope) -> SealedBatch:
+        """Return the surviving records as one batch, which covers all offsets from `first` to `last`."""
         if self.size > compression.MAX_PAYLOAD_BYTES:
             raise UnsupportedError(f"the batch at offset {first.base_offset} is too large to be rewritten")
-        columns = Columns(*(list(chain(*parts)) for parts in zip(*(rest.columns for rest in self.rests), strict=True)))
-        latest_ms = max(of_records(one.envelope, one.columns) for one in self.rests) if self.count else self.latest_ms
-        base_ms = columns.timestamps_ms[0] if self.count else latest_ms
-        if min(columns.timestamps_ms, default=0) < 0:  # otherwise a delta could exceed 64 bits
-            base_ms = 0
-        attributes = first.attributes & NO_TIMESTAMPS | (0 if self.append_time_ms is None else LOG_APPEND_TIME)
-        if self.horizon_ms is not None:
-            base_ms = self.horizon_ms
-        if self.horizon_ms is not None or not self.count:  # which also says that no record was lost
+        columns = _concatenate([part.columns for part in self.batches])
+        base_ms, latest_ms = self._header_timestamps(columns)
+        payload, codec = self._encode(columns, first.base_offset, base_ms)
+
+        attributes = (first.attributes & NO_TIMESTAMPS) | codec
+        if self.append_time_ms is not None:
+            attributes |= LOG_APPEND_TIME
+        if self.horizon_ms is not None or not self.count:  # An empty batch without this flag marks lost records.
             attributes |= DELETE_HORIZON
-        codec = compression.ZSTD if any(rest.envelope.codec for rest in self.rests) else self.codec
-        producer = (first.producer_id, first.producer_epoch, first.base_sequence)
-        payload, codec = _payload(
-            columns, first.base_offset, base_ms, compression.NONE if self.is_for_lookups else codec
-        )
+
+        producer = NO_PRODUCER
+        if self.batches[0].is_separate:
+            producer = (first.producer_id, first.producer_epoch, first.base_sequence)
+        last_offset_delta = last.last_offset - first.base_offset
+        return seal(payload, self.count, base_ms, latest_ms, attributes, last_offset_delta, *producer)
+
+    def _header_timestamps(self, columns: Columns) -> tuple[int, int]:
+        """Return the base timestamp and the maximum timestamp of the copy, which has these records."""
+        if not self.count:
+            return self.latest_ms, self.latest_ms
+
+        if self.horizon_ms is not None:
+            base_ms = self.horizon_ms  # As in Kafka, the delete horizon is stored as the base timestamp.
+        elif min(columns.timestamps_ms) < 0:
+            base_ms = 0  # With another base, a record's delta could exceed 64 bits.
+        else:
+            base_ms = columns.timestamps_ms[0]
+        latest_ms = max(of_records(part.envelope, part.columns) for part in self.batches)
+        return base_ms, latest_ms
+
+    def _encode(self, columns: Columns, base_offset: int, base_ms: int) -> tuple[bytes | memoryview, int]:
+        """Return the payload of the copy, and its codec."""
         if self.is_for_lookups:
-            payload, codec = compression.compress_for_lookups(payload), compression.ZSTD
-        return seal(
-            payload,
-            self.count, base_ms, latest_ms, attributes | codec, last.last_offset - first.base_offset,
-            *(producer if self.rests[0].is_separate else NO_PRODUCER),
-        )  # fmt: skip
+            payload, _ = _encode_payload(columns, base_offset, base_ms, compression.NONE)
+            return compression.compress_for_lookups(payload), compression.ZSTD
+
+        was_compressed = any(part.envelope.codec for part in self.batches)
+        codec = compression.ZSTD if was_compressed else self.codec
+        return _encode_payload(columns, base_offset, base_ms, codec)
 
 
-def _payload(columns: Columns, base_offset: int, base_ms: int, codec: int) -> tuple[bytes | memoryview, int]:
-    """Return a payload, and the codec that it has."""
+def _concatenate(batches: Sequence[Columns]) -> Columns:
+    """Return the records of several batches as those of one."""
+    parts_by_column = zip(*batches, strict=True)
+    return Columns._make(list(chain(*parts)) for parts in parts_by_column)
+
+
+def _encode_payload(columns: Columns, base_offset: int, base_ms: int, codec: int) -> tuple[bytes | memoryview, int]:
+    """Encode records in the native format. Return the payload, and the codec that the encoder has actually used."""
     offsets, timestamps, keys, values, headers = columns
+    has_keys = any(key is not None for key in keys)
+    timestamp_deltas = [timestamp - base_ms for timestamp in timestamps]
     is_dense = bool(offsets) and offsets[-1] - base_offset == len(offsets) - 1
+    offset_deltas = None if is_dense else [offset - base_offset for offset in offsets]
+
     sealed = native.encode(
         values,
-        keys=keys if any(key is not None for key in keys) else None,
+        keys=keys if has_keys else None,
         base_timestamp=base_ms,
-        timestamp_deltas=[timestamp - base_ms for timestamp in timestamps] or None,
+        timestamp_deltas=timestamp_deltas or None,
         headers=headers if any(headers) else None,
-        offset_deltas=None if is_dense else [offset - base_offset for offset in offsets],
+        offset_deltas=offset_deltas,
         codec=codec,
     )
     return sealed.payload, codec_of(sealed)
@@ -335,27 +432,39 @@ def _payload(columns: Columns, base_offset: int, base_ms: int, codec: int) -> tu
 def with_records(envelope: Envelope, columns: Columns) -> SealedBatch:
     """Return a batch that has only some of its records. Its offsets, producer and transaction stay the same."""
     codec = compression.ZSTD if envelope.codec else compression.NONE
-    payload, codec = _payload(columns, envelope.base_offset, envelope.base_timestamp, codec)
-    attributes = envelope.attributes & ~CODEC_BITS | codec | (0 if columns.offsets else DELETE_HORIZON)
-    latest_ms = of_records(envelope, columns) if columns.offsets else envelope.max_timestamp
+    payload, codec = _encode_payload(columns, envelope.base_offset, envelope.base_timestamp, codec)
+
+    attributes = (envelope.attributes & ~CODEC_BITS) | codec
+    if columns.offsets:
+        latest_ms = of_records(envelope, columns)
+    else:
+        latest_ms = envelope.max_timestamp
+        attributes |= DELETE_HORIZON  # An empty batch without this flag marks lost records.
+
     return seal(
         payload,
-        len(columns.offsets), envelope.base_timestamp, latest_ms, attributes, envelope.last_offset_delta,
-        envelope.producer_id, envelope.producer_epoch, envelope.base_sequence,
-    )  # fmt: skip
+        len(columns.offsets),
+        envelope.base_timestamp,
+        latest_ms,
+        attributes,
+        envelope.last_offset_delta,
+        envelope.producer_id,
+        envelope.producer_epoch,
+        envelope.base_sequence,
+    )
 
 
 def compacted(
-    log_id: int, rests: Iterable[RetainedBatch], max_bytes: int = COPY_BYTES, *, has_index: bool = False
+    log_id: int, retained_batches: Iterable[RetainedBatch], max_bytes: int = COPY_BYTES, *, has_index: bool = False
 ) -> Iterator[Copy]:
     """Yield copies for what is left of a log's batches, except for unchanged ones."""
-    run = Merge(log_id, max_bytes, has_index)
-    for rest in rests:
-        if not run.accepts(rest):
-            yield from run.copies()
-            run = Merge(log_id, max_bytes, has_index)
-        run.add(rest)
-    yield from run.copies()
+    merge = Merge(log_id, max_bytes, has_index)
+    for retained_batch in retained_batches:
+        if not merge.accepts(retained_batch):
+            yield from merge.copies()
+            merge = Merge(log_id, max_bytes, has_index)
+        merge.add(retained_batch)
+    yield from merge.copies()
 
 
 # In a store
@@ -367,156 +476,203 @@ def compact(engine: Engine, log_id: int, settings: Mapping[str, Any], *, force: 
     Raises `CorruptRecordError` at a damaged batch, and `UnsupportedError` at one whose codec is not installed, after it
     has compacted all batches before.
     """
-    log = _Log(engine, log_id, settings)
+    compaction = _LogCompaction(engine, log_id, settings)
     with engine.reading, engine.snapshot() as transaction:
-        is_due = force or due_ms(engine, transaction, log_id, settings) <= clock.now_ms()
-    while is_due and log.compact():
-        pass
-    return log.removed
+        has_work = force or due_ms(engine, transaction, log_id, settings) <= clock.now_ms()
+
+    while has_work:
+        has_work = compaction.compact_chunk()
+    return compaction.removed_count
 
 
 def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, settings: Mapping[str, Any]) -> int:
-    """Return when a log is worth compacting, unless it changes: when enough new records are past
-    `min_compaction_lag_ms`, the first one has waited too long, or tombstones have expired.
+    """Return when a log is worth compacting, unless it changes. Its *dirty* batches are those not compacted yet.
+
+    That is when tombstones expire, when the first dirty batch has waited for `max_compaction_lag_ms`, or when enough
+    dirty batches are past `min_compaction_lag_ms`, whichever comes first.
     """
-    clean_end, horizon_ms = index.cleaned(transaction, log_id)
-    totals, times = ledger.totals(transaction, log_id), [horizon_ms or ledger.NEVER]
-    begin = max(clean_end, index.log_bounds(transaction, log_id)[0])
 
     def eligible_ms(row: BatchRow) -> int:
-        lag_ms: int = settings["min_compaction_lag_ms"]
-        return row.max_timestamp + lag_ms if lag_ms else 0
+        min_lag_ms: int = settings["min_compaction_lag_ms"]
+        return row.max_timestamp + min_lag_ms if min_lag_ms else 0
 
-    first = index.batch_at(transaction, log_id, begin)
-    if first is None or first.last_offset >= totals.end:
-        return times[0]
-    if (lag_ms := settings["max_compaction_lag_ms"]) < ledger.NEVER:
-        first_ms = min(first.max_timestamp, retention.timestamp_of(engine, log_id, first))
-        times.append(max(eligible_ms(first), first_ms + lag_ms + 1))
-    dirty, ratio = max(first.length, min(totals.dirty, totals.size)), settings["min_cleanable_dirty_ratio"]
-    if dirty >= ratio * totals.size:  # the first part of it may be enough: estimate where that ends
-        part = ratio * (totals.size - dirty) / ((1 - ratio) * dirty) if ratio < 1 else 0
-        offset = min(begin + int(part * (totals.end - begin)), totals.end - 1)
-        times.append(eligible_ms(index.batch_at(transaction, log_id, offset) or first))
-    return min(times)
+    clean_end, horizon_ms = index.cleaned(transaction, log_id)
+    tombstones_due_ms = horizon_ms or ledger.NEVER
+    totals = ledger.totals(transaction, log_id)
+    log_start, _ = index.log_bounds(transaction, log_id)
+    dirty_start = max(clean_end, log_start)
+    first_dirty_row = index.batch_at(transaction, log_id, dirty_start)
+    if first_dirty_row is None or first_dirty_row.last_offset >= totals.end:
+        return tombstones_due_ms
+
+    due_times = [tombstones_due_ms]
+    max_lag_ms = settings["max_compaction_lag_ms"]
+    if max_lag_ms < ledger.NEVER:
+        first_ms = min(first_dirty_row.max_timestamp, retention.timestamp_of(engine, log_id, first_dirty_row))
+        due_times.append(max(eligible_ms(first_dirty_row), first_ms + max_lag_ms + 1))
+
+    dirty_bytes = max(first_dirty_row.length, min(totals.dirty, totals.size))
+    ratio = settings["min_cleanable_dirty_ratio"]
+    if dirty_bytes >= ratio * totals.size:
+        # The oldest x dirty bytes are enough, where x / (clean bytes + x) = ratio. Estimate the offset at which they
+        # end, as if all records had the same size.
+        clean_bytes = totals.size - dirty_bytes
+        needed_fraction = 0.0
+        if ratio < 1:
+            needed_fraction = ratio * clean_bytes / ((1 - ratio) * dirty_bytes)
+        offset = min(dirty_start + int(needed_fraction * (totals.end - dirty_start)), totals.end - 1)
+        last_needed_row = index.batch_at(transaction, log_id, offset) or first_dirty_row
+        due_times.append(eligible_ms(last_needed_row))
+    return min(due_times)
 
 
-class _Log:
-    """A log during its compaction."""
+class _LogCompaction:
+    """The compaction of one log, in one or more chunks. `_clean_end` is the offset up to which it is compacted."""
 
     def __init__(self, engine: Engine, log_id: int, settings: Mapping[str, Any]) -> None:
         self._engine = engine
-        self._id = log_id
+        self._log_id = log_id
         self._settings = settings
         self._now_ms = clock.now_ms()
-        self.removed = 0
-        self._steps: list[replacements.Step] = []
-        """The steps that the index does not have yet."""
-        self._unreadable: KafkaliteError | None = None
+
+        self.removed_count = 0
+        self._unsaved_spans: list[replacements.Span] = []
+        """Where the replacements of removed records are, as far as the index does not have that yet."""
+        self._read_error: KafkaliteError | None = None
         """The error that stopped the first pass, if a batch cannot be read."""
         self._clean_end, self._horizon_ms = engine.read_index(index.cleaned, log_id)
 
-    def _rows(self, offset: int = 0) -> Iterator[BatchRow]:
-        """Yield the batches that may be compacted, from an offset on."""
-        lag_ms = self._settings["min_compaction_lag_ms"]
-        latest_ms = self._now_ms - lag_ms if lag_ms else index.OFFSET_MAX
-        return takewhile(lambda row: row.max_timestamp <= latest_ms, published.forward(self._engine, self._id, offset))
-
-    def compact(self) -> bool:
+    def compact_chunk(self) -> bool:
         """Compact as far as the keys fit into memory; return whether there is more."""
-        latest, end = self._read(index.OFFSET_MAX)
-        undecided = latest.first_undecided()
-        if undecided is not None:
-            known = latest
-            latest, end = self._read(undecided)
-            latest.decide_as(known)
-        is_full = latest.size > KEYS_BYTES
-        group: list[Copy] = []
-        before, self._horizon_ms = (self._clean_end, self._horizon_ms), 0
-        max_bytes = min(COPY_BYTES, self._settings["max_message_bytes"])
-        has_index = self._settings["key_index"]
-        for made in compacted(self._id, self._retained_batches(latest, end), max_bytes, has_index=has_index):
-            copy = made.with_dropped(self._engine.journal) if has_index else made
-            if group and _is_full([*group, copy]):
-                self._replace(group)
-                group = []
-            group.append(copy)
-        if group:
-            self._replace(group)
-        self._clean_end = end
-        if (end, self._horizon_ms) != before:
-            self._save_progress()
-        if self._unreadable is not None and not is_full:
-            raise self._unreadable
-        return is_full
+        latest, end = self._map_keys(index.OFFSET_MAX)
+        first_undecided = latest.first_undecided()
+        if first_undecided is not None:
+            # Compaction ends before an open transaction, so the keys are mapped again, only up to there. Other
+            # transactions may span that offset, and the longer map knows their outcomes.
+            longer_map = latest
+            latest, end = self._map_keys(first_undecided)
+            latest.decide_as(longer_map)
+        is_memory_full = latest.size > KEYS_BYTES
 
-    def _read(self, limit: int) -> tuple[KeyOffsetMap, int]:
-        """Return the latest records of the uncompacted part, up to a maximum offset, and where that part ends.
+        old_progress = (self._clean_end, self._horizon_ms)
+        self._horizon_ms = 0  # `_retained_batches` sets it again if tombstones remain.
+        self._rewrite(latest, end)
+        self._clean_end = end
+        if (self._clean_end, self._horizon_ms) != old_progress:
+            self._save_progress()
+
+        if self._read_error is not None and not is_memory_full:
+            raise self._read_error
+        return is_memory_full
+
+    def _map_keys(self, limit: int) -> tuple[KeyOffsetMap, int]:
+        """The first pass: map the keys of the uncompacted batches before `limit`. Also return where those end.
 
         When memory is full, it keeps reading for the markers of transactions that began before. Otherwise compaction
         would never get past a transaction that is longer than that.
         """
-        latest, end = KeyOffsetMap(), self._clean_end
-        for row in self._rows(self._clean_end):
-            is_full = latest.size > KEYS_BYTES
-            if row.last_offset >= limit or (is_full and latest.first_undecided() is None):
+        latest = KeyOffsetMap()
+        end = self._clean_end
+        for row in self._eligible_rows():
+            is_memory_full = latest.size > KEYS_BYTES
+            if row.last_offset >= limit or (is_memory_full and latest.first_undecided() is None):
                 break
+
             try:
-                found = self._batch(row)
-                if not is_full or found.envelope.is_control:
-                    latest.add(found)
+                log_batch = self._read_batch(row)
+                if not is_memory_full or log_batch.envelope.is_control:
+                    latest.add(log_batch)
             except (CorruptRecordError, UnsupportedError) as error:
-                self._unreadable = error
+                self._read_error = error
                 break
-            if not is_full:
+            if not is_memory_full:
                 end = row.last_offset + 1
         return latest, end
 
-    def _batch(self, row: BatchRow) -> LogBatch:
-        view = published.read(self._engine, self._id, row)
+    def _eligible_rows(self) -> Iterator[BatchRow]:
+        """Yield the uncompacted batches that are past `min_compaction_lag_ms`."""
+        lag_ms = self._settings["min_compaction_lag_ms"]
+        latest_ms = self._now_ms - lag_ms if lag_ms else index.OFFSET_MAX
+        rows = published.forward(self._engine, self._log_id, self._clean_end)
+        return takewhile(lambda row: row.max_timestamp <= latest_ms, rows)
+
+    def _read_batch(self, row: BatchRow) -> LogBatch:
+        view = published.read(self._engine, self._log_id, row)
         return LogBatch(row, parse(view), view[HEADER_SIZE:])
 
-    def _retained_batches(self, latest: KeyOffsetMap, end: int) -> Iterator[RetainedBatch]:
-        remembered = self._engine.read_index(index.remembered_batches, self._id)
-        horizons = set[int]()
-        for row in takewhile(lambda row: row.last_offset < end, published.forward(self._engine, self._id)):
-            found = self._batch(row)
-            if found.envelope.is_control and row.last_offset + 1 == end:
-                break
-            rest = filter_batch(found, latest, remembered, self._now_ms, self._settings["delete_retention_ms"])
-            if rest.is_changed:
-                self.removed += rest.envelope.count - len(rest.columns.values)
-            self._steps += rest.steps
-            if rest.horizon_ms is not None:
-                horizons.add(rest.horizon_ms)
-            yield rest
-        if horizons:  # wait for the last one, unless it is from before `delete_retention_ms` was lowered
-            latest_ms = self._now_ms + self._settings["delete_retention_ms"]
-            self._horizon_ms = max((one for one in horizons if one <= latest_ms), default=min(horizons))
+    def _rewrite(self, latest: KeyOffsetMap, end: int) -> None:
+        """The second pass: replace the batches before offset `end` by their copies, in small commits."""
+        max_bytes = min(COPY_BYTES, self._settings["max_message_bytes"])
+        has_index = self._settings["key_index"]
 
-    def _replace(self, group: Sequence[Copy]) -> None:
-        if steps := replacements.reduced(self._steps):
-            self._engine.write_index(lambda transaction: replacements.add(transaction, self._id, steps))
-            self._steps.clear()
-        self._engine.commit(Relocation(group, Priority.BOOKKEEPING), waits=False)
+        pending_copies: list[Copy] = []
+        for plain_copy in compacted(self._log_id, self._retained_batches(latest, end), max_bytes, has_index=has_index):
+            # Determine the dropped keys now. Otherwise the commit would decode them while it blocks appends.
+            copy = plain_copy.with_dropped(self._engine.journal) if has_index else plain_copy
+            if pending_copies and _exceeds_one_commit([*pending_copies, copy]):
+                self._commit(pending_copies)
+                pending_copies = []
+            pending_copies.append(copy)
+        if pending_copies:
+            self._commit(pending_copies)
+
+    def _retained_batches(self, latest: KeyOffsetMap, end: int) -> Iterator[RetainedBatch]:
+        """Yield what survives of each batch before `end`. Update `removed_count`, the spans and the horizon."""
+        remembered = self._engine.read_index(index.remembered_batches, self._log_id)
+        delete_retention_ms = self._settings["delete_retention_ms"]
+        horizons: set[int] = set()
+        for row in published.forward(self._engine, self._log_id):
+            if row.last_offset >= end:
+                break
+            log_batch = self._read_batch(row)
+            if log_batch.envelope.is_control and row.last_offset + 1 == end:
+                break  # A final marker stays, because librdkafka's position would not pass an empty batch there.
+
+            retained_batch = filter_batch(log_batch, latest, remembered, self._now_ms, delete_retention_ms)
+            if retained_batch.is_changed:
+                self.removed_count += retained_batch.envelope.count - len(retained_batch.columns.values)
+            self._unsaved_spans += retained_batch.spans
+            if retained_batch.horizon_ms is not None:
+                horizons.add(retained_batch.horizon_ms)
+            yield retained_batch
+
+        if horizons:
+            # The next compaction for tombstones waits for the last horizon, so that it removes them all. It does not
+            # wait for distant horizons from before `delete_retention_ms` was lowered, unless there are no others.
+            near_horizons = [horizon for horizon in horizons if horizon <= self._now_ms + delete_retention_ms]
+            self._horizon_ms = max(near_horizons, default=min(horizons))
+
+    def _commit(self, copies: Sequence[Copy]) -> None:
+        # The spans are stored first, because a reader that finds records missing looks up their replacements there.
+        if spans := replacements.reduced(self._unsaved_spans):
+            self._engine.write_index(lambda transaction: replacements.add(transaction, self._log_id, spans))
+            self._unsaved_spans.clear()
+        self._engine.commit(Relocation(copies, Priority.BOOKKEEPING), waits=False)
 
     def _save_progress(self) -> None:
-        engine = self._engine
-        end = engine.read_index(ledger.totals, self._id).end
-        left = takewhile(lambda row: row.last_offset < end, published.forward(engine, self._id, self._clean_end))
-        dirty = sum(row.length for row in left)
+        """Store how far the log is compacted. Mark it as changed, so that its due time is computed again."""
+        counted_end = self._engine.read_index(ledger.totals, self._log_id).end
+        dirty_rows = published.forward(self._engine, self._log_id, self._clean_end)
+        counted_rows = takewhile(lambda row: row.last_offset < counted_end, dirty_rows)
+        dirty_bytes = sum(row.length for row in counted_rows)
 
         def save(transaction: lmdb.Transaction) -> None:
-            index.set_cleaned(transaction, self._id, index.Cleaned(self._clean_end, self._horizon_ms))
-            ledger.set_totals(transaction, self._id, dirty=dirty)
-            index.put_rows(transaction, ledger.mark(transaction, self._id))
+            index.set_cleaned(transaction, self._log_id, index.Cleaned(self._clean_end, self._horizon_ms))
+            ledger.set_totals(transaction, self._log_id, dirty=dirty_bytes)
+            index.put_rows(transaction, ledger.mark(transaction, self._log_id))
 
-        engine.write_index(save)
+        self._engine.write_index(save)
 
 
-def _is_full(group: Sequence[Copy]) -> bool:
-    return (
-        sum(copy.batch.size for copy in group) > COPY_BYTES
-        or sum(len(copy.replaced) for copy in group) > ROWS_PER_STEP
-        or sum(sum(map(len, copy.dropped.values())) for copy in group if copy.dropped) > INDEXED_RECORDS_PER_STEP
-    )
+def _exceeds_one_commit(copies: Sequence[Copy]) -> bool:
+    """Return whether copies have too many bytes, replaced batches or key index entries for one commit."""
+    if sum(copy.batch.size for copy in copies) > COPY_BYTES:
+        return True
+    if sum(len(copy.replaced) for copy in copies) > ROWS_PER_COMMIT:
+        return True
+
+    dropped_count = 0
+    for copy in copies:
+        if copy.dropped:
+            dropped_count += sum(map(len, copy.dropped.values()))
+    return dropped_count > INDEXED_RECORDS_PER_COMMIT

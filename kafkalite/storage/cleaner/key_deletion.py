@@ -4,17 +4,17 @@ The same commit deletes the key's scheduled records, and appends a tombstone to 
 the copies (`key_index.remove_dropped`), on followers too. The old bytes stay until their segment is freed.
 
 The copies are made, and the scheduled records searched, without a lock, so that no append waits for that. The commit
-holds CLEANER: otherwise a merge in progress would bring the records back. If the cleaner has replaced one of the
-batches meanwhile, the copies are made again, and after a few attempts under that lock.
+holds the cleaner's lock, CLEANER: otherwise a merge in progress would bring the records back. If the cleaner has
+replaced one of the batches meanwhile, the copies are made again, and after a few attempts under that lock.
 
-Records that the key gets meanwhile are included under WRITE. Only a published batch may be copied, so an unpublished
-one makes the commit empty, and it is tried again after a flush.
+Records that the key gets meanwhile are included under WRITE, the lock of all appends. Only a *published* batch, one
+that readers can see, may be copied. So an unpublished one makes the commit empty, and it is tried again after a flush.
 """
 
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import Scheduled
@@ -36,68 +36,98 @@ from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
 UNLOCKED_ATTEMPTS: Final = 3
+"""How often the copies are made without CLEANER, before they may be made under it."""
 
-Found = list[tuple[int, Sequence[tuple[BatchRow, list[int]]], set[int]]]
-"""For each log that has the key: its id, the batches with the key's offsets, and the last batches of its producers."""
+
+class _KeyBatches(NamedTuple):
+    """The batches of one log that have the key."""
+
+    log_id: int
+    batches: Sequence[tuple[BatchRow, list[int]]]
+    """Each batch, with the offsets of the key's records in it."""
+    remembered: set[int]
+    """The base offsets of the last batches of the log's producers, which must stay separate batches."""
 
 
 def delete_key(engine: Engine, topic: TopicState, key: bytes, charge: Callable[[int], None] | None = None) -> int:
     """Delete all records of a key, in all partitions; return their number. `charge` gets the bytes of the copies."""
-    deletion, attempt = _Deletion(engine, topic, key), 0
+    deletion = _Deletion(engine, topic, key)
+    attempt = 0
     while deletion.count is None:
         attempt += 1
-        with contextlib.suppress(CorruptRecordError):  # perhaps only moved: under the lock, damage is raised
+        # A batch that the cleaner has just moved looks damaged. Real damage is raised by the attempt under CLEANER.
+        with contextlib.suppress(CorruptRecordError):
             deletion.prepare()
         commit = partial(deletion.commit, may_prepare=attempt >= UNLOCKED_ATTEMPTS)
         cleaner_of(engine).replace_batches(engine, commit, deletion.size)
+
     if charge:
         charge(deletion.size)
     return deletion.count
 
 
 class _Deletion:
+    """The deletion of one key, across its attempts."""
+
     def __init__(self, engine: Engine, topic: TopicState, key: bytes) -> None:
         self._engine = engine
         self._topic = topic
         self._key = key
         self._max_bytes = engine.settings()["max_commit_bytes"]
+
         self._copies: list[Copy] = []
         self.size = 0
+        """The bytes of the copies."""
         self._offsets: dict[int, list[int]] = {}
         """By log, the offsets of the records that the copies lack."""
-        self._scheduled: set[bytes] = set()
-        """The rows that the key's scheduled records have had in the delayed log, before the offset `_searched`."""
-        self._searched = 0
+        self._scheduled_keys: set[bytes] = set()
+        """The keys that this key's scheduled records have in the delayed log, before the offset `_searched_end`."""
+        self._searched_end = 0
         self._is_prepared = False
-        self.committed: list[Copy] = []
+
+        self._copies_to_commit: list[Copy] = []
+        """The list that the commit reads its copies from. `_decide` changes it in place."""
         self.count: int | None = None
         """How many records the commit deletes; None if it has to be tried again."""
 
     def prepare(self) -> None:
         """Make all copies again, and continue the search for scheduled records."""
-        self._copies, self._offsets, self.size, self._is_prepared = [], {}, 0, False
-        self.find_scheduled()
-        self._add_published()
+        self._is_prepared = False
+        self._copies = []
+        self._offsets = {}
+        self.size = 0
+
+        self._search_published_scheduled()
+        self._copy_new_batches()
         self._is_prepared = True
 
-    def _add_published(self) -> None:
-        found = self._engine.read(self.find)
-        self._engine.flush()
-        self.add(found)
+    def _copy_new_batches(self) -> None:
+        """Make copies of the key's batches that have none yet."""
+        logs = self._engine.read(self._find_uncopied)
+        self._engine.flush()  # After the search, so that all batches that it has found are published.
+        self._make_copies(logs)
 
     def _is_current(self, snapshot: Snapshot) -> bool:
         """Return whether the index still has all batches that the copies replace."""
-        row_at = partial(index.batch_at, snapshot.lmdb_transaction)
-        return all(row_at(one.log_id, row.last_offset) == row for one in self._copies for row in one.replaced)
+        for copy in self._copies:
+            for row in copy.replaced:
+                if index.batch_at(snapshot.lmdb_transaction, copy.log_id, row.last_offset) != row:
+                    return False
+        return True
 
     def commit(self, *, may_prepare: bool) -> None:
-        """Commit the deletion and set `count`, unless the copies are outdated. Under CLEANER."""
+        """Commit the deletion and set `count`. The caller holds CLEANER.
+
+        Outdated copies are made again if `may_prepare` is set. Otherwise nothing is committed, and `count` is None.
+        """
         self.count = None
-        if not (self._is_prepared and self._engine.read(self._is_current)):
+        has_current_copies = self._is_prepared and self._engine.read(self._is_current)
+        if not has_current_copies:
             if not may_prepare:
                 return
             self.prepare()
-        self.find_scheduled()
+        self._search_published_scheduled()
+
         deadline = Deadline(DEFAULT_TIMEOUT)
         while self.count is None:
             if deadline.passed():
@@ -105,43 +135,56 @@ class _Deletion:
                     f"key {self._key!r} of topic {self._topic.name!r} kept getting new records, and nothing was "
                     "deleted: stop writing to it, then try again"
                 )
-            self._add_published()
-            self._engine.commit(Relocation(self.committed, Priority.BOOKKEEPING, self.decide))
+            self._copy_new_batches()
+            self._engine.commit(Relocation(self._copies_to_commit, Priority.BOOKKEEPING, self._decide))
 
-    def find(self, snapshot: Snapshot) -> Found:
-        """Return the key's batches that have no copy yet."""
+    def _find_uncopied(self, snapshot: Snapshot) -> list[_KeyBatches]:
+        """Return the key's batches that have no copy yet, for each log that has any."""
         snapshot.refresh(self._topic)
         require_key_index(self._topic)
-        found: Found = []
-        for log_id in self._topic.log_ids:
-            start = max(snapshot.log_start_offset(log_id), self._offsets.get(log_id, [-1])[-1] + 1)
-            if batches := snapshot.batches_at(log_id, snapshot.key_history(log_id, self._key, start, index.OFFSET_MAX)):
-                found.append((log_id, batches, index.remembered_batches(snapshot.lmdb_transaction, log_id)))
-        return found
 
-    def find_scheduled(self) -> None:
+        logs = []
+        for log_id in self._topic.log_ids:
+            start = snapshot.log_start_offset(log_id)
+            if log_id in self._offsets:
+                start = max(start, self._offsets[log_id][-1] + 1)
+            batches = snapshot.batches_at(log_id, snapshot.key_history(log_id, self._key, start, index.OFFSET_MAX))
+            if batches:
+                remembered = index.remembered_batches(snapshot.lmdb_transaction, log_id)
+                logs.append(_KeyBatches(log_id, batches, remembered))
+        return logs
+
+    def _search_published_scheduled(self) -> None:
         """Search the published part of the delayed log, unless the topic has nothing in it."""
+        # The end is read before the count, so that a record that is scheduled in between is not skipped.
         end = self._engine.read(Snapshot.log_end_offset, DELAYED_LOG)
         if delayed.count(self._engine, self._topic):
-            self._search(published.forward(self._engine, DELAYED_LOG, self._searched))
+            self._search_scheduled(published.forward(self._engine, DELAYED_LOG, self._searched_end))
         else:
-            self._searched = end
+            self._searched_end = end
 
-    def _search(self, rows: Iterable[BatchRow]) -> None:
-        queue, key = delayed.queue_of(self._topic), self._key
+    def _search_scheduled(self, rows: Iterable[BatchRow]) -> None:
+        """Collect the key's scheduled records in these batches of the delayed log."""
+        queue = delayed.queue_of(self._topic)
         for row in rows:
-            columns = batch.decode(published.read(self._engine, DELAYED_LOG, row))[1]
-            for name, value in zip(columns.keys, columns.values, strict=True):
-                if name and value and key in value and name.startswith(queue) and Scheduled.decode(value).key == key:
-                    self._scheduled.add(name)
-            self._searched = row.last_offset + 1
+            _, columns = batch.decode(published.read(self._engine, DELAYED_LOG, row))
+            for delayed_key, value in zip(columns.keys, columns.values, strict=True):
+                if not delayed_key or not value:
+                    continue
+                may_match = self._key in value and delayed_key.startswith(queue)  # This is cheaper than decoding.
+                if may_match and Scheduled.decode(value).key == self._key:
+                    self._scheduled_keys.add(delayed_key)
+            self._searched_end = row.last_offset + 1
 
-    def add(self, found: Found) -> None:
-        """Make the copies of published batches."""
-        max_bytes = merging.max_bytes(self._topic) or min(COPY_BYTES, self._topic.settings["max_message_bytes"])
-        for log_id, batches, remembered in found:
-            rests = (self._rest(log_id, row, remembered) for row, _ in batches)
-            for copy in compacted(log_id, rests, max_bytes, has_index=True):
+    def _make_copies(self, logs: Iterable[_KeyBatches]) -> None:
+        """Make the copies of published batches. Raises `RecordTooLargeError` if they do not fit into one commit."""
+        max_bytes = merging.max_bytes(self._topic)
+        if not max_bytes:  # The topic's batches are not merged, so use the limit of compaction.
+            max_bytes = min(COPY_BYTES, self._topic.settings["max_message_bytes"])
+
+        for log_id, batches, remembered in logs:
+            retained_batches = (self._without_key(log_id, row, remembered) for row, _ in batches)
+            for copy in compacted(log_id, retained_batches, max_bytes, has_index=True):
                 self._copies.append(copy.with_dropped(self._engine.journal))
                 self.size += copy.batch.size
                 if self.size > self._max_bytes:
@@ -149,30 +192,55 @@ class _Deletion:
                         f"deleting key {self._key!r} of topic {self._topic.name!r} rewrites more than the store's "
                         f"max_commit_bytes={self._max_bytes}, and nothing was deleted: increase that with store.alter()"
                     )
-            self._offsets.setdefault(log_id, []).extend(one for _, offsets in batches for one in offsets)
+            for _, offsets in batches:
+                self._offsets.setdefault(log_id, []).extend(offsets)
 
-    def _rest(self, log_id: int, row: BatchRow, remembered: set[int]) -> RetainedBatch:
+    def _without_key(self, log_id: int, row: BatchRow, remembered: set[int]) -> RetainedBatch:
+        """Read a batch, and return the part of it that has other keys."""
         envelope, columns = batch.decode(published.read(self._engine, log_id, row))
-        left = native.pick(columns, [at for at, key in enumerate(columns.keys) if key != self._key])
-        horizon_ms = envelope.base_timestamp if envelope.attributes & DELETE_HORIZON and None in left.values else None
-        return RetainedBatch(row, envelope, left, True, horizon_ms, envelope.base_offset in remembered, size_of(left))
+        other_records = native.pick(columns, [number for number, key in enumerate(columns.keys) if key != self._key])
 
-    def decide(self, snapshot: Snapshot) -> list[Append]:
-        """Complete the copies, and return the other appends of the commit. Under WRITE."""
-        found, topic, key = self.find(snapshot), self._topic, self._key
-        self.committed[:], self.count = [], None
-        if not all(snapshot.is_published(batches[-1][0]) for _, batches, _ in found):
-            return []
-        self.add(found)
-        self._search(snapshot.batches(DELAYED_LOG, self._searched))
-        scheduled = [(name, None) for name in sorted(self._scheduled) if snapshot.state(DELAYED_LOG, name)]
-        appends = delayed.appends_of(scheduled)
+        # Remaining tombstones keep the time at which compaction may remove them, which is stored as the base timestamp.
+        horizon_ms = None
+        if envelope.attributes & DELETE_HORIZON and None in other_records.values:
+            horizon_ms = envelope.base_timestamp
+        return RetainedBatch(
+            row,
+            envelope,
+            other_records,
+            is_changed=True,
+            horizon_ms=horizon_ms,
+            is_separate=envelope.base_offset in remembered,
+            size=size_of(other_records),
+        )
+
+    def _decide(self, snapshot: Snapshot) -> list[Append]:
+        """Complete the copies, set `count`, and return the other appends of the commit. This runs under WRITE.
+
+        If the key has an unpublished batch, the commit is empty, and `count` is None.
+        """
+        logs = self._find_uncopied(snapshot)
+        self._copies_to_commit.clear()
+        self.count = None
+        for log in logs:
+            last_row, _ = log.batches[-1]
+            if not snapshot.is_published(last_row):
+                return []
+        self._make_copies(logs)
+
+        self._search_scheduled(snapshot.batches(DELAYED_LOG, self._searched_end))
+        cancellations = [(key, None) for key in sorted(self._scheduled_keys) if snapshot.state(DELAYED_LOG, key)]
+        appends = delayed.appends_of(cancellations)
+
+        topic = self._topic
         if topic.is_compacted:
             attributes = LOG_APPEND_TIME if topic.settings["message_timestamp_type"] == "LogAppendTime" else 0
-            tombstone = native.encode_one(None, key, clock.now_ms(), None, attributes, compression.NONE)
+            tombstone = native.encode_one(None, self._key, clock.now_ms(), None, attributes, compression.NONE)
             appends += [Append(log_id, tombstone, topic) for log_id in self._offsets]
-        self.committed[:], self.count = self._copies, len(scheduled)
+
+        self._copies_to_commit.extend(self._copies)
+        self.count = len(cancellations)
         for log_id, offsets in self._offsets.items():
-            start = snapshot.log_start_offset(log_id)
-            self.count += sum(offset >= start for offset in offsets)
+            start = snapshot.log_start_offset(log_id)  # It may have risen since the copies were made.
+            self.count += sum(1 for offset in offsets if offset >= start)
         return appends

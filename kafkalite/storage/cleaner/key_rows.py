@@ -1,11 +1,12 @@
 """Rows of the key index (`storage.index.key_index`): built for a topic that has records already.
 
-The cleaner continues meanwhile. A step writes rows only if its batches have not changed, and a copy updates the rows
-that exist. INDEXING keeps the cleaner from deleting those as the rows of a topic without a key index.
+The cleaner continues meanwhile, and may replace batches by copies. So the rows for a chunk of batches are written only
+if those have not changed, and a copy updates the rows that exist. The lock INDEXING keeps the cleaner from deleting the
+new rows as those of a topic without a key index.
 """
 
 from collections.abc import Callable
-from itertools import islice, product, starmap
+from itertools import islice, product
 
 import lmdb
 
@@ -29,12 +30,23 @@ def build(
     the last records. Raises `TopicSettingsError` for a key in a partition that it does not belong to.
     """
     with TaskLock(engine.current_location().file, INDEXING, timeout=DEFAULT_TIMEOUT):
-        if engine.current(topic).settings["key_index"]:  # another process was faster
-            return
-        for prefix in starmap(ledger.key_of, product(TABLES, topic.log_ids)):  # the rows of an earlier index
-            while rows := [(key, None) for key, _ in islice(published.table(engine, prefix), published.ROWS_PER_STEP)]:
-                engine.write_index(index.put_rows, rows)
+        if engine.current(topic).settings["key_index"]:
+            return  # Another process built the index before this one got the lock.
+
+        # If the topic had a key index before, the cleaner may not have deleted its rows yet.
+        for table, log_id in product(TABLES, topic.log_ids):
+            _delete_rows(engine, ledger.key_of(table, log_id))
+
         builder = KeyIndexBuilder(engine.journal, topic.log_ids, partition_of)
-        while builder.step(engine.index, engine.write_index):
+        while builder.index_chunk(engine.index, engine.write_index):
             pass
         switch_on(builder.finish)
+
+
+def _delete_rows(engine: Engine, prefix: bytes) -> None:
+    """Delete all rows with a key prefix, in small transactions."""
+    while True:
+        rows = list(islice(published.table(engine, prefix), published.ROWS_PER_CHUNK))
+        if not rows:
+            return
+        engine.write_index(index.put_rows, [(key, None) for key, _ in rows])

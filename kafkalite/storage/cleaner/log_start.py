@@ -1,4 +1,4 @@
-"""A log's start: earlier records were removed. A record of log 0 sets it."""
+"""Removing a log's first records, by raising its log start offset. A record of log 0, the catalog, sets that."""
 
 from collections.abc import Mapping, Sequence
 
@@ -12,21 +12,27 @@ from kafkalite.storage.snapshot import Snapshot
 
 
 def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState | None = None) -> int:
-    """Raise the start of these logs to these offsets, unless it is higher already; return how many offsets it passed.
+    """Raise the start offsets of logs, given by log id; return by how many offsets they have risen in total.
 
-    With `topic`, the topic of these logs, raises `UnknownTopicError` if it was deleted.
+    A start that is higher already stays. With `topic`, the topic of these logs, raises `UnknownTopicError` if it was
+    deleted.
     """
-    passed = 0
+    removed_count = 0
 
     def decide(snapshot: Snapshot) -> Sequence[Append]:
-        nonlocal passed
+        nonlocal removed_count
         transaction = snapshot.lmdb_transaction
         if topic is not None:
-            catalog.revalidate(transaction, topic, -1)
-        now = {log_id: index.log_bounds(transaction, log_id)[0] for log_id in starts}
-        passed = sum(max(0, start - now[log_id]) for log_id, start in starts.items())
-        facts = [catalog.start_fact(log_id, start) for log_id, start in starts.items() if start > now[log_id]]
+            catalog.revalidate(transaction, topic, epoch=-1)
+
+        removed_count = 0  # The commit may call this function more than once.
+        facts = []
+        for log_id, new_start in starts.items():
+            old_start, _ = index.log_bounds(transaction, log_id)
+            if new_start > old_start:
+                removed_count += new_start - old_start
+                facts.append(catalog.start_fact(log_id, new_start))
         return catalog.appends_of(facts)
 
     engine.commit(Trim(decide=decide, priority=Priority.FREEING))
-    return passed
+    return removed_count

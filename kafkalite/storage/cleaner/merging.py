@@ -10,7 +10,8 @@ where to continue, and a copy is never merged again. These batches stay as they 
 - those with LogAppendTime, or with a record that has no timestamp: retention could not tell its age in a copy;
 - damaged ones.
 
-Unless it is forced, merging also leaves the newest batches, and those that retention will remove soon.
+Unless it is forced, merging also leaves the newest batches, and those that retention will remove soon. It runs under
+CLEANER, the lock that allows one cleaning at a time.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -42,11 +43,13 @@ INDEXED_BYTES: Final = 8 * KIB
 PLAIN_BYTES: Final = 128 * KIB
 """The maximum uncompressed size of a copy, with a key index and without."""
 COPIES_PER_RETENTION: Final = 16
-"""`retention_bytes` removes whole batches, so it limits their size to this part of it."""
+"""`retention_bytes` removes whole batches, so a copy is at most that setting divided by this."""
 DUE_BATCHES: Final = 500
 """Merging is due when a log has this many new small batches."""
 NEWEST_OFFSETS: Final = 100
+"""Unless it is forced, merging leaves this many offsets at the end of a log."""
 MIN_LIFETIME_MS: Final = 3_600_000
+"""Unless it is forced, merging leaves the batches that retention will remove within this time."""
 ROWS_PER_PAUSE: Final = 16
 PAUSE_SECONDS: Final = 0.001
 ROWS_PER_ROOM_CHECK: Final = 256
@@ -58,122 +61,167 @@ ROWS_PER_COMMIT: Final = 128
 
 def max_bytes(topic: TopicState) -> int:
     """Return the uncompressed size of a topic's copies; 0 if it is not merged."""
-    settings, (_, retention_bytes) = topic.settings, retention.limits(topic)
+    settings = topic.settings
+    _, retention_bytes = retention.limits(topic)
     if not settings["merge_batches"] or settings["delete_finished"] or topic.is_compacted:
         return 0
-    size: int = min(INDEXED_BYTES if settings["key_index"] else PLAIN_BYTES, settings["max_message_bytes"])
-    return size if retention_bytes < 0 else min(size, retention_bytes // COPIES_PER_RETENTION)
+
+    size = INDEXED_BYTES if settings["key_index"] else PLAIN_BYTES
+    size = min(size, settings["max_message_bytes"])
+    if retention_bytes >= 0:
+        size = min(size, retention_bytes // COPIES_PER_RETENTION)
+    return size
 
 
 def is_due(transaction: lmdb.Transaction, log_id: int, topic: TopicState) -> bool:
-    """Return whether a log has enough new small batches."""
-    is_short_lived = 0 <= retention.limits(topic)[0] <= MIN_LIFETIME_MS
+    """Return whether a log has enough new small batches, and keeps them long enough to make merging worthwhile."""
+    retention_ms, _ = retention.limits(topic)
+    is_short_lived = 0 <= retention_ms <= MIN_LIFETIME_MS
     return ledger.totals(transaction, log_id).small >= DUE_BATCHES and max_bytes(topic) > 0 and not is_short_lived
 
 
 def merge(
     engine: Engine, log_id: int, topic: TopicState, *, force: bool = False, stops: Callable[[], bool] = never
 ) -> tuple[int, bool]:
-    """Merge the counted batches of a log, until it `stops` or space is short. Under CLEANER.
+    """Merge a log's batches, as far as the cleaner has counted them, until `stops()` is true or space is short.
 
-    Return how many batches were replaced, and whether it has stopped early.
+    The caller holds CLEANER. Return how many batches were replaced, and whether `stops` ended the merging.
     """
     with engine.reading, engine.snapshot() as transaction:
         totals = ledger.totals(transaction, log_id)
         if totals.merged >= totals.end or not max_bytes(topic) or ledger.owner(transaction, log_id) is None:
             return 0, False
         remembered = index.remembered_batches(transaction, log_id)
-    end, retention_ms = totals.end - (0 if force else NEWEST_OFFSETS), retention.limits(topic)[0]
-    oldest_ms = 0 if force or retention_ms < 0 else clock.now_ms() - retention_ms + MIN_LIFETIME_MS
+
+    retention_ms, _ = retention.limits(topic)
+    end = totals.end
+    oldest_ms = 0
+    if not force:
+        end -= NEWEST_OFFSETS
+        if retention_ms >= 0:
+            oldest_ms = clock.now_ms() - retention_ms + MIN_LIFETIME_MS
     rows = takewhile(lambda row: row.last_offset < end, published.forward(engine, log_id, totals.merged))
-    rests = ((row, _small_batch(engine, log_id, row, remembered, oldest_ms)) for row in _yielding(engine, rows))
-    merged, count, is_stopped, next_room_check = totals.merged, 0, False, 0
-    for copies, reached in _commits(rests, log_id, topic, is_final=force):
+    paced_rows = _pausing_for_commits(engine, rows)
+    candidates = ((row, _read_if_mergeable(engine, log_id, row, remembered, oldest_ms)) for row in paced_rows)
+
+    merged_end = totals.merged
+    replaced_count = 0
+    next_room_check = 0
+    is_stopped = False
+    for copies, commit_end in _plan_commits(candidates, log_id, topic, is_final=force):
         if copies:
-            if count >= next_room_check:
+            if replaced_count >= next_room_check:
                 if engine.space.room(Priority.APPEND) < MIN_ROOM:
                     break
-                next_room_check = count + ROWS_PER_ROOM_CHECK
+                next_room_check = replaced_count + ROWS_PER_ROOM_CHECK
             engine.commit(Relocation(copies, Priority.BOOKKEEPING), waits=False)
-            count += sum(len(copy.replaced) for copy in copies)
-        merged = max(merged, reached)
-        if is_stopped := stops():
+            replaced_count += sum(len(copy.replaced) for copy in copies)
+        merged_end = max(merged_end, commit_end)
+        is_stopped = stops()
+        if is_stopped:
             break
 
-    def save(transaction: lmdb.Transaction) -> None:
-        ledger.set_totals(transaction, log_id, merged=merged, small=totals.small if is_stopped else 0)
+    def save_progress(transaction: lmdb.Transaction) -> None:
+        small_count = totals.small if is_stopped else 0  # With its old count, an unfinished log stays due.
+        ledger.set_totals(transaction, log_id, merged=merged_end, small=small_count)
         index.put_rows(transaction, ledger.mark(transaction, log_id))
-        checkpoint.add_replaced(transaction, count)
+        checkpoint.add_replaced(transaction, replaced_count)
 
-    if merged > totals.merged or totals.small:
-        engine.write_index(save)
-    return count, is_stopped
+    if merged_end > totals.merged or totals.small:
+        engine.write_index(save_progress)
+    return replaced_count, is_stopped
 
 
 def copies_of(engine: Engine, batches: Iterable[tuple[int, BatchRow]]) -> Iterator[Copy]:
-    """Yield the copies that would merge these batches, which are grouped by their log. Under CLEANER."""
-    for log_id, found in groupby(batches, itemgetter(0)):
+    """Yield the copies that would merge these batches, which are grouped by their log id. The caller holds CLEANER."""
+    for log_id, log_batches in groupby(batches, itemgetter(0)):
         with engine.reading, engine.snapshot() as transaction:
-            topic, remembered = ledger.owner(transaction, log_id), index.remembered_batches(transaction, log_id)
-        if topic is not None and max_bytes(topic):
-            rows = sorted((row for _, row in found), key=attrgetter("last_offset"))
-            rests = ((row, _small_batch(engine, log_id, row, remembered, 0)) for row in rows)
-            for copies, _ in _commits(rests, log_id, topic, is_final=True):
-                yield from copies
+            topic = ledger.owner(transaction, log_id)
+            remembered = index.remembered_batches(transaction, log_id)
+        if topic is None or not max_bytes(topic):
+            continue
+
+        rows = sorted((row for _, row in log_batches), key=attrgetter("last_offset"))
+        candidates = ((row, _read_if_mergeable(engine, log_id, row, remembered, oldest_ms=0)) for row in rows)
+        for copies, _ in _plan_commits(candidates, log_id, topic, is_final=True):
+            yield from copies
 
 
-def _yielding(engine: Engine, rows: Iterator[BatchRow]) -> Iterator[BatchRow]:
+def _pausing_for_commits(engine: Engine, rows: Iterator[BatchRow]) -> Iterator[BatchRow]:
     """Yield rows, and pause while another thread commits: it would wait for the GIL after each of its system calls."""
-    write, flush = engine.locks.write, engine.locks.flush
+    write_lock = engine.locks.write
+    flush_lock = engine.locks.flush
     for number, row in enumerate(rows):
-        if not number % ROWS_PER_PAUSE and (write.is_held or flush.is_held):
+        if number % ROWS_PER_PAUSE == 0 and (write_lock.is_held or flush_lock.is_held):
             clock.sleep(PAUSE_SECONDS)
         yield row
 
 
-def _small_batch(
+def _read_if_mergeable(
     engine: Engine, log_id: int, row: BatchRow, remembered: Collection[int], oldest_ms: int
 ) -> RetainedBatch | None:
-    """Return a batch with its records, or None if it must stay as it is."""
-    if row.length >= SMALL_BYTES or index.NO_TIMESTAMP < row.max_timestamp < oldest_ms:
+    """Return a batch with its records, or None if it must stay as it is.
+
+    `remembered` has the base offsets of the producers' last batches. Batches from before `oldest_ms` expire soon.
+    """
+    expires_soon = index.NO_TIMESTAMP < row.max_timestamp < oldest_ms
+    if row.length >= SMALL_BYTES or expires_soon:
         return None
+
     try:
         view = published.read(engine, log_id, row)
         envelope = parse(view)
-        attributes = envelope.attributes & ~CODEC_BITS
-        is_plain = attributes == (0 if envelope.count else DELETE_HORIZON)  # otherwise an empty one marks lost records
-        is_merged = row.is_copy and envelope.codec and envelope.count > 1
-        if envelope.magic != MAGIC_NATIVE or not is_plain or is_merged or envelope.base_offset in remembered:
+        # An empty batch without `DELETE_HORIZON` marks lost records, which a copy would hide.
+        plain_attributes = 0 if envelope.count else DELETE_HORIZON
+        is_plain = envelope.magic == MAGIC_NATIVE and (envelope.attributes & ~CODEC_BITS) == plain_attributes
+        is_already_merged = row.is_copy and envelope.codec and envelope.count > 1
+        if not is_plain or is_already_merged or envelope.base_offset in remembered:
             return None
         columns = native.checked(envelope, native.decode(envelope, view[HEADER_SIZE:]))
     except CorruptRecordError:
         return None
+
     if min(columns.timestamps_ms, default=0) < 0:
-        return None
-    return RetainedBatch(row, envelope, columns, False, None, False, size_of(columns))
+        return None  # In a copy, retention could not determine the age of a record without a timestamp.
+    size = size_of(columns)
+    return RetainedBatch(row, envelope, columns, is_changed=False, horizon_ms=None, is_separate=False, size=size)
 
 
-def _commits(
-    rests: Iterator[tuple[BatchRow, RetainedBatch | None]], log_id: int, topic: TopicState, *, is_final: bool
+def _plan_commits(
+    candidates: Iterator[tuple[BatchRow, RetainedBatch | None]], log_id: int, topic: TopicState, *, is_final: bool
 ) -> Iterator[tuple[list[Copy], int]]:
-    """Yield the copies for each commit, and the offset up to which the log is merged. The batches of an incomplete
-    last copy wait for more, unless this `is_final`.
+    """Yield the copies for each commit, and the offset up to which the log is merged after it.
+
+    `candidates` has each row with its records, or with None if it must stay as it is. The batches of an incomplete
+    last copy are left for a later merging, unless this one `is_final`.
     """
-    new_run = partial(
+    new_merge = partial(
         Merge, log_id, max_bytes(topic), codec=compression.ZSTD, is_for_lookups=topic.settings["key_index"]
     )
-    copies, run, reached, count = list[Copy](), new_run(), 0, 0
-    for row, rest in rests:
-        if rest is None or not run.accepts(rest):
-            copies += run.copies()
-            count += len(run.rests) + (rest is None)
-            reached = row.last_offset + 1 if rest is None else rest.envelope.base_offset
-            run = new_run()
-            if count >= ROWS_PER_COMMIT:
-                yield copies, reached
-                copies, count = [], 0
-        if rest is not None:
-            run.add(rest)
-    if is_final and len(run.rests) > 1:
-        copies, reached = [*copies, *run.copies()], run.rests[-1].row.last_offset + 1
-    yield copies, reached
+    open_merge = new_merge()
+    copies: list[Copy] = []
+    row_count = 0
+    merged_end = 0
+
+    for row, candidate in candidates:
+        if candidate is None or not open_merge.accepts(candidate):
+            copies += open_merge.copies()
+            row_count += len(open_merge.batches)
+            open_merge = new_merge()
+            if candidate is None:
+                row_count += 1  # Skipped batches count too, so that the caller regularly gets a chance to stop.
+                merged_end = row.last_offset + 1
+            else:
+                merged_end = candidate.envelope.base_offset
+
+            if row_count >= ROWS_PER_COMMIT:
+                yield copies, merged_end
+                copies = []
+                row_count = 0
+        if candidate is not None:
+            open_merge.add(candidate)
+
+    if is_final and len(open_merge.batches) > 1:
+        copies += open_merge.copies()
+        merged_end = open_merge.batches[-1].row.last_offset + 1
+    yield copies, merged_end

@@ -1,4 +1,7 @@
-"""Expiration of the producer ids and transactional ids that Kafka clients no longer use."""
+"""Expiration of the producer ids and transactional ids that Kafka clients no longer use.
+
+Idle ids are searched without a lock. Each is checked again when it is removed, under WRITE, the lock of all appends.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
@@ -18,7 +21,7 @@ from kafkalite.storage.journal import segment
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
-ROWS_PER_STEP: Final = 500
+ROWS_PER_CHUNK: Final = 500
 LOOKAHEAD_ROWS: Final = 10
 """How many later rows to inspect to determine when a batch was appended."""
 
@@ -31,55 +34,72 @@ def expire_producers(engine: Engine, oldest_ms: int) -> int:
     """
     if next(published.table(engine, index.PRODUCERS), None) is None:
         return 0
-    numbers = range(segment.number_of(engine.positions().tail) + 1)
-    begun = bisect_right(numbers, oldest_ms, key=partial(_created_ms, engine))
-    end = segment.position_of(begun - 1, 0) if begun else 0
+    old_end = _position_reached_by(engine, oldest_ms)
 
     def is_idle(transaction: lmdb.Transaction, key: bytes) -> bool:
         _, log_id, producer_id = index.PRODUCER_KEY.unpack(key)
         state = index.producer_state(transaction, log_id, producer_id)
-        offset, seen_ms = ledger.totals(transaction, log_id).seen
-        return state is not None and (
-            (state.last_offset < offset and seen_ms <= oldest_ms)
-            or (begun > 0 and _is_before(transaction, log_id, state.last_offset, end, oldest_ms))
-        )
+        seen_offset, seen_ms = ledger.totals(transaction, log_id).seen
+        if state is None:
+            return False
+        if state.last_offset < seen_offset and seen_ms <= oldest_ms:
+            return True
+        return old_end is not None and _was_appended_before(transaction, log_id, state.last_offset, old_end, oldest_ms)
 
-    def forget(transaction: lmdb.Transaction, keys: Sequence[bytes]) -> None:
+    def delete_if_idle(transaction: lmdb.Transaction, keys: Sequence[bytes]) -> None:
         """Delete the rows under WRITE, so that none of these producers can append concurrently."""
         index.put_rows(transaction, [(key, None) for key in keys if is_idle(transaction, key)])
 
-    def renew(transaction: lmdb.Transaction, log_id: int) -> None:
-        ledger.set_totals(transaction, log_id, seen=(index.log_end(transaction, log_id)[0], clock.now_ms()))
-
-    count = 0
-    for log_id, rows in groupby(published.table(engine, index.PRODUCERS), lambda row: int.from_bytes(row[0][1:5])):
-        while keys := [key for key, _ in islice(rows, ROWS_PER_STEP)]:
-            count += len(keys)
+    row_count = 0
+    all_keys = (key for key, _ in published.table(engine, index.PRODUCERS))
+    for log_id, log_keys in groupby(all_keys, index.log_id_of):
+        while keys := list(islice(log_keys, ROWS_PER_CHUNK)):
+            row_count += len(keys)
             with engine.reading, engine.snapshot() as transaction:
-                idle = [key for key in keys if is_idle(transaction, key)]
-                seen_ms = ledger.totals(transaction, log_id).seen[1]
-            if idle:
-                engine.write_index(forget, idle)
+                idle_keys = [key for key in keys if is_idle(transaction, key)]
+                _, seen_ms = ledger.totals(transaction, log_id).seen
+            if idle_keys:
+                engine.write_index(delete_if_idle, idle_keys)
+
+        # An observation is replaced only once it was old enough to be used. A time of 0 means that there is none.
         if seen_ms <= max(oldest_ms, 0):
-            engine.write_index(renew, log_id)
-    return count
+            engine.write_index(_observe_log_end, log_id)
+    return row_count
+
+
+def _observe_log_end(transaction: lmdb.Transaction, log_id: int) -> None:
+    """Record that a log has reached its current end offset by now."""
+    end, _ = index.log_end(transaction, log_id)
+    ledger.set_totals(transaction, log_id, seen=(end, clock.now_ms()))
+
+
+def _position_reached_by(engine: Engine, time_ms: int) -> int | None:
+    """Return the journal position of the last segment that was created by a time; None if all segments are newer."""
+    numbers = range(segment.number_of(engine.positions().tail) + 1)
+    first_newer_number = bisect_right(numbers, time_ms, key=partial(_created_ms, engine))
+    if first_newer_number == 0:
+        return None
+    return segment.position_of(first_newer_number - 1, 0)
 
 
 def _created_ms(engine: Engine, number: int) -> int:
-    """Return when the first segment from this number on was created."""
+    """Return when a segment was created; for one that was freed, when the next existing one was."""
     key, _ = next(published.table(engine, index.SEGMENTS, index.SEGMENT_KEY.pack(index.SEGMENT, number)))
-    return engine.journal.header(index.SEGMENT_KEY.unpack(key)[1]).created_ms
+    return engine.journal.header(index.segment_number(key)).created_ms
 
 
-def _is_before(transaction: lmdb.Transaction, log_id: int, last_offset: int, end: int, oldest_ms: int) -> bool:
-    """Return whether a producer's last batch was appended before a position.
+def _was_appended_before(
+    transaction: lmdb.Transaction, log_id: int, last_offset: int, end: int, oldest_ms: int
+) -> bool:
+    """Return whether a producer's last batch was appended before the journal position `end`.
 
     That is true if the batch lies there, or if a later batch of the log does: the producer's own batch may have been
     removed, or copied to the journal's end. If no batch of the log is left, their timestamps decide.
     """
     rows = list(islice(index.batches(transaction, log_id, last_offset), LOOKAHEAD_ROWS))
     if not rows:
-        return index.log_end(transaction, log_id)[1] < oldest_ms
+        _, max_timestamp = index.log_end(transaction, log_id)
+        return max_timestamp < oldest_ms
     return any(row.position < end for row in rows)
 
 
@@ -92,27 +112,33 @@ def _transactional_ids(engine: Engine) -> Iterator[tuple[bytes, bytes]]:
 def expire_transactional_ids(engine: Engine, oldest_ms: int) -> int:
     """Remove the ids that no producer has used since a time; return how many ids there were.
 
-    One with an open transaction stays.
+    An id with an open transaction stays.
     """
 
     def is_idle(key: bytes, value: bytes | None) -> bool:
-        found = decode(internal_logs.TRANSACTION_LOG, key, value) if value is not None else None
-        return (
-            isinstance(found, TransactionLog)
-            and found.start_timestamp_ms == NO_TIMESTAMP
-            and found.last_update_timestamp_ms < oldest_ms
-        )
+        if value is None:
+            return False
+        record = decode(internal_logs.TRANSACTION_LOG, key, value)
+        if not isinstance(record, TransactionLog):
+            return False
+        has_open_transaction = record.start_timestamp_ms != NO_TIMESTAMP
+        return not has_open_transaction and record.last_update_timestamp_ms < oldest_ms
 
-    def forget(keys: Sequence[bytes], snapshot: Snapshot) -> Sequence[Append]:
+    def delete_if_idle(keys: Sequence[bytes], snapshot: Snapshot) -> Sequence[Append]:
         """Return the tombstones. Runs under WRITE, so that none of the ids can be claimed concurrently."""
-        idle = [key for key in keys if is_idle(key, snapshot.state(internal_logs.TRANSACTION_LOG, key))]
-        records = internal_logs.batch_of([(key, None) for key in idle])
-        return [Append(internal_logs.TRANSACTION_LOG, records)] if idle else []
+        tombstones = [(key, None) for key in keys if is_idle(key, snapshot.state(internal_logs.TRANSACTION_LOG, key))]
+        if not tombstones:
+            return []
+        return [Append(internal_logs.TRANSACTION_LOG, internal_logs.batch_of(tombstones))]
 
-    count, found = 0, []
+    id_count = 0
+    idle_keys = []
     for key, value in _transactional_ids(engine):
-        count += 1
-        found += [key] if is_idle(key, value) else []
-    for first in range(0, len(found), ROWS_PER_STEP):
-        engine.decide(partial(forget, found[first : first + ROWS_PER_STEP]), waits=False, priority=Priority.FREEING)
-    return count
+        id_count += 1
+        if is_idle(key, value):
+            idle_keys.append(key)
+
+    for start in range(0, len(idle_keys), ROWS_PER_CHUNK):
+        chunk_keys = idle_keys[start : start + ROWS_PER_CHUNK]
+        engine.decide(partial(delete_if_idle, chunk_keys), waits=False, priority=Priority.FREEING)
+    return id_count

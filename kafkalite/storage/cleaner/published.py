@@ -1,7 +1,11 @@
-"""Published batches, for the cleaner: looked up a few at a time, so that no snapshot of the index lasts for long."""
+"""The cleaner's scans of the index, above all of *published* batches: those that readers can see.
+
+Rows are read in chunks, each in a snapshot of its own, because a long snapshot makes the index grow. No snapshot is
+open while the caller has a row, so it may write in between.
+"""
 
 from collections.abc import Iterable, Iterator
-from itertools import chain, islice, repeat, starmap, takewhile
+from itertools import chain, islice, repeat, starmap
 from typing import Final
 
 from kafkalite.common.topic_state import TopicState
@@ -11,34 +15,49 @@ from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import clock
 
-ROWS_PER_STEP: Final = 500
+ROWS_PER_CHUNK: Final = 500
+FIRST_CHUNK_SIZES: Final = (4, 32)
+"""A scan begins with small chunks, because its first rows often suffice."""
 
 
 def table(engine: Engine, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows of a table, or of the part with this prefix, from the key `start` on."""
-    for count in _counts():
+    for chunk_size in _chunk_sizes():
         with engine.reading, engine.snapshot() as transaction:
-            found = list(islice(index.rows(transaction, prefix, start), count))
-        yield from found
-        if len(found) < count:
+            rows = list(islice(index.rows(transaction, prefix, start), chunk_size))
+        yield from rows
+
+        if len(rows) < chunk_size:
             return
-        start = found[-1][0] + b"\0"
+        last_key, _ = rows[-1]
+        start = last_key + b"\0"
 
 
 def segment_sizes(engine: Engine) -> dict[int, int]:
-    """Like `index.segment_sizes`, in short snapshots."""
-    rows = table(engine, index.SEGMENTS)
-    return {index.SEGMENT_KEY.unpack(key)[1]: index.SEGMENT_ROW.unpack(value)[0] for key, value in rows}
+    """Return the size of each segment by its number, in ascending order."""
+    return {index.segment_number(key): index.segment_size(value) for key, value in table(engine, index.SEGMENTS)}
+
+
+def changed(engine: Engine) -> Iterator[int]:
+    """Yield the logs that have changed since the cleaner last processed them."""
+    return (index.log_id_of(key) for key, _ in table(engine, ledger.CHANGED))
 
 
 def due(engine: Engine) -> Iterator[int]:
     """Yield the logs in which the cleaner has work now."""
-    now_ms, rows = clock.now_ms(), (ledger.DUE_KEY.unpack(key) for key, _ in table(engine, ledger.DUE))
-    return (log_id for _, _, log_id in takewhile(lambda row: row[1] <= now_ms, rows))
+    return _due_by(engine, clock.now_ms())
+
+
+def _due_by(engine: Engine, time_ms: int) -> Iterator[int]:
+    for key, _ in table(engine, ledger.DUE):
+        _, due_ms, log_id = ledger.DUE_KEY.unpack(key)
+        if due_ms > time_ms:
+            return
+        yield log_id
 
 
 def owned(engine: Engine, log_ids: Iterable[int]) -> Iterator[tuple[TopicState, int]]:
-    """Yield those logs that belong to a topic, each after its topic."""
+    """Yield (topic, log id) for each of these logs that belongs to a topic."""
     topic = None
     for log_id in log_ids:
         if topic is None or not topic.has_log(log_id):
@@ -47,28 +66,30 @@ def owned(engine: Engine, log_ids: Iterable[int]) -> Iterator[tuple[TopicState, 
             yield topic, log_id
 
 
-def _counts() -> Iterator[int]:
-    """Yield how many rows to read at once: few at first, since the first ones often suffice."""
-    return chain((4, 32), repeat(ROWS_PER_STEP))
+def _chunk_sizes() -> Iterator[int]:
+    return chain(FIRST_CHUNK_SIZES, repeat(ROWS_PER_CHUNK))
 
 
 def forward(engine: Engine, log_id: int, offset: int = 0) -> Iterator[BatchRow]:
     """Yield the published batches of a log, from its start or a later offset on."""
-    for count in _counts():
+    for chunk_size in _chunk_sizes():
         with engine.reading, engine.snapshot() as transaction:
             published = engine.index.visible_positions(transaction).published
-            start = max(offset, index.log_bounds(transaction, log_id)[0])
-            found = list(islice(index.batches(transaction, log_id, start), count))
-        yield from (row for row in found if row.position < published or row.is_copy)
-        if len(found) < count:
+            log_start, _ = index.log_bounds(transaction, log_id)
+            rows = list(islice(index.batches(transaction, log_id, max(offset, log_start)), chunk_size))
+        # The cleaner's copy is visible at any position, because the batches that it replaces were published.
+        yield from (row for row in rows if row.position < published or row.is_copy)
+
+        if len(rows) < chunk_size:
             return
-        offset = found[-1].last_offset + 1
+        offset = rows[-1].last_offset + 1
 
 
 def stored(engine: Engine, log_id: int, offset: int = 0) -> Iterator[BatchRow]:
     """Yield the rows of a log's batches from an offset on, including removed and unpublished ones."""
-    first = index.BATCH_KEY.pack(index.BATCH, log_id, offset)
-    return starmap(index.batch_row, table(engine, index.LOG_KEY.pack(index.BATCH, log_id), first))
+    prefix = index.LOG_KEY.pack(index.BATCH, log_id)
+    start_key = index.BATCH_KEY.pack(index.BATCH, log_id, offset)
+    return starmap(index.batch_row, table(engine, prefix, start_key))
 
 
 def read(engine: Engine, log_id: int, row: BatchRow) -> memoryview:

@@ -2,6 +2,8 @@
 
 Two functions over index rows decide that: `expired` for `retention_ms`, and `exceeding` for `retention_bytes`.
 `apply_retention` then raises the log start offsets. `due_ms` says when it will next have something to remove.
+
+A *copy* is a batch that the cleaner has written in place of others, for example by compacting or merging them.
 """
 
 from bisect import bisect_left
@@ -23,9 +25,9 @@ from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import clock
 
-LOGS_PER_STEP: Final = 100
+LOGS_PER_CHUNK: Final = 100
 MAX_EMPTY_BATCHES: Final = 16
-"""A log that starts with more is always due: they are not all read under WRITE."""
+"""A log that starts with more empty batches is always due: `due_ms` blocks appends, so it does not read them all."""
 
 
 def expired(
@@ -43,14 +45,16 @@ def expired(
     """
     end = None
     for row in rows:
-        if (row.max_timestamp < oldest_ms and not row.is_copy) or own_timestamp(row) < oldest_ms:
+        is_expired_by_row = row.max_timestamp < oldest_ms and not row.is_copy
+        if is_expired_by_row or own_timestamp(row) < oldest_ms:
             end = row.last_offset + 1
             continue
+
         records = records_of(row)
         if records is None:
             return end
         for offset, timestamp_ms in zip(records.offsets, records.timestamps_ms, strict=True):
-            if not 0 <= timestamp_ms < oldest_ms:
+            if timestamp_ms < 0 or timestamp_ms >= oldest_ms:  # A record without a timestamp expires with its batch.
                 return end
             end = offset + 1
     return end
@@ -75,55 +79,80 @@ def limits(topic: TopicState) -> tuple[int, int]:
 
 
 def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, topic: TopicState) -> int:
-    """Return when a log's first record expires, unless the log changes."""
+    """Return when a log's first record expires, unless the log changes: 0 for now, or `ledger.NEVER`."""
     retention_ms, retention_bytes = limits(topic)
     start, _ = index.log_bounds(transaction, log_id)
-    row = index.batch_at(transaction, log_id, start)
-    if row is not None and 0 <= retention_bytes <= ledger.totals(transaction, log_id).size - row.length:
-        return 0
-    if row is not None and topic.settings["delete_finished"]:  # a group may finish records at any time
-        return 0
-    if row is None or retention_ms < 0:
+    first_row = index.batch_at(transaction, log_id, start)
+    if first_row is None:
         return ledger.NEVER
+
+    if retention_bytes >= 0:
+        size_without_first = ledger.totals(transaction, log_id).size - first_row.length
+        if size_without_first >= retention_bytes:
+            return 0
+    if topic.settings["delete_finished"]:  # A group may finish records at any time.
+        return 0
+    if retention_ms < 0:
+        return ledger.NEVER
+
+    # An empty batch does not keep later records from expiring, so read on to the first batch that has records.
     oldest_ms = ledger.NEVER
     for number, row in enumerate(index.batches(transaction, log_id, start)):
         if number == MAX_EMPTY_BATCHES:
             return 0
         oldest_ms = min(oldest_ms, timestamp_of(engine, log_id, row))
-        if (records := _records_of(engine, log_id, topic, start, row)) is None:
+        records = _records_of(engine, log_id, topic, start, row)
+        if records is None:
             break
         if records.offsets:
-            oldest_ms = min([oldest_ms, *(one for one in records.timestamps_ms[:1] if one >= 0)])
+            first_timestamp_ms = records.timestamps_ms[0]
+            if first_timestamp_ms >= 0:
+                oldest_ms = min(oldest_ms, first_timestamp_ms)
             break
     return oldest_ms + retention_ms + 1
 
 
 def apply_retention(engine: Engine, topic: TopicState, logs: Mapping[int, int]) -> tuple[dict[int, int], int]:
-    """Remove the expired records of a topic's logs, given by partition; return the new log start offsets and the number
-    of records removed.
+    """Remove the expired records of a topic's logs, whose ids are given by partition.
+
+    Return the raised log start offsets by partition, and the number of records removed.
     """
     starts: dict[int, int] = {}
     retention_ms, retention_bytes = limits(topic)
     for partition, log_id in logs.items():
         with engine.reading, engine.snapshot() as transaction:
-            start, size = index.log_bounds(transaction, log_id)[0], ledger.totals(transaction, log_id).size
-        ends: list[int | None] = []
+            start, _ = index.log_bounds(transaction, log_id)
+            size = ledger.totals(transaction, log_id).size
+
+        end_by_time = None
         if retention_ms >= 0:
-            oldest_ms = clock.now_ms() - retention_ms
-            rows, own_timestamp = published.forward(engine, log_id), partial(timestamp_of, engine, log_id)
-            ends.append(expired(rows, oldest_ms, own_timestamp, partial(_records_of, engine, log_id, topic, start)))
-        if retention_bytes >= 0:  # the size includes removed batches as long as they have rows
-            ends.append(exceeding(published.stored(engine, log_id), size - retention_bytes))
-        if (end := max(filter(None, ends), default=0)) > start:
-            starts[partition] = end
-    return starts, raise_starts(engine, logs, starts)
+            end_by_time = expired(
+                published.forward(engine, log_id),
+                oldest_ms=clock.now_ms() - retention_ms,
+                own_timestamp=partial(timestamp_of, engine, log_id),
+                records_of=partial(_records_of, engine, log_id, topic, start),
+            )
+
+        end_by_size = None
+        if retention_bytes >= 0:
+            # The size includes removed batches as long as they have rows, so the scan includes them too.
+            end_by_size = exceeding(published.stored(engine, log_id), size - retention_bytes)
+
+        new_start = max(end_by_time or 0, end_by_size or 0)
+        if new_start > start:
+            starts[partition] = new_start
+    removed_count = raise_starts(engine, logs, starts)
+    return starts, removed_count
 
 
 def raise_starts(engine: Engine, logs: Mapping[int, int], starts: Mapping[int, int]) -> int:
     """Raise the log start offsets, given by partition like the logs; return the number of records removed."""
-    by_log = [(logs[partition], start) for partition, start in starts.items()]
-    parts = range(0, len(by_log), LOGS_PER_STEP)
-    return sum(remove_before(engine, dict(by_log[first : first + LOGS_PER_STEP])) for first in parts)
+    log_starts = [(logs[partition], start) for partition, start in starts.items()]
+    removed_count = 0
+    for chunk_start in range(0, len(log_starts), LOGS_PER_CHUNK):
+        chunk = dict(log_starts[chunk_start : chunk_start + LOGS_PER_CHUNK])
+        removed_count += remove_before(engine, chunk)
+    return removed_count
 
 
 def timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:
@@ -135,15 +164,22 @@ def timestamp_of(engine: Engine, log_id: int, row: BatchRow) -> int:
 
 
 def _records_of(engine: Engine, log_id: int, topic: TopicState, start: int, row: BatchRow) -> Columns | None:
-    """Return the remaining records of a batch that may have been joined, or has lost some; None for any other batch."""
+    """Return a batch's records from offset `start` on, if they expire one by one; None if it expires as a whole.
+
+    Records expire one by one in a readable batch that may have been joined from several, or that has lost some.
+    """
     try:
         view = published.read(engine, log_id, row)
         envelope = parse(view)
         is_whole = envelope.count and envelope.base_offset >= start
-        if envelope.is_control or (is_whole and not (topic.is_compacted or row.is_copy)):
+        may_be_joined = topic.is_compacted or row.is_copy
+        if envelope.is_control or (is_whole and not may_be_joined):
             return None
-        columns = batch.decode(view)[1]
+        _, columns = batch.decode(view)
     except (CorruptRecordError, UnsupportedError):
         return None
-    first = bisect_left(columns.offsets, start)
-    return native.pick(columns, range(first, envelope.count)) if first else columns
+
+    removed_count = bisect_left(columns.offsets, start)
+    if not removed_count:
+        return columns
+    return native.pick(columns, range(removed_count, envelope.count))

@@ -3,8 +3,8 @@
 A cleaning is due `log_retention_check_interval_ms` after the last one of any process. A writer that is too short-lived
 for its timer cleans when it closes the store. The cleaner itself is imported when it first has work.
 
-A topic that tunes its compaction is also compacted in between, at each check. Other topics are not: Kafka leaves their
-active segment alone for a week, and its users expect to read their recent records.
+A topic with its own settings for when to compact is also compacted *early*: in between, at each check. Other topics are
+not: Kafka leaves their active segment alone for a week, and its users expect to read their recent records.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index, ledger
+from kafkalite.storage.index import index
 from kafkalite.system import background, clock, lifecycle
 
 if TYPE_CHECKING:
@@ -34,7 +34,9 @@ _schedulers: Final["weakref.WeakKeyDictionary[Engine, CleanerScheduler]"] = weak
 
 def scheduler_of(engine: Engine) -> "CleanerScheduler":
     """Return the engine's scheduler, which does nothing until it is started."""
-    scheduler = _schedulers.get(engine) or _schedulers.setdefault(engine, CleanerScheduler(engine))
+    scheduler = _schedulers.get(engine)
+    if scheduler is None:
+        scheduler = _schedulers.setdefault(engine, CleanerScheduler(engine))  # Another thread may have been faster.
     engine.hooks.before_close = scheduler.before_close
     return scheduler
 
@@ -49,7 +51,7 @@ class CleanerScheduler:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = weakref.ref(engine)
-        self._guard = Outage(f"starting to clean {engine.place.path}")
+        self._outage = Outage(f"starting to clean {engine.place.path}")
         self._cleaner: Cleaner | None = None
         self.groups: Groups | None = None
         """None until the scheduler is started, or a vacuum cleans."""
@@ -67,8 +69,10 @@ class CleanerScheduler:
     def start(self, engine: Engine, groups: "Groups") -> None:
         """Clean regularly while the store is open. Call it again after the store's settings change."""
         self.groups = groups
-        engine.hooks.on_reopen, engine.allocator.on_new_segment = self._start_timer, self._clean_for_space
-        engine.allocator.on_full, engine.hooks.reclaim = self._make_room, self._reclaim
+        engine.hooks.on_reopen = self._start_timer
+        engine.hooks.reclaim = self._reclaim
+        engine.allocator.on_new_segment = self._clean_for_space
+        engine.allocator.on_full = self._make_room
         self._start_timer()
 
     def _make_room(self, effort: Effort, needed: int, timeout: float) -> None:
@@ -81,22 +85,28 @@ class CleanerScheduler:
 
     def _clean_for_space(self) -> None:
         if engine := self._engine():
-            with contextlib.suppress(ImportError, OSError):  # the append must not fail; the timer reports it
+            # If the cleaner cannot be imported, the append must not fail. The timer reports that error.
+            with contextlib.suppress(ImportError, OSError):
                 self.cleaner(engine).clean_for_space()
 
     def before_close(self) -> None:
         """Before the last handle closes, finish a deferred cleaning, or run one that the timer has not started yet."""
         if self._cleaner is not None and self._cleaner.has_deferred:
             self._cleaner.catch_up()
-        elif self._first_tail is not None and (engine := self._engine()):
+            return
+        if self._first_tail is None:
+            return
+
+        if engine := self._engine():
             with contextlib.suppress(KafkaliteError, ImportError, OSError):
-                if engine.positions().tail != self._first_tail and _seconds_until_due(engine) <= 0:
+                has_grown = engine.positions().tail != self._first_tail
+                if has_grown and _seconds_until_due(engine) <= 0:
                     self.cleaner(engine).clean_now()
 
     def _reset(self) -> None:
         """Start without a timer. A forked child does not have its parent's."""
         self._check_at: float | None = None
-        """When the next check is scheduled, on the monotonic clock."""
+        """When the next check is scheduled, on the monotonic clock. None before the first one, infinite during one."""
         self._first_tail: int | None = None
         """The journal's end when this process opened the store; None once its timer has fired."""
 
@@ -104,42 +114,51 @@ class CleanerScheduler:
         if engine := self._engine():
             if self._check_at is None:
                 self._first_tail = engine.index.positions().tail
-            self._check_after(_interval(engine))
+            self._check_after(_interval_seconds(engine))
 
     def _check_after(self, seconds: float) -> None:
         """Schedule a check, unless an earlier one is scheduled."""
         seconds = min(seconds, POLL_SECONDS)
-        at = clock.monotonic() + seconds
-        if self._check_at is None or at < self._check_at:
-            self._check_at = at
-            background.after(seconds, partial(self._check, at))
+        check_time = clock.monotonic() + seconds
+        if self._check_at is None or check_time < self._check_at:
+            self._check_at = check_time
+            background.after(seconds, partial(self._check, check_time))
 
-    def _check(self, at: float) -> None:
-        engine, seconds = self._engine(), POLL_SECONDS
-        if at != self._check_at or engine is None or not engine.is_open:
+    def _check(self, check_time: float) -> None:
+        """Start a cleaning or an early compaction if one is due, and have the next check scheduled."""
+        engine = self._engine()
+        is_superseded = check_time != self._check_at  # A timer is not canceled when an earlier one replaces it.
+        if is_superseded or engine is None or not engine.is_open:
             return
-        self._check_at, self._first_tail = math.inf, None
-        with self._guard, contextlib.suppress(ClosedError):
-            seconds = _seconds_until_due(engine, self._cleaner.cleaned_ms if self._cleaner else 0)
-            is_regular = seconds <= 0
+        self._check_at = math.inf
+        self._first_tail = None
+
+        delay_seconds = POLL_SECONDS  # This applies if the check fails.
+        with self._outage, contextlib.suppress(ClosedError):
+            own_cleaned_ms = self._cleaner.cleaned_ms if self._cleaner else 0
+            delay_seconds = _seconds_until_due(engine, own_cleaned_ms)
+            is_regular = delay_seconds <= 0
+            if is_regular:
+                delay_seconds = _interval_seconds(engine)
+
             if is_regular or _may_compact_early(engine):
-                seconds = _interval(engine) if is_regular else seconds
                 if self._cleaner is None:
-                    with engine.locks.spare.threads:  # a fork waits for this lock, so no child gets half an import
+                    # Import the cleaner under a lock that a fork waits for, so that no child inherits half an import.
+                    with engine.locks.spare.threads:
                         self.cleaner(engine)
-                self.cleaner(engine).start(partial(self._check_after, seconds), is_regular=is_regular)
+                self.cleaner(engine).start(partial(self._check_after, delay_seconds), is_regular=is_regular)
                 return
-        self._check_after(seconds)
+        self._check_after(delay_seconds)
 
 
-def _interval(engine: Engine) -> float:
+def _interval_seconds(engine: Engine) -> float:
     return float(engine.settings()["log_retention_check_interval_ms"] / 1000)
 
 
 def _may_compact_early(engine: Engine) -> bool:
-    """Return whether a log that has changed or is due belongs to a topic that tunes its compaction."""
-    changed = (int.from_bytes(key[1:]) for key, _ in published.table(engine, ledger.CHANGED))
-    return any(topic.tunes_compaction for topic, _ in published.owned(engine, chain(changed, published.due(engine))))
+    """Return whether a log that has changed or is due belongs to a topic with its own compaction settings."""
+    log_ids = chain(published.changed(engine), published.due(engine))
+    return any(topic.tunes_compaction for topic, _ in published.owned(engine, log_ids))
 
 
 def _seconds_until_due(engine: Engine, own_ms: int = 0) -> float:
@@ -149,9 +168,16 @@ def _seconds_until_due(engine: Engine, own_ms: int = 0) -> float:
     """
     with engine.reading, engine.snapshot() as transaction:
         last_ms = max(own_ms, index.cleaned(transaction, CATALOG_LOG).time_ms)
-        first_segment = index.SEGMENT_KEY.unpack(next(index.rows(transaction, index.SEGMENTS))[0])[1]
-    try:
-        elapsed_ms = clock.now_ms() - (last_ms or engine.journal.header(first_segment).created_ms)
-    except CorruptRecordError:  # an interrupted cleaning has removed it
-        return 0
-    return 0 if elapsed_ms < 0 else _interval(engine) - elapsed_ms / 1000  # the clock may have been set back
+        first_segment_key, _ = next(index.rows(transaction, index.SEGMENTS))
+
+    now_ms = clock.now_ms()
+    if not last_ms:
+        try:
+            last_ms = engine.journal.header(index.segment_number(first_segment_key)).created_ms
+        except CorruptRecordError:
+            return 0  # An interrupted cleaning has removed the segment, but not its row.
+
+    elapsed_ms = now_ms - last_ms
+    if elapsed_ms < 0:
+        return 0  # The clock was set back.
+    return _interval_seconds(engine) - elapsed_ms / 1000

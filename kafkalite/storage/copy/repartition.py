@@ -424,7 +424,7 @@ def _copy_records(target: _Target, sources: Sequence[_Source], progress: Progres
 def _build_key_index(engine: Engine, topic: TopicState) -> None:
     if topic.settings["key_index"]:
         builder = key_index.KeyIndexBuilder(engine.journal, topic.log_ids)
-        while builder.step(engine.index, engine.write_index):
+        while builder.index_chunk(engine.index, engine.write_index):
             pass
 
 

@@ -44,18 +44,18 @@ MIN_GROWTH: Final = 64 * MIB
 """
 MIN_BATCHES: Final = 32_768
 BATCH_BYTES: Final = 4096
-"""It is also taken after this many batches, unless the index has more than `BATCH_BYTES` for each of them. Replaying a
-batch takes about as long as copying and restoring that much.
+"""A checkpoint is also taken after `MIN_BATCHES` batches, unless the index has more than `BATCH_BYTES` for each of
+them. Replaying a batch takes about as long as copying and restoring that many bytes.
 """
 CHECK_BATCHES: Final = MIN_BATCHES // 4
 """Appended batches between two calls of `is_due`."""
 REPLACED_PER_BATCH: Final = 8
-"""Replaying a copy that replaces this many batches costs as much as replaying one batch."""
+"""Replaying a cleaner's copy that replaces this many batches costs as much as replaying one batch."""
 COVERED: Final = ledger.MEMOS + b"checkpoint"
-"""The value of `Positions.batches` from which recovery would have to replay."""
+"""The key of the row with the value of `Positions.batches` from which recovery would have to replay."""
 MAGIC: Final = b"klcheckp"
 _TRAILER: Final = Struct(">8sI4xQQ")
-_CHUNK: Final = MIB
+_CHUNK_BYTES: Final = MIB
 
 
 class _Trailer(NamedTuple):
@@ -66,26 +66,38 @@ class _Trailer(NamedTuple):
 
 
 def is_due(environment: Index, place: Place) -> bool:
-    """Return whether the journal has grown enough since the last checkpoint.
+    """Return whether the journal has grown enough since the last checkpoint to take a new one."""
+    checkpoint_tail = _last_tail(place)
+    checkpoint_segment = segment.number_of(checkpoint_tail)
+    segment_key = index.SEGMENT_KEY.pack(index.SEGMENT, checkpoint_segment)
+    next_segment_key = index.SEGMENT_KEY.pack(index.SEGMENT, checkpoint_segment + 1)
 
-    If the cleaner has freed the segment that it ends in, it is enough that as much was written as the index has.
-    """
-    tail = _last_tail(place)
-    last = segment.number_of(tail)
     with environment.reading, environment.snapshot() as transaction:
-        rows = index.rows(transaction, index.SEGMENTS, index.SEGMENT_KEY.pack(index.SEGMENT, last + 1))
-        growth: int = sum(index.SEGMENT_ROW.unpack(value)[0] for _, value in rows)
-        is_lost = tail > 0 and index.get(transaction, index.SEGMENT_KEY.pack(index.SEGMENT, last)) is None
-        positions, size = index.read_positions(transaction), environment.map.used_bytes()
-        batches: int = positions.batches - (ledger.memo(transaction, COVERED) or 0)
-    written = (segment.number_of(positions.tail) - last) * positions.segment_size  # freed segments have no rows
-    is_slow = batches >= max(MIN_BATCHES, size // BATCH_BYTES)
-    return is_slow or (is_lost and written >= size) or growth >= max(MIN_GROWTH, size)
+        later_segments = index.rows(transaction, index.SEGMENTS, next_segment_key)
+        growth = sum(index.segment_size(value) for _, value in later_segments)
+        is_segment_freed = checkpoint_tail > 0 and index.get(transaction, segment_key) is None
+        positions = index.read_positions(transaction)
+        index_bytes = environment.map.used_bytes()
+        batches_to_replay = positions.batches - _covered_batches(transaction)
+
+    if batches_to_replay >= max(MIN_BATCHES, index_bytes // BATCH_BYTES):
+        return True
+
+    # If the cleaner has freed the segment in which the checkpoint ends, `MIN_GROWTH` does not apply. Freed segments
+    # have no rows, so the bytes written since then are estimated from the segments' numbers.
+    written_bytes = (segment.number_of(positions.tail) - checkpoint_segment) * positions.segment_size
+    if is_segment_freed and written_bytes >= index_bytes:
+        return True
+    return growth >= max(MIN_GROWTH, index_bytes)
 
 
 def next_check(batches: int) -> int:
     """Return the value of `Positions.batches` at which to call `is_due` again."""
     return (batches // CHECK_BATCHES + 1) * CHECK_BATCHES
+
+
+def _covered_batches(transaction: lmdb.Transaction) -> int:
+    return ledger.memo(transaction, COVERED) or 0
 
 
 def set_covered(transaction: lmdb.Transaction, batches: int) -> None:
@@ -95,7 +107,7 @@ def set_covered(transaction: lmdb.Transaction, batches: int) -> None:
 
 def add_replaced(transaction: lmdb.Transaction, count: int) -> None:
     """Record that recovery would have to replace this many more batches by copies."""
-    set_covered(transaction, (ledger.memo(transaction, COVERED) or 0) - count // REPLACED_PER_BATCH)
+    set_covered(transaction, _covered_batches(transaction) - count // REPLACED_PER_BATCH)
 
 
 def take(
@@ -104,23 +116,21 @@ def take(
     flush: Callable[[int], object],
     room: Callable[[], AbstractContextManager[None]] = nullcontext,
 ) -> int:
-    """Make a checkpoint, while others append. `flush` returns when the journal is on disk up to a position, and
-    `room` provides the disk space. Return the argument for `set_covered`.
+    """Take a checkpoint, while others append. Return the argument for `set_covered`.
 
-    Raises `StoreBusyError` when another process makes one, and `FileNotFoundError` after a `remove` meanwhile.
+    `flush(position)` returns when the journal is on disk up to that position. `room` claims the disk space.
+    Raises `StoreBusyError` if another process is taking one, and `FileNotFoundError` after a concurrent `remove`.
     """
     unfinished = place.run / place.checkpoint.name
     with TaskLock(place.file, CHECKPOINT, timeout=0):
-        fd = disk.open_file(unfinished, write=True, create=place.access())  # first, so that `remove` cancels any claim
+        # The file is created before the space is claimed, so that `remove` can cancel any checkpoint that has a claim.
+        fd = disk.open_file(unfinished, write=True, create=place.access())
         try:
             disk.truncate(fd, 0)
             with room():
                 positions = environment.copy(fd, unfinished)
-                flush(tail := positions.tail)
-                size, digest = disk.file_size(fd), 0
-                for at in range(0, size, _CHUNK):
-                    digest = hash64(disk.read(fd, _CHUNK, at), digest)
-                disk.write(fd, [_TRAILER.pack(MAGIC, index.SCHEMA, tail, digest)], size, _TRAILER.size)
+                flush(positions.tail)  # A checkpoint must not refer to frames that a power failure could lose.
+                _append_trailer(fd, positions.tail)
                 disk.flush(fd)
                 disk.rename(unfinished, place.checkpoint)
             disk.flush_directory(place.directory)
@@ -132,12 +142,21 @@ def take(
     return positions.batches
 
 
+def _append_trailer(fd: int, tail: int) -> None:
+    size = disk.file_size(fd)
+    digest = 0
+    for start in range(0, size, _CHUNK_BYTES):
+        digest = hash64(disk.read(fd, _CHUNK_BYTES, start), digest)
+    disk.write(fd, [_TRAILER.pack(MAGIC, index.SCHEMA, tail, digest)], size, _TRAILER.size)
+
+
 def remove(place: Place) -> None:
-    """Free the space of the checkpoint, and of an unfinished one. If that is still being taken, it fails."""
+    """Free the space of the checkpoint, and of an unfinished one. A `take` that is in progress then fails."""
+    unfinished = place.run / place.checkpoint.name
     with suppress(FileNotFoundError):
-        file = disk.OpenFile(disk.open_file(unfinished := place.run / place.checkpoint.name, write=True))
+        file = disk.OpenFile(disk.open_file(unfinished, write=True))
         disk.unlink(unfinished)
-        disk.truncate(file.fd, 0)  # its writer's descriptor would keep the space
+        disk.truncate(file.fd, 0)  # Unlinking alone frees nothing while `take` has the file open.
     if place.checkpoint.exists():
         disk.unlink(place.checkpoint)
 
@@ -148,22 +167,26 @@ def restore(place: Place) -> bool:
         source = disk.open_file(place.checkpoint, write=False)
     except FileNotFoundError:
         return False
+
     try:
         trailer = _read_trailer(source)
-        return trailer is not None and _copy(source, place, trailer) == trailer.digest
+        if trailer is None:
+            return False
+        digest = _copy_to_new_index(source, place, trailer)
+        return digest == trailer.digest
     finally:
         disk.close(source)
 
 
-def _copy(source: int, place: Place, trailer: _Trailer) -> int:
-    """Copy the LMDB file; returns its digest."""
+def _copy_to_new_index(source: int, place: Place, trailer: _Trailer) -> int:
+    """Copy a checkpoint's LMDB file from the descriptor `source`; return the digest of the copied bytes."""
     digest = 0
     with disk.opened(place.new_index, write=True, create=True) as target:
-        for at in range(0, trailer.size, _CHUNK):
-            data = disk.read(source, min(_CHUNK, trailer.size - at), at)
+        for start in range(0, trailer.size, _CHUNK_BYTES):
+            data = disk.read(source, min(_CHUNK_BYTES, trailer.size - start), start)
             digest = hash64(data, digest)
             with disk.translated(f"cannot write {place.new_index}"):
-                disk.write(target, [data], at, len(data))
+                disk.write(target, [data], start, len(data))
     return digest
 
 
@@ -183,5 +206,8 @@ def _read_trailer(fd: int) -> _Trailer | None:
     data = disk.read(fd, _TRAILER.size, max(size, 0))
     if size <= 0 or not data.startswith(MAGIC):
         return None
+
     _, schema, tail, digest = _TRAILER.unpack(data)
-    return _Trailer(size, tail, digest) if schema == index.SCHEMA else None
+    if schema != index.SCHEMA:
+        return None
+    return _Trailer(size, tail, digest)

@@ -3,7 +3,7 @@
 LMDB has one lock for writers, and one for claiming a slot in the table of readers. The kernel does not release a
 semaphore when its holder dies, and keeps its name until the next boot. So processes do not share these semaphores: each
 has its own pair, whose names exist only while it opens the environment. Locks that the kernel does release exclude the
-other processes instead: WRITE for writers, and a byte of LMDB's lock file for the table of readers.
+other processes instead: the store's WRITE lock for writers, and a byte of LMDB's lock file for the table of readers.
 
 The header of that file, in LMDB 0.9:
 
@@ -40,6 +40,7 @@ NAME_FIELDS: Final = slice(8, 40), slice(64, 96)
 TRANSACTION_FIELD: Final = slice(40, 48)
 HOLDER_FIELD: Final = slice(56, 60)
 LMDB_PREFIX: Final = b"/MDB"
+"""The prefix of the names that LMDB chooses for its semaphores."""
 WARN_AFTER: Final = 5.0
 """Seconds to wait for the table of readers before a warning names the process that has locked it."""
 
@@ -63,8 +64,10 @@ def _open(path: str, **options: Any) -> lmdb.Environment:
     except lmdb.Error as error:
         if not lifecycle.forks or "already open" not in str(error):
             raise
+
     identities = vars(importlib.import_module("lmdb._envid"))
-    original, identities["env_keys"] = identities["env_keys"], lambda *_: ()
+    original = identities["env_keys"]
+    identities["env_keys"] = lambda *_: ()  # Without keys, py-lmdb cannot recognize the files.
     try:
         return descriptors.above_standard(lambda: lmdb.open(os.fsencode(path), **options))
     finally:
@@ -75,18 +78,23 @@ class _Environment:
     """An `lmdb.Environment` with private semaphores."""
 
     def __init__(self, path: str, options: dict[str, Any]) -> None:
-        # Closing any descriptor of the lock file releases LMDB's POSIX locks on it. So these two are closed right after
-        # the environment: not before it, and not by the garbage collector, when another one may be open.
-        self._file: disk.OpenFile | None = disk.OpenFile(fd := disk.open_file(Path(path + "-lock"), write=True))
+        # Closing any descriptor of the lock file releases LMDB's POSIX locks on it. So the file and its map are closed
+        # right after the environment: not before it, and not by the garbage collector, when another one may be open.
+        self._file: disk.OpenFile | None = disk.OpenFile(disk.open_file(Path(path + "-lock"), write=True))
+        fd = self._file.fd
         self._resources = contextlib.ExitStack()
         try:
             self._header = self._resources.enter_context(disk.map_shared(fd, HEADER_SIZE))
             self._committed = self._resources.enter_context(memoryview(self._header)[TRANSACTION_FIELD].cast("Q"))
             holder = self._resources.enter_context(memoryview(self._header)[HOLDER_FIELD].cast("I"))
-            take, release = disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE)
+
+            acquire = disk.lock_call(fd, FIRST_BYTE)
+            release = disk.unlock_call(fd, FIRST_BYTE)
             record_holder = functools.partial(operator.setitem, holder, 0, disk.process_id())
-            self._readers = ProcessLock("index's reader", take, release, record_holder, lambda: holder[0])
-            self._env = self._locked(self._open, path, hash64(repr(disk.identity(fd)).encode()), options)
+            self._readers_lock = ProcessLock("index's reader", acquire, release, record_holder, lambda: holder[0])
+
+            file_id = hash64(repr(disk.identity(fd)).encode())
+            self._env = self._locked(self._open, path, file_id, options)
             self._resources.callback(self._env.close)
         except BaseException:
             self.close()
@@ -96,21 +104,24 @@ class _Environment:
         return getattr(self._env, name)
 
     def _open(self, path: str, file_id: int, options: dict[str, Any]) -> lmdb.Environment:
+        """Open the environment with new semaphores, then remove their names. The table of readers must be locked."""
         from kafkalite.system import semaphores  # noqa: PLC0415  (it imports ctypes, which is slow)
 
-        own = [b"/klite-%s%016x" % (kind, file_id) for kind in (b"r", b"w")]
+        private_names = [b"/klite-%s%016x" % (kind, file_id) for kind in (b"r", b"w")]
         try:
-            for name, field in zip(own, NAME_FIELDS, strict=True):
+            for name, field in zip(private_names, NAME_FIELDS, strict=True):
                 self._header[field] = name.ljust(field.stop - field.start, b"\0")
                 with disk.translated(f"cannot create a semaphore for {path}"):
                     semaphores.create(name)
             env = _open(path, lib_version=0, **options)
         finally:
-            found = [self._header[field].partition(b"\0")[0] for field in NAME_FIELDS]
-            chosen = [name for name in found if name.startswith(LMDB_PREFIX)]
-            for name in own + chosen:
+            # In the first process to open the environment, LMDB replaces the names with its own.
+            stored_names = [self._header[field].partition(b"\0")[0] for field in NAME_FIELDS]
+            lmdb_names = [name for name in stored_names if name.startswith(LMDB_PREFIX)]
+            for name in private_names + lmdb_names:
                 semaphores.remove(name)
-        if found not in (own, chosen):
+
+        if stored_names not in (private_names, lmdb_names):
             env.close()
             raise UnsupportedError(
                 f"this build of LMDB {lmdb.version()} does not use POSIX semaphores, so kafkalite cannot recover its "
@@ -119,17 +130,19 @@ class _Environment:
         return env
 
     def _locked(self, call: Callable[..., T], *arguments: Any) -> T:
-        """Call a function that uses the readers' semaphore. Like LMDB's own lock, this one has no timeout."""
+        """Lock the table of readers, and call a function that uses it. As in LMDB, the wait has no timeout."""
         try:
-            return self._readers.holding(WARN_AFTER, call, *arguments)
+            return self._readers_lock.holding(WARN_AFTER, call, *arguments)
         except StoreBusyError as error:
             rarely.warning("%s", str(error))
-        return self._readers.holding(None, call, *arguments)
+        return self._readers_lock.holding(None, call, *arguments)
 
     def begin(self, db: None = None, parent: None = None, write: bool = False) -> lmdb.Transaction:
         """Begin a transaction. A writer holds WRITE, or is the only user of the index."""
         if not write:
             return self._locked(self._env.begin)
+
+        # The previous writer may have been killed after it wrote the meta page, but before it updated the lock file.
         self._committed[0] = self._env.info()["last_txnid"]
         return self._env.begin(db, parent, write)
 
@@ -138,6 +151,6 @@ class _Environment:
 
     def close(self) -> None:
         """Close without unlocking anything: a forked child shares its parent's lock. Later calls raise `lmdb.Error`."""
-        self._readers = ProcessLock("closed")
+        self._readers_lock = ProcessLock("closed")
         self._resources.close()
         self._file = None

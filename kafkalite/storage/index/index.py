@@ -1,5 +1,10 @@
 """The index: one LMDB tree, derived from the journal, from which every lookup starts.
 
+A *log* is the batches of one partition, or of internal data: log 0 is the catalog of topics and settings. A *position*
+is a byte address in the journal, and a *frame* is a batch there with its checksums. Readers see the batches before the
+*published* position. A *copy* is a batch that the cleaner has appended to replace others, with the same offsets. WRITE
+is the lock between processes that is held for every write transaction.
+
 A key's first byte is its table; all else is big-endian. One tree, because each further tree costs a commit two more
 pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is discarded and rebuilt.
 
@@ -60,6 +65,7 @@ import lmdb
 import msgpack
 
 from kafkalite import accelerator
+from kafkalite.config import MIB
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError, StoreGoneError
 from kafkalite.log import log
 from kafkalite.noop import do_nothing, never
@@ -70,12 +76,20 @@ from kafkalite.system.locks import is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
 
 SCHEMA: Final = 13
+"""The version of the tables."""
 READER_SECONDS: Final = 1.0
+"""How long a writer in a bounded store waits for old read transactions to end, before it extends the index."""
+PINNED_BOUND_DIVISOR: Final = 16
+"""The writer waits only if the index's unused bytes are at least the store's bound divided by this."""
 READER_CHECK_INTERVAL: Final = 64
 """Transactions between two checks of the readers. Until a check, a killed reader costs 30 KB a transaction."""
-MAX_HELD_BYTES: Final = 256 << 20
+MAX_HELD_BYTES: Final = 256 * MIB
 """Free bytes of the index that a stopped reader may keep from reuse; beyond that, appends wait for its process."""
 READER_PAUSE: Final = 0.02
+"""Seconds between two checks while waiting for a reader."""
+MIN_FREE_TO_WRITE: Final = MIB
+MIN_FREE_TO_COPY: Final = 16 * MIB
+"""With less free space than these, a failure to write or to copy the index is attributed to a full disk."""
 
 LOGS: Final = b"\x01"
 TOPICS: Final = b"\x02"
@@ -90,11 +104,15 @@ LOCKS: Final = b"\x09"
 CLEAN: Final = b"\x0a"
 KEYS: Final = b"\x0b"
 MEMBERS: Final = b"\x0c"
-"""Like `LOCKS`."""
+"""Volatile, like `LOCKS`."""
 SECONDARY: Final = b"\x0d"
 HISTORY: Final = b"\x14"
-LOG, SEGMENT, BATCH, PRODUCER = LOGS[0], SEGMENTS[0], BATCHES[0], PRODUCERS[0]
-"""The same tables as numbers, to pack keys with."""
+
+# The same tables as numbers, to pack keys with.
+LOG: Final = LOGS[0]
+SEGMENT: Final = SEGMENTS[0]
+BATCH: Final = BATCHES[0]
+PRODUCER: Final = PRODUCERS[0]
 
 BATCH_KEY: Final = Struct(">BIQ")
 BATCH_ROW: Final = Struct(">QIq")
@@ -112,6 +130,15 @@ POSITIONS_ROW: Final = Struct(">QQQQBIQQQQQQQQQ")
 OFFSET_MAX: Final = 2**63 - 1
 NO_TIMESTAMP: Final = -(2**63)
 
+LOG_ID_FIELD: Final = slice(1, LOG_KEY.size)
+"""The log id in a key of any table whose rows belong to a log."""
+_MAX_LOG_ID: Final = 2**32 - 1
+_BEFORE_OFFSET_FIELD: Final = slice(None, -8)
+_OFFSET_FIELD: Final = slice(-8, None)
+"""The last offset in a `BATCH_KEY`."""
+_CATALOG_FIELD: Final = slice(37, 45)
+"""`Positions.catalog` in a `POSITIONS_ROW`."""
+
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
 
@@ -122,7 +149,7 @@ class Positions(NamedTuple):
     tail: int
     """Where the next frame goes."""
     chain: int
-    """The chain of the frame before the tail."""
+    """The checksum that chains the next frame to the frame before the tail."""
     durable: int
     """Everything before this position is on disk."""
     published: int
@@ -130,6 +157,7 @@ class Positions(NamedTuple):
     flush_failed: int
     """1 while the last flush is known to have failed, 2 when the failure cannot be repaired."""
     era: int
+    """The number of the period between two rebuilds after a crash. It is also the leader epoch."""
     catalog: int
     """The end offset of log 0 at the last change of topics or settings. A new log start offset is not one."""
     segment_size: int
@@ -137,7 +165,7 @@ class Positions(NamedTuple):
     spare_size: int
     """Size of the next segment once it is prepared; 0 before."""
     commits: int = 0
-    """Operations that appended. This and all below: counted by all processes since the index was made; volatile."""
+    """Operations that appended. This and the next fields count for all processes, since the index was created."""
     batches: int = 0
     records: int = 0
     bytes: int = 0
@@ -151,9 +179,11 @@ class Positions(NamedTuple):
         """Return these positions, brought up to date with later flushes."""
         end = min(flushed.end, self.tail)
         return self._replace(
-            durable=max(self.durable, end), published=max(self.published, end),
-            flushes=flushed.count, flush_us=flushed.took_us,
-        )  # fmt: skip
+            durable=max(self.durable, end),
+            published=max(self.published, end),
+            flushes=flushed.count,
+            flush_us=flushed.took_us,
+        )
 
 
 class BatchRow(NamedTuple):
@@ -178,7 +208,8 @@ class ReadTransaction(NamedTuple):
     transaction: int
 
 
-_new: Callable[[type[Positions], tuple[int, ...]], Positions] = tuple.__new__
+# Shortcuts for hot paths. `tuple.__new__` skips the constructor of a named tuple, which is written in Python.
+_new_positions: Callable[[type[Positions], tuple[int, ...]], Positions] = tuple.__new__
 _new_row: Callable[[type[BatchRow], tuple[int, ...]], BatchRow] = tuple.__new__
 _unpack_positions = POSITIONS_ROW.unpack
 _pack_batch_key = BATCH_KEY.pack
@@ -207,6 +238,7 @@ class Index:
         self.copying = threading.RLock()
         """Held during `copy`. Calls that must wait until no transaction is open take it after `reading`."""
         lifecycle.register_lock(self.copying)
+
         try:
             self.map = IndexMap(path, read_only=read_only, create=create)
         except lmdb.Error as error:
@@ -214,17 +246,23 @@ class Index:
         self.env = self.map.env
         self.begin = self.env.begin
         self.is_closed = False
+
         self._page: SharedPage | None = None
         self._retirements: Sequence[int] = (0,)
+        """One counter, in the shared page: how often this replica was retired, that is, replaced or moved."""
         self._known_retirements = 0
+        """The value of that counter when the page was attached."""
         self.on_retired: Callable[[], object] = do_nothing
         """Called before `refuse_retired` raises, perhaps under `reading`."""
-        self._last: Positions | None = None
-        self._pages = 0
+
+        self._positions_at_close: Positions | None = None
+        self._pages_at_last_check = 0
         self._has_reader_resized = False
+        """Whether a reader may have resized the map while a write transaction was beginning."""
         self.bound = 0
         """The store's `max_store_bytes`, or 0. With one, the index grows only as far as `on_map_full` allows."""
         self.on_map_full: Callable[[], int] = _no_growth_limit
+        """Called when a writer needs a larger map. With a bound, it returns by how many bytes the file may grow."""
         self.on_disk_full: Callable[[], bool] = never
         """Frees space for the index, and returns whether it could."""
 
@@ -233,17 +271,19 @@ class Index:
         with self.reading, self.copying:
             if self.is_closed:
                 return
-            self._retirements = tuple(self._retirements)  # the page is closed next
+
+            self._retirements = tuple(self._retirements)  # Copy the counter, because the shared page is closed next.
             try:
                 with contextlib.suppress(StoreFailedError, StoreGoneError), self.snapshot() as transaction:
-                    self._last = self.visible_positions(transaction) if transaction.get(POSITIONS) else None
+                    if transaction.get(POSITIONS):
+                        self._positions_at_close = self.visible_positions(transaction)
             finally:
                 self.is_closed = True
                 self.map.close()
 
     def retire(self) -> None:
         """Close, and raise `StoreGoneError` from now on."""
-        self._known_retirements = -1
+        self._known_retirements = -1  # The counter never has this value.
         self.close()
 
     def is_retired(self) -> bool:
@@ -271,15 +311,17 @@ class Index:
 
     def verify_snapshots(self, verify: Callable[[], None]) -> None:
         """With `read_only`, which takes no locks: call `verify` before and after each snapshot."""
-        self.begin = cast("Any", partial(_Verified, self.env, verify))
+        self.begin = cast("Any", partial(_VerifiedTransaction, self.env, verify))
 
     def last_positions(self) -> Positions | None:
         """Return the journal's positions when this was closed; None while it is open."""
-        return self._last if self.is_closed else None
+        return self._positions_at_close if self.is_closed else None
 
     def translated(self, error: lmdb.Error) -> Exception:
         """Return LMDB's error as one of kafkalite's."""
-        return StoreFailedError(self.map.failure) if self.map.failure else _translated(self.path, error)
+        if self.map.failure:
+            return StoreFailedError(self.map.failure)
+        return _translated(self.path, error)
 
     def enlarge_or_raise(self, error: lmdb.Error, *, is_write: bool = True) -> None:
         """After a transaction failed: enlarge the map if it was too small, so that the caller can repeat the
@@ -289,35 +331,50 @@ class Index:
         open. One that begins meanwhile fails with EINVAL, and is repeated.
         """
         if isinstance(error, lmdb.InvalidParameterError) and self._has_reader_resized:
-            with self.reading:  # wait for that reader
+            with self.reading:  # The reader holds this lock until it has finished resizing.
                 self._has_reader_resized = False
             return
+
         if not isinstance(error, (lmdb.MapFullError, lmdb.MapResizedError)):
-            ours = self.translated(error)
-            is_disk_full = isinstance(ours, StoreFullError) and not isinstance(error, lmdb.MemoryError)
+            store_error = self.translated(error)
+            is_disk_full = isinstance(store_error, StoreFullError) and not isinstance(error, lmdb.MemoryError)
             if is_write and is_disk_full and self.on_disk_full():
                 return
-            raise ours from error
-        if isinstance(error, lmdb.MapFullError) and not is_free_within(self.copying, 0):
-            is_free_within(self.copying, None)  # the pages that the copy has kept are free again, and may be enough
+            raise store_error from error
+
+        is_map_full = isinstance(error, lmdb.MapFullError)
+        if is_map_full and not is_free_within(self.copying, 0):
+            # Wait for the `copy` in progress. The pages that its transaction keeps from reuse may be enough.
+            is_free_within(self.copying, None)
             return
-        with self.reading, self.copying:  # no read transaction of this process may be open
+
+        with self.reading, self.copying:  # Resizing would invalidate any open read transaction of this process.
             if self.is_closed:
-                raise self._closed()
+                raise self._closed_error()
             if self.map.failure:
                 raise self.translated(error) from error
-            self._has_reader_resized |= not is_write
-            is_too_small = isinstance(error, lmdb.MapFullError) or self.map.used_bytes() > self.map.size()
-            if self.bound and (is_write or is_too_small):
-                is_full = isinstance(error, lmdb.MapFullError) and self.map.size() >= self.map.length()
-                self.map.fit(self.on_map_full() if is_full and not self._wait_for_free_pages() else 0)
-            elif is_too_small:
-                self.map.enlarge()  # otherwise another thread was faster
-                if is_write:
-                    self.on_map_full()
+            self._resize_map(is_write=is_write, is_map_full=is_map_full)
+
+    def _resize_map(self, *, is_write: bool, is_map_full: bool) -> None:
+        """Resize the map, unless another thread has already done so. The caller holds `reading` and `copying`."""
+        if not is_write:
+            self._has_reader_resized = True
+
+        is_too_small = is_map_full or self.map.used_bytes() > self.map.size()
+        if self.bound and (is_write or is_too_small):
+            # If another process has already extended the file, mapping all of it may be enough.
+            is_file_full = is_map_full and self.map.size() >= self.map.length()
+            increment = 0
+            if is_file_full and not self._wait_for_free_pages():
+                increment = self.on_map_full()
+            self.map.fit(increment)
+        elif is_too_small:
+            self.map.enlarge()
+            if is_write:
+                self.on_map_full()
 
     def set_bound(self, bound: int) -> None:
-        """Set `bound`, outside of any transaction."""
+        """Set `bound`, and adjust the map to it. No transaction of this thread may be open."""
         if bound != self.bound:
             self.bound = bound
             self.enlarge_or_raise(lmdb.MapResizedError("the map may be larger than the bound allows"))
@@ -325,19 +382,24 @@ class Index:
     def _wait_for_free_pages(self) -> bool:
         """If readers keep a large part of a bounded store from reuse, wait for them briefly. Under WRITE.
 
-        Return whether they have ended. Raises `StoreBusyError` if one is stopped.
+        Return True if there were such readers, and all have ended. Raises `StoreBusyError` if one is stopped.
         """
-        number = self.env.info()["last_txnid"]
-        if self.unused_bytes() < self.bound // 16 or not (readers := self.old_readers(number)):
+        last_transaction = self.env.info()["last_txnid"]
+        if self.unused_bytes() < self.bound // PINNED_BOUND_DIVISOR:
             return False
+        readers = self.old_readers(last_transaction)
+        if not readers:
+            return False
+
         deadline = Deadline(READER_SECONDS)
         while readers and not deadline.passed():
             clock.sleep(READER_PAUSE)
             self.env.reader_check()
-            readers = self.old_readers(number)
+            readers = self.old_readers(last_transaction)
+
         for reader in readers:
             if disk.is_stopped(reader.pid):
-                raise StoreBusyError(_stopped(reader, self.unused_bytes()))
+                raise StoreBusyError(_stopped_reader_message(reader, self.unused_bytes()))
         return not readers
 
     def unused_bytes(self) -> int:
@@ -354,15 +416,19 @@ class Index:
         """
         with self.reading, self.copying:
             if self.is_closed:
-                raise self._closed()
+                raise self._closed_error()
+
             try:
                 if not copy_compactly(self.env, path, scratch):
                     return False
+
+                # If an error or an interrupt comes before the new map is open, later calls report this failure.
                 self.map.failure = f"shrinking the index {path} was interrupted: close the store and open it again"
                 self.map.close()
                 disk.rename(scratch, path)
                 self.map = IndexMap(path, read_only=False, create=False)
-                self.env, self.begin = self.map.env, self.map.env.begin
+                self.env = self.map.env
+                self.begin = self.env.begin
             except lmdb.Error as error:
                 raise self.translated(error) from error
             finally:
@@ -375,28 +441,36 @@ class Index:
             return self.visible_positions(transaction)
 
     def attach(self, page: SharedPage) -> None:
-        """Set the shared page, which has the flushed position."""
-        self._page, self._retirements, self._known_retirements = page, page.retirements, page.retirements[0]
+        """Set the page that all processes share, which has the flushed position and the count of retirements."""
+        self._page = page
+        # One statement, because the index counts as retired whenever these two differ.
+        self._retirements, self._known_retirements = page.retirements, page.retirements[0]
 
     def visible_positions(self, transaction: lmdb.Transaction) -> Positions:
         """Return the journal's positions for readers: they include flushes that the index does not have yet."""
-        if (page := self._page) is None:
+        page = self._page
+        if page is None:
             return read_positions(transaction)
-        if accelerator.is_enabled and (
-            row := accelerator.c.visible_positions(transaction.get(POSITIONS), page.flush_words)
-        ):
-            return _new(Positions, _unpack_positions(row))
-        positions, flushed = read_positions(transaction), page.flushed()
-        is_known = flushed.end <= positions.durable and flushed.count == positions.flushes
-        return positions if is_known else positions.after(flushed)
+
+        if accelerator.is_enabled:
+            row = accelerator.c.visible_positions(transaction.get(POSITIONS), page.flush_words)
+            if row:
+                return _new_positions(Positions, _unpack_positions(row))
+
+        positions = read_positions(transaction)
+        flushed = page.flushed()
+        if flushed.end <= positions.durable and flushed.count == positions.flushes:
+            return positions
+        return positions.after(flushed)
 
     def copy(self, fd: int, target: Path) -> Positions:
         """Copy the index as of now to an empty file, while others read and append; return the journal's positions."""
         while True:
             try:
+                # Holding `reading` for the whole copy would block this process's reads and flushes.
                 with self.copying:
                     if self.is_closed:
-                        raise self._closed()
+                        raise self._closed_error()
                     with self.begin() as transaction:
                         positions = self.visible_positions(transaction)
                         disk.fault_point("copy index")
@@ -405,7 +479,7 @@ class Index:
             except lmdb.MapResizedError as error:
                 self.enlarge_or_raise(error, is_write=False)
             except lmdb.Error as error:
-                if isinstance(error, lmdb.DiskError) or disk.free_bytes(target.parent) < 16 << 20:
+                if isinstance(error, lmdb.DiskError) or disk.free_bytes(target.parent) < MIN_FREE_TO_COPY:
                     raise StoreFullError(
                         f"cannot copy the index: the disk of {target.parent} is full: free space, then try again"
                     ) from error
@@ -430,18 +504,21 @@ class Index:
             return function(transaction, *args)
 
     def snapshot(self) -> lmdb.Transaction:
-        """Return a read transaction, under `reading`. Keep it short: the index cannot reuse a page that it may still
-        see.
+        """Return a read transaction. The caller holds `reading` until the transaction ends.
+
+        Keep it short: the index cannot reuse a page that it may still see.
         """
+        # The second condition is `not self.is_retired()`, inlined because every read starts here.
         while not self.is_closed and self._retirements[0] == self._known_retirements:
             try:
                 return self.begin()
             except lmdb.Error as error:
                 try:
                     self.enlarge_or_raise(error, is_write=False)
-                except StoreFullError as full:  # that error promises that nothing was appended, but a flush also reads
-                    raise StoreFailedError(str(full)) from full
-        raise self._closed()
+                except StoreFullError as full_error:
+                    # `StoreFullError` promises that nothing was appended, but the flush after an append also reads.
+                    raise StoreFailedError(str(full_error)) from full_error
+        raise self._closed_error()
 
     def row_count(self) -> int:
         """Return the number of rows in all tables."""
@@ -451,6 +528,7 @@ class Index:
 
     def _readers(self) -> list[ReadTransaction]:
         """Return the read transactions of all processes."""
+        # LMDB prints a heading, and then the pid, thread and transaction of each slot. An idle slot has "-".
         rows = [line.split() for line in self.env.readers().splitlines()[1:]]
         return [ReadTransaction(int(pid), int(number)) for pid, _, number in rows if number != "-"]
 
@@ -461,29 +539,37 @@ class Index:
         process is stopped, if the index grows because of it and `MAX_HELD_BYTES` bytes are free but kept.
         """
         self.env.reader_check()
-        before, self._pages = self._pages, self.env.info()["last_pgno"]
+        previous_pages = self._pages_at_last_check
+        pages = self.env.info()["last_pgno"]
+        self._pages_at_last_check = pages
+
         tree = self.env.stat()
-        held = self._pages - tree["branch_pages"] - tree["leaf_pages"] - tree["overflow_pages"]
-        if self._pages <= before or held * tree["psize"] < MAX_HELD_BYTES:
+        free_pages = pages - tree["branch_pages"] - tree["leaf_pages"] - tree["overflow_pages"]
+        if pages <= previous_pages or free_pages * tree["psize"] < MAX_HELD_BYTES:
             return None
-        return next((reader for reader in self.old_readers(number) if disk.is_stopped(reader.pid)), None)
+
+        for reader in self.old_readers(number):
+            if disk.is_stopped(reader.pid):
+                return reader
+        return None
 
     def old_readers(self, number: int) -> list[ReadTransaction]:
         """Return the readers that have kept pages from reuse for long, as of transaction `number`. Under WRITE."""
         return [reader for reader in self._readers() if reader.transaction <= number - READER_CHECK_INTERVAL]
 
     def wait_for_reader(self, reader: ReadTransaction, timeout: float | None) -> None:
-        """Return when a stopped reader runs again, or is gone; raises `StoreBusyError` with its pid."""
+        """Wait until a stopped reader runs again or is gone. Raises `StoreBusyError` with its pid after the timeout."""
         deadline = Deadline(timeout)
-        problem = _stopped(reader, MAX_HELD_BYTES)
+        problem = _stopped_reader_message(reader, MAX_HELD_BYTES)
         has_warned = False
         while True:
             with self.reading:
                 if self.is_closed:
-                    raise self._closed()
+                    raise self._closed_error()
                 self.env.reader_check()
                 if reader not in self._readers() or not disk.is_stopped(reader.pid):
                     return
+
             if deadline.passed():
                 raise StoreBusyError(problem)
             if not has_warned:
@@ -491,18 +577,20 @@ class Index:
                 has_warned = True
             clock.sleep(min(READER_PAUSE, deadline.left()))
 
-    def _closed(self) -> ClosedError:
+    def _closed_error(self) -> ClosedError:
+        """Return the error for using a closed index. If it was retired, raise `StoreGoneError` instead."""
         self.refuse_retired()
         return ClosedError(f"the store of {self.path} has been closed: open it again")
 
     def sync(self) -> None:
+        """Flush the index to disk, which its commits do not do."""
         self.env.sync(True)
 
 
-def _stopped(reader: ReadTransaction, size: int) -> str:
+def _stopped_reader_message(reader: ReadTransaction, size: int) -> str:
     return (
         f"process {reader.pid} is stopped while it reads the store's index, which therefore cannot reuse its "
-        f"space and has grown by {size >> 20} MiB: resume or terminate that process (kill -CONT {reader.pid})"
+        f"space and has grown by {size // MIB} MiB: resume or terminate that process (kill -CONT {reader.pid})"
     )
 
 
@@ -513,12 +601,12 @@ def _translated(path: Path, error: lmdb.Error) -> Exception:
             f"there is not enough memory for the index {path}: free memory, or raise the limit (ulimit -v), then try "
             f"again ({error})"
         )
-    if disk.free_bytes(path.parent) < 1 << 20:
+    if disk.free_bytes(path.parent) < MIN_FREE_TO_WRITE:
         return StoreFullError(f"the disk of {path.parent} is full: free space, then try again ({error})")
     return StoreFailedError(f"the index {path} failed: {error}; close the store everywhere and open it again")
 
 
-class _Verified:
+class _VerifiedTransaction:
     """A read transaction that holds no lock. `verify` raises, before and after it, if the index may have changed."""
 
     def __init__(self, env: lmdb.Environment, verify: Callable[[], None]) -> None:
@@ -531,13 +619,14 @@ class _Verified:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         self._transaction.abort()
-        if error is None or isinstance(error, Exception):  # a change may have caused the error
+        # Verify after an error too, because a change of the index may have caused it.
+        if error is None or isinstance(error, Exception):
             self._verify()
 
 
 def get(transaction: lmdb.Transaction, key: bytes) -> bytes | None:
     """Return a row's value, or None. (LMDB's types also allow buffers, which are never requested.)"""
-    return transaction.get(key)  # type: ignore[return-value]  # `cast` is a call
+    return transaction.get(key)  # type: ignore[return-value]  # `cast` would cost a call on a hot path.
 
 
 def put_rows(transaction: lmdb.Transaction, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
@@ -552,12 +641,12 @@ def put_rows(transaction: lmdb.Transaction, changes: Iterable[tuple[bytes, bytes
 def read_positions(transaction: lmdb.Transaction) -> Positions:
     """Return the journal's positions at the last append; every index in use has this row."""
     row: Any = transaction.get(POSITIONS)
-    return _new(Positions, _unpack_positions(row))
+    return _new_positions(Positions, _unpack_positions(row))
 
 
 def catalog_epoch(transaction: lmdb.Transaction) -> int:
     """Return `Positions.catalog`, at a third of the cost of all fields."""
-    return int.from_bytes(transaction.get(POSITIONS, b"")[37:45])
+    return int.from_bytes(transaction.get(POSITIONS, b"")[_CATALOG_FIELD])
 
 
 def write_positions(transaction: lmdb.Transaction, positions: tuple[int, ...]) -> None:
@@ -565,15 +654,17 @@ def write_positions(transaction: lmdb.Transaction, positions: tuple[int, ...]) -
     transaction.put(POSITIONS, POSITIONS_ROW.pack(*positions))
 
 
-def _items(rows: Any) -> Iterator[tuple[bytes, bytes]]:
+def _cursor_rows(cursor: Any) -> Iterator[tuple[bytes, bytes]]:
     """Yield a cursor's rows, from its current position on."""
-    return cast("Iterator[tuple[bytes, bytes]]", iter(rows))
+    return cast("Iterator[tuple[bytes, bytes]]", iter(cursor))
 
 
 def batch_row(key: bytes, value: bytes) -> BatchRow:
-    """Return a row of the table of batches."""
-    position, length, latest = _unpack_batch_row(value)
-    return _new_row(BatchRow, (_unpack_batch_key(key)[2], position, length, latest, len(value) > BATCH_ROW_SIZE))
+    """Decode a row of the table of batches."""
+    position, length, max_timestamp = _unpack_batch_row(value)
+    _, _, last_offset = _unpack_batch_key(key)
+    is_copy = len(value) > BATCH_ROW_SIZE
+    return _new_row(BatchRow, (last_offset, position, length, max_timestamp, is_copy))
 
 
 def batch_at(transaction: lmdb.Transaction, log_id: int, offset: int) -> BatchRow | None:
@@ -586,61 +677,77 @@ def batches(transaction: lmdb.Transaction, log_id: int, offset: int, end: int = 
     cursor = transaction.cursor()
     if not cursor.set_range(_pack_batch_key(BATCH, log_id, offset)):
         return
-    stop = _pack_batch_key(BATCH, log_id, end)
-    for key, value in _items(cursor):
-        if key >= stop:
+
+    end_key = _pack_batch_key(BATCH, log_id, end)
+    for key, value in _cursor_rows(cursor):
+        if key >= end_key:
             return
         yield batch_row(key, value)
 
 
 def batches_at(transaction: lmdb.Transaction, log_id: int, offsets: Iterable[int]) -> list[tuple[BatchRow, list[int]]]:
-    """Return the batches that have these offsets, which increase and exist, each with its own ones."""
+    """Group offsets by the batch that contains them. The offsets must exist, and be in ascending order."""
     cursor: Any = transaction.cursor()
-    found: list[tuple[BatchRow, list[int]]] = []
+    groups: list[tuple[BatchRow, list[int]]] = []
+    row: BatchRow | None = None
     for offset in offsets:
-        if found and offset <= found[-1][0].last_offset:
-            found[-1][1].append(offset)
-        else:
+        if row is None or offset > row.last_offset:
             cursor.set_range(_pack_batch_key(BATCH, log_id, offset))
-            found.append((batch_row(*cursor.item()), [offset]))
-    return found
+            row = batch_row(*cursor.item())
+            batch_offsets = [offset]
+            groups.append((row, batch_offsets))
+        else:
+            batch_offsets.append(offset)
+    return groups
 
 
 def batches_backward(transaction: lmdb.Transaction, log_id: int, before: int = OFFSET_MAX) -> Iterator[BatchRow]:
     """Yield a log's batches whose last offset lies before `before`, from the last to the first."""
-    found = rows_backward(transaction, LOG_KEY.pack(BATCH, log_id), _pack_batch_key(BATCH, log_id, before))
-    return starmap(batch_row, found)
+    encoded_rows = rows_backward(transaction, LOG_KEY.pack(BATCH, log_id), _pack_batch_key(BATCH, log_id, before))
+    return starmap(batch_row, encoded_rows)
 
 
 def log_bounds(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int]:
     """Return a log's start offset, and its end offset if no batch is left."""
-    return _log_row(transaction, log_id)[:2]
+    start, end, _ = _log_row(transaction, log_id)
+    return start, end
 
 
 def _log_row(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int, int]:
+    """Return a log's start offset, its end offset if no batch is left, and the maximum timestamp of removed batches."""
     row = transaction.get(LOG_KEY.pack(LOG, log_id))
     return LOG_ROW.unpack(row) if row else (0, 0, NO_TIMESTAMP)
 
 
 def log_end(transaction: lmdb.Transaction, log_id: int) -> tuple[int, int]:
     """Return the end of a log, including unpublished batches: its next offset, and its maximum timestamp so far."""
+    # A log's last row is the one before the greatest key that the log could have. This search is inlined for speed,
+    # here and in `published_end` and `visible_bounds`.
     cursor = transaction.cursor()
-    if cursor.prev() if cursor.set_range(_pack_batch_key(BATCH, log_id, OFFSET_MAX)) else cursor.last():
-        table, owner, last_offset = (
-            _unpack_batch_key(cursor.key()) if len(cursor.key()) == BATCH_KEY.size else (0, 0, 0)
-        )
-        if (table, owner) == (BATCH, log_id):
-            return last_offset + 1, _unpack_batch_row(cursor.value())[2]
-    _, end, latest = _log_row(transaction, log_id)
-    return end, latest
+    has_later_row = cursor.set_range(_pack_batch_key(BATCH, log_id, OFFSET_MAX))
+    has_row = cursor.prev() if has_later_row else cursor.last()
+
+    if has_row and len(cursor.key()) == BATCH_KEY.size:
+        table, row_log_id, last_offset = _unpack_batch_key(cursor.key())
+        if table == BATCH and row_log_id == log_id:
+            _, _, max_timestamp = _unpack_batch_row(cursor.value())
+            return last_offset + 1, max_timestamp
+
+    _, end, max_timestamp = _log_row(transaction, log_id)
+    return end, max_timestamp
+
+
+def log_id_of(key: bytes) -> int:
+    """Return the log id in a key of a table whose rows belong to a log."""
+    return int.from_bytes(key[LOG_ID_FIELD])
 
 
 def next_log(transaction: lmdb.Transaction, table: bytes, log_id: int) -> int | None:
     """Return the first log from `log_id` on that has a row in a table; None when there is none."""
-    if log_id >> 32:
+    if not 0 <= log_id <= _MAX_LOG_ID:
         return None
     key, _ = next(rows(transaction, table, table + log_id.to_bytes(4, "big")), (None, b""))
-    return None if key is None else int.from_bytes(key[1:5], "big")
+    return None if key is None else int.from_bytes(key[LOG_ID_FIELD])
 
 
 def logs_in(transaction: lmdb.Transaction, *tables: bytes) -> Iterator[int]:
@@ -652,53 +759,87 @@ def logs_in(transaction: lmdb.Transaction, *tables: bytes) -> Iterator[int]:
             log_id = next_log(transaction, table, log_id + 1)
 
 
+def segment_number(key: bytes) -> int:
+    """Return the number in a key of the table of segments."""
+    _table, number = SEGMENT_KEY.unpack(key)
+    return int(number)
+
+
+def segment_size(value: bytes) -> int:
+    """Return the size in a value of the table of segments."""
+    size, _era = SEGMENT_ROW.unpack(value)
+    return int(size)
+
+
 def segment_sizes(transaction: lmdb.Transaction) -> dict[int, int]:
     """Return the size of each segment by its number."""
-    return {SEGMENT_KEY.unpack(key)[1]: SEGMENT_ROW.unpack(value)[0] for key, value in rows(transaction, SEGMENTS)}
+    return {segment_number(key): segment_size(value) for key, value in rows(transaction, SEGMENTS)}
 
 
-def set_timestamp(transaction: lmdb.Transaction, log_id: int, row: BatchRow, latest: int) -> None:
+def set_timestamp(transaction: lmdb.Transaction, log_id: int, row: BatchRow, max_timestamp: int) -> None:
     """Set the running maximum timestamp in a batch's row."""
-    if latest != row.max_timestamp:
-        transaction.put(_pack_batch_key(BATCH, log_id, row.last_offset), row._replace(max_timestamp=latest).encode())
+    if max_timestamp != row.max_timestamp:
+        key = _pack_batch_key(BATCH, log_id, row.last_offset)
+        transaction.put(key, row._replace(max_timestamp=max_timestamp).encode())
 
 
 def raise_timestamps(transaction: lmdb.Transaction, log_id: int) -> None:
     """Restore a log's running maximum timestamps, where some rows have that of their own batch only."""
-    latest = NO_TIMESTAMP
-    for row in batches(transaction, log_id, log_bounds(transaction, log_id)[0]):
-        latest = max(latest, row.max_timestamp)
-        set_timestamp(transaction, log_id, row, latest)
+    start, _ = log_bounds(transaction, log_id)
+    max_timestamp = NO_TIMESTAMP
+    for row in batches(transaction, log_id, start):
+        max_timestamp = max(max_timestamp, row.max_timestamp)
+        set_timestamp(transaction, log_id, row, max_timestamp)
 
 
 def published_end(transaction: lmdb.Transaction, log_id: int, published: int) -> int:
-    """Return the end offset for readers. It walks back to the first batch that lies before `published`."""
+    """Return a log's end offset for readers: the end of its last batch that is a copy, or lies before `published`."""
     cursor: Any = transaction.cursor()
-    last = _pack_batch_key(BATCH, log_id, OFFSET_MAX)
-    is_found = cursor.prev() if cursor.set_range(last) else cursor.last()
-    while is_found and (key := cursor.key())[:-8] == last[:-8]:
-        if _unpack_batch_row(value := cursor.value())[0] < published or len(value) > BATCH_ROW_SIZE:
-            return int.from_bytes(key[-8:]) + 1
-        is_found = cursor.prev()
-    return log_bounds(transaction, log_id)[1]
+    max_key = _pack_batch_key(BATCH, log_id, OFFSET_MAX)
+    log_prefix = max_key[_BEFORE_OFFSET_FIELD]
+    has_later_row = cursor.set_range(max_key)
+    has_row = cursor.prev() if has_later_row else cursor.last()
+
+    while has_row:
+        key = cursor.key()
+        if key[_BEFORE_OFFSET_FIELD] != log_prefix:
+            break
+        value = cursor.value()
+        position, _, _ = _unpack_batch_row(value)
+        if position < published or len(value) > BATCH_ROW_SIZE:  # The row of a copy is one byte longer.
+            return int.from_bytes(key[_OFFSET_FIELD]) + 1
+        has_row = cursor.prev()
+
+    _, end = log_bounds(transaction, log_id)
+    return end
 
 
 def visible_bounds(transaction: lmdb.Transaction, logs: Iterable[int], published: int) -> Iterator[tuple[int, int]]:
-    """Yield the first offset of each log, and its end offset for readers; for thousands of logs at once."""
+    """Yield the start offset of each log, and its end offset for readers.
+
+    This is meant for thousands of logs. It uses one cursor for all those whose last batch is published.
+    """
     cursor = transaction.cursor()
     for log_id in logs:
         start, end, _ = _log_row(transaction, log_id)
-        if cursor.prev() if cursor.set_range(_pack_batch_key(BATCH, log_id, OFFSET_MAX)) else cursor.last():
-            key, value = bytes(cursor.key()), cursor.value()
-            if key.startswith(LOG_KEY.pack(BATCH, log_id)):
-                is_visible = _unpack_batch_row(value)[0] < published
-                end = _unpack_batch_key(key)[2] + 1 if is_visible else published_end(transaction, log_id, published)
+        has_later_row = cursor.set_range(_pack_batch_key(BATCH, log_id, OFFSET_MAX))
+        has_row = cursor.prev() if has_later_row else cursor.last()
+        key = bytes(cursor.key()) if has_row else b""
+
+        if key.startswith(LOG_KEY.pack(BATCH, log_id)):
+            position, _, _ = _unpack_batch_row(cursor.value())
+            if position < published:
+                _, _, last_offset = _unpack_batch_key(key)
+                end = last_offset + 1
+            else:
+                end = published_end(transaction, log_id, published)
         yield start, end
 
 
 def first_batch_since(transaction: lmdb.Transaction, log_id: int, timestamp_ms: int, end: int) -> BatchRow | None:
     """Return the first batch before offset `end` in which the log's maximum timestamp reaches `timestamp_ms`."""
-    low, high = log_bounds(transaction, log_id)[0], end
+    low, _ = log_bounds(transaction, log_id)
+    high = end
     while low < high:
         middle = (low + high) // 2
         row = batch_at(transaction, log_id, middle)
@@ -706,8 +847,11 @@ def first_batch_since(transaction: lmdb.Transaction, log_id: int, timestamp_ms: 
             low = row.last_offset + 1
         else:
             high = middle
+
     row = batch_at(transaction, log_id, low)
-    return row if row is not None and row.last_offset < end and row.max_timestamp >= timestamp_ms else None
+    if row is not None and row.last_offset < end and row.max_timestamp >= timestamp_ms:
+        return row
+    return None
 
 
 class ProducerState(NamedTuple):
@@ -724,12 +868,13 @@ class ProducerState(NamedTuple):
 
     @classmethod
     def decode(cls, row: bytes) -> "ProducerState":
-        return cls._make(
-            (*PRODUCER_HEAD.unpack_from(row), tuple(PRODUCER_BATCH.iter_unpack(row[PRODUCER_HEAD.size :])))
-        )
+        head = PRODUCER_HEAD.unpack_from(row)
+        last_batches = tuple(PRODUCER_BATCH.iter_unpack(row[PRODUCER_HEAD.size :]))
+        return cls._make((*head, last_batches))
 
     def encode(self) -> bytes:
-        return PRODUCER_HEAD.pack(*self[:-1]) + b"".join(starmap(PRODUCER_BATCH.pack, self.batches))
+        head = PRODUCER_HEAD.pack(*self[:-1])  # The head has all fields but `batches`.
+        return head + b"".join(starmap(PRODUCER_BATCH.pack, self.batches))
 
 
 def producer_state(transaction: lmdb.Transaction, log_id: int, producer_id: int) -> ProducerState | None:
@@ -739,8 +884,11 @@ def producer_state(transaction: lmdb.Transaction, log_id: int, producer_id: int)
 
 def remembered_batches(transaction: lmdb.Transaction, log_id: int) -> set[int]:
     """Return the base offsets of the last batches of a log's producers."""
-    states = (ProducerState.decode(row) for _, row in rows(transaction, LOG_KEY.pack(PRODUCER, log_id)))
-    return {offset for state in states for _, _, offset in state.batches}
+    base_offsets: set[int] = set()
+    for _, row in rows(transaction, LOG_KEY.pack(PRODUCER, log_id)):
+        for _, _, base_offset in ProducerState.decode(row).batches:
+            base_offsets.add(base_offset)
+    return base_offsets
 
 
 class Cleaned(NamedTuple):
@@ -753,8 +901,9 @@ class Cleaned(NamedTuple):
 
 
 def cleaned(transaction: lmdb.Transaction, log_id: int) -> Cleaned:
+    """Return the cleaner's state for a log, which is stored as two 8-byte numbers; zeros if it has none."""
     row = get(transaction, LOG_KEY.pack(CLEAN[0], log_id)) or b""
-    return Cleaned(int.from_bytes(row[:8]), int.from_bytes(row[8:]))
+    return Cleaned(end=int.from_bytes(row[:8]), time_ms=int.from_bytes(row[8:]))
 
 
 def set_cleaned(transaction: lmdb.Transaction, log_id: int, value: Cleaned) -> None:
@@ -766,16 +915,16 @@ def topic_key(name: str) -> bytes:
 
 
 def fact(transaction: lmdb.Transaction, name: str) -> Any:
-    """Return a fact of the catalog, or None."""
+    """Return a named value of the catalog, such as `store` or `next_log`; None if it is not set."""
     row = get(transaction, CATALOG + name.encode())
     return None if row is None else msgpack.unpackb(row)
 
 
 def rows(transaction: lmdb.Transaction, table: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-    """Yield all rows of a table, or those from the key `start` on."""
+    """Yield the rows of a table, or with any longer key prefix; with `start`, only those from that key on."""
     cursor = transaction.cursor()
     if cursor.set_range(start or table):
-        for key, value in _items(cursor):
+        for key, value in _cursor_rows(cursor):
             if not key.startswith(table):
                 return
             yield key, value
@@ -784,8 +933,10 @@ def rows(transaction: lmdb.Transaction, table: bytes, start: bytes = b"") -> Ite
 def rows_backward(transaction: lmdb.Transaction, prefix: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows whose keys begin with `prefix` and are less than `end`, the last one first."""
     cursor = transaction.cursor()
-    if cursor.prev() if cursor.set_range(end) else cursor.last():
-        for key, value in _items(cursor.iterprev()):
+    has_later_row = cursor.set_range(end)
+    has_row = cursor.prev() if has_later_row else cursor.last()
+    if has_row:
+        for key, value in _cursor_rows(cursor.iterprev()):
             if not key.startswith(prefix):
                 return
             yield key, value

@@ -33,9 +33,9 @@ MAX_READERS: Final = 1024
 LOCK_FILE_SIZE: Final = 128 + 64 * MAX_READERS
 """LMDB's header, and a cache line for each reader."""
 LOCK_TIMEOUT: Final = 60.0
-_NUMBER: Final = Struct("N")
-_NUMBER_AT: Final = calcsize("N4H 2IPN I2H5N I2H5N N")
-"""The transaction number in LMDB's meta page: after the page's header, four fields, two trees and the last page."""
+_TRANSACTION_NUMBER: Final = Struct("N")
+_TRANSACTION_NUMBER_AT: Final = calcsize("N4H 2IPN I2H5N I2H5N N")
+"""Where LMDB's meta page has the transaction number: after its header, four fields, two trees and the last page."""
 
 
 class IndexMap:
@@ -47,11 +47,15 @@ class IndexMap:
     def __init__(self, path: Path, *, read_only: bool, create: bool) -> None:
         self._path = path
         self._file: disk.OpenFile | None = None
-        self._presence: tuple[disk.OpenFile, int] | None = None
+        self._lock_file: disk.OpenFile | None = None
+        self._locking_pid = 0
+        """The process that has locked `_lock_file` in `_replace_posix_locks`."""
         self._lock = ProcessLock("index's resize")
         self.failure = ""
         """Why the environment had to be closed; empty while it works."""
-        if read_only or (create and disk.path_identity(path)):  # LMDB itself would open whatever has this name
+
+        if read_only or (create and disk.path_identity(path)):
+            # Let `open_file` refuse an unsuitable file. LMDB itself would open whatever has this name.
             disk.close(disk.open_file(path, write=not read_only))
         if not read_only:
             _preallocate_lock_file(path)
@@ -59,6 +63,7 @@ class IndexMap:
             self._file = disk.OpenFile(disk.open_file(path, write=True, is_known=True))
             fd = self._file.fd
             self._lock = ProcessLock(self._lock.name, disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
+
         try:
             self.env = self._lock.holding(LOCK_TIMEOUT, self._open, read_only, create)
             if self._file and disk.LMDB_USES_POSIX_LOCKS:
@@ -75,16 +80,25 @@ class IndexMap:
         counts as dead, and writers reuse the pages that it reads.
         """
         path = Path(f"{self._path}-lock")
-        self._presence = file, pid = disk.OpenFile(disk.open_file(path, write=True)), disk.process_id()
+        self._locking_pid = disk.process_id()
+        self._lock_file = disk.OpenFile(disk.open_file(path, write=True))
+
+        # LMDB locks the byte at the pid only once, at the start of its first read. Make that happen now.
         with contextlib.suppress(lmdb.MapResizedError):
-            self.env.begin().abort()  # LMDB locks the pid only once, at the start of its first read
+            self.env.begin().abort()
+
         with disk.translated(f"cannot lock {path}"):
-            disk.lock_call(file.fd, 0, exclusive=False)()
+            # Byte 0 is locked first, so that it is never unlocked. The lock on the pid is exclusive, so it can be
+            # acquired only after closing a descriptor has released LMDB's POSIX locks.
+            disk.lock_call(self._lock_file.fd, 0, exclusive=False)()
             disk.close(disk.open_file(path, write=False))
-            disk.lock_call(file.fd, pid)()
+            disk.lock_call(self._lock_file.fd, self._locking_pid)()
 
     def _open(self, read_only: bool, create: bool) -> lmdb.Environment:
-        """Opening maps the file, and then begins a transaction. Another process may commit more pages in between."""
+        """Open the environment, and retry if the file grows meanwhile.
+
+        LMDB maps the file, and then begins a transaction. Another process may commit more pages in between.
+        """
         while True:
             length = disk.path_size(self._path)
             try:
@@ -94,10 +108,12 @@ class IndexMap:
                     raise
 
     def _map(self, length: int, read_only: bool, create: bool) -> lmdb.Environment:
+        # Windows cannot map a read-only file beyond its end.
+        map_size = length if read_only else max(length, MIN_SIZE)
         return open_environment(
             str(self._path),
             subdir=False,
-            map_size=length if read_only else max(length, MIN_SIZE),  # Windows maps no more of a read-only file
+            map_size=map_size,
             max_readers=MAX_READERS,
             sync=False,
             metasync=False,
@@ -131,29 +147,36 @@ class IndexMap:
 
     def length(self) -> int:
         """Return the size of a map of the whole file."""
-        return max(MIN_SIZE, disk.file_size(self._file.fd) if self._file else 0)
+        file_size = disk.file_size(self._file.fd) if self._file else 0
+        return max(MIN_SIZE, file_size)
 
-    def fit(self, more: int) -> None:
-        """Extend the file by allocated bytes, and map exactly all of it. Otherwise like `enlarge`."""
-        if more and self._file is not None:
+    def fit(self, increment: int) -> None:
+        """Extend the file by `increment` allocated bytes, and map exactly all of it.
+
+        No transaction of this process may be open. Raises the same errors as `enlarge`.
+        """
+        if increment and self._file is not None:
             with disk.translated(f"cannot extend {self._path}"):
-                disk.preallocate(self._file.fd, disk.file_size(self._file.fd), self.length() + more)
+                disk.preallocate(self._file.fd, disk.file_size(self._file.fd), self.length() + increment)
         self._lock.holding(LOCK_TIMEOUT, lambda: self._resize(self.length()))
 
     def _enlarge(self) -> None:
         self._resize(max(2 * self.size(), self.length()))
 
     def _resize(self, size: int) -> None:
-        before = self.size()
-        problem = f"the map of the index {self._path} cannot grow from {before} to {size} bytes"
-        if size > before and not disk.can_map(size - before):
+        """Set the size of the map. The caller holds the resize lock."""
+        old_size = self.size()
+        problem = f"the map of the index {self._path} cannot grow from {old_size} to {size} bytes"
+        if size > old_size and not disk.can_map(size - old_size):
             raise StoreFullError(
                 f"{problem}, because this process has no address space left: raise the limit (ulimit -v), or free "
                 "memory, then try again"
             )
+
         try:
             self.env.set_mapsize(size)
         except lmdb.Error as error:
+            # LMDB has already unmapped the file, so the environment is unusable.
             self.failure = (
                 f"{problem} ({str(error).strip()}), and this process cannot use the store anymore; nothing "
                 "acknowledged is lost, and a write in flight may have taken effect: free disk space or raise the "
@@ -163,11 +186,15 @@ class IndexMap:
             raise StoreFailedError(self.failure) from error
 
     def close(self, *, keeps_environment: bool = False) -> None:
+        """Release the files and their locks. Also close the environment, unless `keeps_environment` is set."""
         if not keeps_environment:
             self.env.close()
-        if self._presence and self._presence[1] == disk.process_id():  # a forked child shares its parent's locks
-            disk.unlock_call(self._presence[0].fd, 0, count=FIRST_BYTE)()
-        self._file = self._presence = None
+
+        # A forked child shares its parent's locks, so it must not release them.
+        if self._lock_file and self._locking_pid == disk.process_id():
+            disk.unlock_call(self._lock_file.fd, 0, count=FIRST_BYTE)()
+        self._file = None
+        self._lock_file = None
 
 
 def copy_compactly(env: lmdb.Environment, source: Path, target: Path) -> bool:
@@ -176,15 +203,22 @@ def copy_compactly(env: lmdb.Environment, source: Path, target: Path) -> bool:
     LMDB gives such a copy the transaction number 1. Groups rely on these numbers to grow, so the number in its second
     meta page is replaced.
     """
-    number = env.info()["last_txnid"] + 1 | 1  # odd numbers belong in the second page
+    number = (env.info()["last_txnid"] + 1) | 1  # LMDB expects an odd number in the second meta page.
     disk.unlink(target)
     file = disk.OpenFile(disk.open_file(target, write=True, create=disk.access_of(source)))
     disk.fault_point("copy index")
     env.copyfd(file.fd, compact=True)
+
     with disk.translated(f"cannot write {target}"):
-        disk.write(file.fd, [_NUMBER.pack(number)], env.stat()["psize"] + _NUMBER_AT, _NUMBER.size)
+        second_page_start = env.stat()["psize"]
+        field = _TRANSACTION_NUMBER.pack(number)
+        disk.write(file.fd, [field], second_page_start + _TRANSACTION_NUMBER_AT, len(field))
+
+    # The layout of the meta page is internal to LMDB, so verify the result.
     with contextlib.closing(IndexMap(target, read_only=True, create=False)) as copy:
-        return bool(copy.env.info()["last_txnid"] == number and copy.env.stat()["entries"] == env.stat()["entries"])
+        if copy.env.info()["last_txnid"] != number:
+            return False
+        return bool(copy.env.stat()["entries"] == env.stat()["entries"])
 
 
 def _preallocate_lock_file(index: Path) -> None:

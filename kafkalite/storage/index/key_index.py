@@ -7,12 +7,14 @@ if the record has no value (a tombstone). When that row is full, all entries but
     KEYS      log id (4), token                                            the key's last entries, oldest first
     HISTORY   log id (4), length of the token (2), token, an offset (8)    earlier entries, up to that offset
 
-A key is its own token. Of a key longer than `MAX_KEY_BYTES` bytes, the token has the first ones, then its digest:
-BLAKE2b with 256 bits, which has no known collisions, so none are handled.
+A key's *token* is the key itself. For a key longer than `MAX_KEY_BYTES`, it is the key's first bytes and then its
+digest: BLAKE2b with 256 bits, which has no known collisions, so none are handled. In this module, a `row` of type
+`bytes` is the key of a row in `KEYS` (`row_key`), and a `value` is the packed entries of a row.
 
-Entries are offsets, not positions, so moving or merging batches changes none. A copy that drops records removes their
-entries (`remove_dropped`). An entry has no effect when it lies before the log start offset, or when the topic has no
-key index (any more). The cleaner deletes the rows that have only such entries (`cleaner.changed_logs`).
+Entries are offsets, not journal positions, so moving or merging batches changes none. If the cleaner replaces batches
+by a *copy* that lacks some records, their entries are removed (`remove_dropped`). An entry has no effect when it lies
+before the log start offset, or when the topic no longer has a key index. The cleaner deletes the rows that have only
+such entries (`cleaner.changed_logs`).
 """
 
 import contextlib
@@ -43,26 +45,29 @@ ENTRY: Final = Struct(">q")
 MAX_ROW_BYTES: Final = 32 * ENTRY.size
 MAX_HISTORY_ROW_BYTES: Final = 4 * MAX_ROW_BYTES
 TABLES: Final = (index.KEYS, index.HISTORY)
-STEP_RECORDS: Final = 1000
-"""Records that one step of `KeyIndexBuilder` indexes, in whole batches. That blocks appends for a few milliseconds."""
+RECORDS_PER_CHUNK: Final = 1000
+"""Records that `KeyIndexBuilder` indexes at a time, in whole batches. That blocks appends for a few milliseconds."""
 DERIVE_RECORDS: Final = 50_000
-"""The same while nothing appends. The longer a step, the more records of a key share one write."""
+"""The size of a chunk while nothing appends. The larger a chunk, the more records of a key share one write."""
 
 Entries = dict[bytes, bytes]
 """New entries, by the key of their row in `KEYS`."""
 Dropped = dict[bytes, set[int]]
-"""The offsets whose entries are to be removed, by the same key."""
+"""The offsets whose entries are to be removed, by the key of their row in `KEYS`."""
 
 _pack = ENTRY.pack
 _pack_log = index.LOG_KEY.pack
 _KEYS: Final = index.KEYS[0]
-_TOKEN: Final = index.LOG_KEY.size
+_TOKEN_AT: Final = index.LOG_KEY.size
+_ENTRY_SIZE: Final = ENTRY.size
+_LAST_ENTRY: Final = slice(-ENTRY.size, None)
 _NOT_PLAIN: Final = CODEC_BITS | TRANSACTIONAL | CONTROL
 
 
 def row_key(log_id: int, key: bytes) -> bytes:
     """Return the key of the row in `KEYS` that belongs to a record's key."""
-    return _pack_log(_KEYS, log_id) + (key if len(key) <= MAX_KEY_BYTES else long_token(key))
+    token = key if len(key) <= MAX_KEY_BYTES else long_token(key)
+    return _pack_log(_KEYS, log_id) + token
 
 
 def long_token(key: bytes) -> bytes:
@@ -73,43 +78,61 @@ def long_token(key: bytes) -> bytes:
 
 
 def _history_prefix(row: bytes) -> bytes:
-    return index.HISTORY + row[1:_TOKEN] + (len(row) - _TOKEN).to_bytes(2) + row[_TOKEN:]
+    """Return the prefix of a key's rows in `HISTORY`. The length keeps it from matching the rows of a longer key."""
+    token = row[_TOKEN_AT:]
+    return index.HISTORY + row[index.LOG_ID_FIELD] + len(token).to_bytes(2) + token
 
 
 def last_entry(value: bytes) -> int:
-    """Return the last entry of a row."""
-    return int.from_bytes(value[-8:], signed=True)
+    """Return the last entry of a row, which is negative for a tombstone."""
+    return int.from_bytes(value[_LAST_ENTRY], signed=True)
 
 
 def last_offset(value: bytes) -> int:
     """Return the offset of a row's last record, tombstone or not."""
-    entry = int.from_bytes(value[-8:], signed=True)
+    entry = int.from_bytes(value[_LAST_ENTRY], signed=True)
     return entry if entry >= 0 else -1 - entry
 
 
 def _offsets(value: bytes) -> list[int]:
-    return [entry if entry >= 0 else -1 - entry for entry in unpack(f">{len(value) >> 3}q", value)]
+    """Return the offsets of a row's records, tombstones included."""
+    row_entries = unpack(f">{len(value) // _ENTRY_SIZE}q", value)
+    return [entry if entry >= 0 else -1 - entry for entry in row_entries]
 
 
-def _kept(value: bytes, is_kept: Callable[[int], bool]) -> bytes:
-    return b"".join(value[8 * at : 8 * at + 8] for at, offset in enumerate(_offsets(value)) if is_kept(offset))
+def _filter_entries(value: bytes, is_kept: Callable[[int], bool]) -> bytes:
+    """Return those entries of a row whose offset passes a test."""
+    kept_entries = []
+    for number, offset in enumerate(_offsets(value)):
+        if is_kept(offset):
+            start = number * _ENTRY_SIZE
+            kept_entries.append(value[start : start + _ENTRY_SIZE])
+    return b"".join(kept_entries)
 
 
 # Writing
 
 
 def entries_of(log_id: int, sealed: SealedBatch, base_offset: int, prepared: Prepared | None = None) -> Entries:
-    """Return the entries of a batch. Raises `UnsupportedError` for a batch of an undecided transaction."""
-    attributes = sealed.fields[1]
-    is_single = sealed.last_offset_delta == 0 < sealed.count and len(sealed.payload) <= SMALL_BYTES
+    """Return the entries of a batch. `prepared` may have its keys, decoded in advance.
+
+    Raises `UnsupportedError` for a batch of a Kafka client's transaction.
+    """
+    attributes = sealed.fields[1]  # The low byte of the attributes has all flags that matter here.
+
+    # A shortcut for `Topic.append`: one small, uncompressed record does not need the general decoder.
+    is_single = sealed.last_offset_delta == 0 and sealed.count > 0 and len(sealed.payload) <= SMALL_BYTES
     if is_single and sealed.magic == MAGIC_NATIVE and not attributes & _NOT_PLAIN:
         values, keys, *_ = msgpack.unpackb(sealed.payload)
         if keys and keys[0] is not None:
-            return {row_key(log_id, keys[0]): _pack(base_offset if values[0] is not None else -1 - base_offset)}
+            entry = base_offset if values[0] is not None else -1 - base_offset
+            return {row_key(log_id, keys[0]): _pack(entry)}
+
     _refuse_transactions(attributes)
     if prepared is not None and prepared.keys is not None:
-        return _packed(prepared.keys, base_offset)
-    return _packed(by_row(log_id, [batch.opened(sealed, with_headers=False)[1]]), base_offset)
+        return _pack_entries(prepared.keys, base_offset)
+    _, columns = batch.opened(sealed, with_headers=False)
+    return _pack_entries(by_row(log_id, [columns]), base_offset)
 
 
 def _refuse_transactions(attributes: int) -> None:
@@ -124,28 +147,37 @@ def by_row(log_id: int, batches: Iterable[Columns]) -> dict[bytes, list[int]]:
     """Return the entries of records as numbers, by the key of their row."""
     rows: dict[bytes, list[int]] = {}
     for offsets, _, keys, values, _ in batches:
+        # This cache saves calls of `row_key`. Records without a key go to a list that is discarded.
         by_key: dict[bytes | None, list[int]] = {None: []}
         for key, value, offset in zip(keys, values, offsets, strict=True):
-            if (some := by_key.get(key)) is None:
-                some = by_key[key] = rows.setdefault(row_key(log_id, key or b""), [])
-            some.append(offset if value is not None else -1 - offset)
+            key_entries = by_key.get(key)
+            if key_entries is None:
+                key_entries = rows.setdefault(row_key(log_id, key or b""), [])
+                by_key[key] = key_entries
+            key_entries.append(offset if value is not None else -1 - offset)
     return rows
 
 
-def _packed(rows: Mapping[bytes, Sequence[int]], shift: int = 0) -> Entries:
-    return {
-        row: b"".join([_pack(one + shift if one >= 0 else one - shift) for one in some]) for row, some in rows.items()
-    }
+def _pack_entries(rows: Mapping[bytes, Sequence[int]], shift: int = 0) -> Entries:
+    """Pack the result of `by_row`, and add `shift` to all offsets. A tombstone's entry falls as its offset rises."""
+    packed_rows: Entries = {}
+    for row, row_entries in rows.items():
+        packed_entries = [_pack(entry + shift if entry >= 0 else entry - shift) for entry in row_entries]
+        packed_rows[row] = b"".join(packed_entries)
+    return packed_rows
 
 
 def add(transaction: lmdb.Transaction, entries: Entries) -> None:
     """Add the entries of records that come after all that the index has of their log."""
-    for row, new in entries.items():
-        value: bytes = transaction.get(row, b"") + new  # type: ignore[operator]  # buffers are never requested
+    for row, new_entries in entries.items():
+        value: bytes = transaction.get(row, b"") + new_entries  # type: ignore[operator]  # It is never a buffer.
         if len(value) > MAX_ROW_BYTES:
-            prefix, earlier, value = _history_prefix(row), value[:-8], value[-8:]
-            for at in range(0, len(earlier), MAX_HISTORY_ROW_BYTES):
-                part = earlier[at : at + MAX_HISTORY_ROW_BYTES]
+            # The row is full, so all entries but the last move to `HISTORY`.
+            prefix = _history_prefix(row)
+            history = value[:-_ENTRY_SIZE]
+            value = value[_LAST_ENTRY]
+            for start in range(0, len(history), MAX_HISTORY_ROW_BYTES):
+                part = history[start : start + MAX_HISTORY_ROW_BYTES]
                 transaction.put(prefix + last_offset(part).to_bytes(8), part)
         transaction.put(row, value)
 
@@ -158,40 +190,63 @@ def remove_dropped(
     base_offset: int,
     dropped: Dropped | None = None,
 ) -> None:
-    """Remove the entries of the records that a copy lacks. Call it before the copy replaces the batches."""
-    if copy.count > copy.last_offset_delta or not has_rows(transaction, log_id):
+    """Remove the entries of the records that a copy lacks.
+
+    Call this before the copy replaces its batches in the index: without `dropped`, it reads those batches.
+    """
+    has_every_offset = copy.count > copy.last_offset_delta
+    if has_every_offset or not has_rows(transaction, log_id):
         return
+
     if dropped is None:
-        replaced = index.batches(transaction, log_id, base_offset, base_offset + copy.last_offset_delta + 1)
-        views = [view for row in replaced if (view := _read(journal, log_id, row)) is not None]
+        views = []
+        for batch_row in index.batches(transaction, log_id, base_offset, base_offset + copy.last_offset_delta + 1):
+            view = _read_if_intact(journal, log_id, batch_row)
+            if view is not None:
+                views.append(view)
         dropped = dropped_from(views, log_id, copy, base_offset)
-    for row, some in dropped.items():
-        _remove(transaction, row, some)
+
+    for row, dropped_offsets in dropped.items():
+        _remove_entries(transaction, row, dropped_offsets)
 
 
 def dropped_from(replaced: Sequence[memoryview], log_id: int, copy: SealedBatch, base_offset: int) -> Dropped:
     """Return the records of these batches that their copy lacks."""
     if sum(parse(view).count for view in replaced) == copy.count:
         return {}
-    kept = set(batch.opened(copy, base_offset, with_headers=False)[1].offsets)
-    rows = by_row(log_id, (batch.decode(view, with_headers=False)[1] for view in replaced))
-    return {row: gone for row, some in rows.items() if (gone := {max(one, -1 - one) for one in some} - kept)}
+
+    _, copy_columns = batch.opened(copy, base_offset, with_headers=False)
+    copy_offsets = set(copy_columns.offsets)
+    decoded_batches = (batch.decode(view, with_headers=False) for view in replaced)
+    rows = by_row(log_id, (columns for _, columns in decoded_batches))
+
+    dropped: Dropped = {}
+    for row, row_entries in rows.items():
+        row_offsets = {entry if entry >= 0 else -1 - entry for entry in row_entries}
+        if dropped_offsets := row_offsets - copy_offsets:
+            dropped[row] = dropped_offsets
+    return dropped
 
 
-def _remove(transaction: lmdb.Transaction, row: bytes, offsets: set[int]) -> None:
-    """Remove entries of one key. Its row in `KEYS` stays as long as it has any."""
+def _remove_entries(transaction: lmdb.Transaction, row: bytes, offsets: set[int]) -> None:
+    """Remove one key's entries for these offsets."""
     changes: list[tuple[bytes, bytes | None]] = []
-    last, prefix = max(offsets), _history_prefix(row)
+    max_offset = max(offsets)
     for key, value in _rows_from(transaction, row, min(offsets)):
-        is_empty = offsets.issuperset(_offsets(value))
-        changes.append((key, None if is_empty else _kept(value, lambda offset: offset not in offsets)))
-        if last_offset(value) >= last:
+        if offsets.issuperset(_offsets(value)):
+            changes.append((key, None))
+        else:
+            changes.append((key, _filter_entries(value, lambda offset: offset not in offsets)))
+        if last_offset(value) >= max_offset:
             break
     index.put_rows(transaction, changes)
+
+    # Every lookup starts at the row in `KEYS`. If that was deleted, the key's newest row in `HISTORY` takes its place.
     if (row, None) in changes:
-        for key, value in _history_before(transaction, prefix, index.OFFSET_MAX):
+        newest_history = next(_history_before(transaction, _history_prefix(row), index.OFFSET_MAX), None)
+        if newest_history is not None:
+            key, value = newest_history
             index.put_rows(transaction, [(key, None), (row, value)])
-            return
 
 
 # Reading
@@ -203,17 +258,23 @@ def has_rows(transaction: lmdb.Transaction, log_id: int) -> bool:
 
 
 def latest(transaction: lmdb.Transaction, log_id: int, key: bytes) -> int:
-    """Return the offset of a key's last record, published or not; `NO_RECORD` for none, or a tombstone."""
-    row = index.get(transaction, row_key(log_id, key))
-    if row is None:
+    """Return the offset of a key's last record, even if readers cannot see it yet.
+
+    Return `NO_RECORD` if there is none, or if it is a tombstone.
+    """
+    value = index.get(transaction, row_key(log_id, key))
+    if value is None:
         return NO_RECORD
-    offset = last_entry(row)
-    return offset if offset >= index.log_bounds(transaction, log_id)[0] else NO_RECORD
+
+    entry = last_entry(value)  # A tombstone's entry is negative, so it is less than any log start offset.
+    log_start, _ = index.log_bounds(transaction, log_id)
+    return entry if entry >= log_start else NO_RECORD
 
 
 def _rows_from(transaction: lmdb.Transaction, row: bytes, start: int) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows of a key, oldest first, from the one that may have the offset `start`."""
-    if (value := index.get(transaction, row)) is not None:
+    value = index.get(transaction, row)
+    if value is not None:
         prefix = _history_prefix(row)
         yield from index.rows(transaction, prefix, prefix + start.to_bytes(8))
         yield row, value
@@ -222,6 +283,7 @@ def _rows_from(transaction: lmdb.Transaction, row: bytes, start: int) -> Iterato
 def _history_before(transaction: lmdb.Transaction, prefix: bytes, end: int) -> Iterator[tuple[bytes, bytes]]:
     """Yield a key's rows in `HISTORY` that may have offsets before `end`, newest first."""
     key = prefix + end.to_bytes(8)
+    # A row's key has its last offset, so the first row at or after `end` may also have earlier offsets.
     yield from islice(index.rows(transaction, prefix, key), 1)
     yield from index.rows_backward(transaction, prefix, key)
 
@@ -229,45 +291,58 @@ def _history_before(transaction: lmdb.Transaction, prefix: bytes, end: int) -> I
 def offsets(transaction: lmdb.Transaction, row: bytes, start: int, end: int) -> Iterator[int]:
     """Yield the offsets of a key's records with start <= offset < end, given the key of its row."""
     for _, value in _rows_from(transaction, row, start):
-        some = _offsets(value)
-        yield from some if start <= some[0] and some[-1] < end else [one for one in some if start <= one < end]
-        if some[-1] >= end:
+        row_offsets = _offsets(value)
+        if start <= row_offsets[0] and row_offsets[-1] < end:
+            yield from row_offsets
+        else:
+            yield from [offset for offset in row_offsets if start <= offset < end]
+        if row_offsets[-1] >= end:
             return
 
 
 def offsets_backward(transaction: lmdb.Transaction, row: bytes, start: int, end: int) -> Iterator[int]:
-    """Yield the same offsets as `offsets`, newest first."""
-    for some in map(_offsets, _values_backward(transaction, row, end)):
-        yield from [one for one in reversed(some) if start <= one < end]
-        if some[0] <= start:
+    """Yield the offsets of a key's records with start <= offset < end, newest first."""
+    for value in _values_backward(transaction, row, end):
+        row_offsets = _offsets(value)
+        yield from [offset for offset in reversed(row_offsets) if start <= offset < end]
+        if row_offsets[0] <= start:
             return
 
 
 def _values_backward(transaction: lmdb.Transaction, row: bytes, end: int) -> Iterator[bytes]:
-    if (last := index.get(transaction, row)) is not None:
-        yield last
-        yield from (value for _, value in _history_before(transaction, _history_prefix(row), end))
+    """Yield the values of a key's rows that may have offsets before `end`, newest first."""
+    newest_value = index.get(transaction, row)
+    if newest_value is not None:
+        yield newest_value
+        for _, value in _history_before(transaction, _history_prefix(row), end):
+            yield value
 
 
 def start_of_last(transaction: lmdb.Transaction, row: bytes, start: int, end: int, count: int) -> int:
-    """Return where the last `count` of `offsets` start. It skips whole rows."""
-    for whole in _values_backward(transaction, row, end):
-        if (last := last_offset(whole)) < start:
+    """Return the offset at which a key's last `count` records before `end` begin, but at least `start`."""
+    for whole_value in _values_backward(transaction, row, end):
+        row_last_offset = last_offset(whole_value)
+        if row_last_offset < start:
             break
-        value = whole if last < end else _kept(whole, end.__gt__)
-        if len(value) >= count * ENTRY.size:
+
+        value = whole_value
+        if row_last_offset >= end:
+            value = _filter_entries(whole_value, lambda offset: offset < end)
+        entry_count = len(value) // _ENTRY_SIZE
+        if entry_count >= count:
             return max(start, _offsets(value)[-count])
-        count -= len(value) // ENTRY.size
+        count -= entry_count
     return start
 
 
 def entries(transaction: lmdb.Transaction, row: bytes, start: int, end: int) -> bytes:
-    """Return the entries that belong to `offsets`, however they are divided into rows."""
-    return b"".join(_kept(value, range(start, end).__contains__) for _, value in _rows_from(transaction, row, start))
+    """Return a key's packed entries with start <= offset < end, however they are divided into rows."""
+    rows = _rows_from(transaction, row, start)
+    return b"".join(_filter_entries(value, lambda offset: start <= offset < end) for _, value in rows)
 
 
-def _read(journal: Journal, log_id: int, row: BatchRow) -> memoryview | None:
-    """Return the bytes of a batch. An unreadable batch has no entries: reads and `check` report it."""
+def _read_if_intact(journal: Journal, log_id: int, row: BatchRow) -> memoryview | None:
+    """Return the bytes of a batch, or None if it is damaged. Reads and `check` report the damage."""
     try:
         return batch_reads.read(journal, log_id, row)
     except CorruptRecordError:
@@ -278,7 +353,9 @@ def _read(journal: Journal, log_id: int, row: BatchRow) -> memoryview | None:
 
 
 class KeyIndexBuilder:
-    """Writes the rows of logs that have none yet, a few batches in each transaction.
+    """Indexes the existing records of logs, one *chunk* of a few batches in each transaction.
+
+    `log_ids` is in the order of the partitions. `starts` has, by log id, the offset up to which rows already exist.
 
     With `partition_of`, raises `TopicSettingsError` for a key in a partition that it does not belong to: a lookup
     would not find it there.
@@ -296,57 +373,85 @@ class KeyIndexBuilder:
         self._journal = journal
         self._log_ids = log_ids
         self._partition_of = partition_of
-        self._next = dict(starts)
+        self._next_offsets = dict(starts)
+        """By log id, the first offset that is not indexed yet."""
         self._partition = 0
+        """The partition in which the next chunk begins."""
 
-    def step(self, target: index.Index, write: Callable[..., bool], max_records: int | None = None) -> bool:
-        """Index the next batches; return False after the last log. `write` is `Index.write`, under WRITE if needed.
+    def index_chunk(self, target: index.Index, write: Callable[..., bool], max_records: int | None = None) -> bool:
+        """Index the next batches; return whether there are more. `write` is `Index.write`, with its lock if needed.
 
-        The batches are decoded before that. If the cleaner has replaced one since, the next step repeats this one.
+        The batches are decoded before `write`, so that appends do not wait for that. If the cleaner has replaced one
+        of them in between, nothing is written, and the next call repeats this chunk.
         """
-        found, has_more = target.read(self._find, self._partition, self._next, max_records or STEP_RECORDS)
-        if found and not write(self._add, found, self._entries(found)):
-            return True
-        for partition, rows in found.items():
-            self._partition, self._next[self._log_ids[partition]] = partition, rows[-1].last_offset + 1
+        max_records = max_records or RECORDS_PER_CHUNK
+        chunk, has_more = target.read(self._next_chunk, self._partition, self._next_offsets, max_records)
+        if chunk:
+            is_written = write(self._add_if_unchanged, chunk, self._entries(chunk))
+            if not is_written:
+                return True
+
+        for partition, rows in chunk.items():
+            self._partition = partition
+            self._next_offsets[self._log_ids[partition]] = rows[-1].last_offset + 1
         return has_more
 
     def finish(self, transaction: lmdb.Transaction) -> None:
-        """Index all that is left, and what was appended since. May be called again, in another transaction."""
-        partition, reached = 0, dict(self._next)
-        while found := self._find(transaction, partition, reached, DERIVE_RECORDS)[0]:
-            add(transaction, _missing(transaction, self._entries(found)))
-            for partition, rows in found.items():
-                reached[self._log_ids[partition]] = rows[-1].last_offset + 1
+        """Index all remaining batches, including those that were appended to partitions that were already done.
 
-    def _find(
-        self, transaction: lmdb.Transaction, first: int, starts: Mapping[int, int], max_records: int
+        This does not advance the builder, so it may be called again if the transaction has to be repeated.
+        """
+        first_partition = 0
+        next_offsets = dict(self._next_offsets)
+        while True:
+            chunk, _ = self._next_chunk(transaction, first_partition, next_offsets, DERIVE_RECORDS)
+            if not chunk:
+                return
+
+            add(transaction, _omit_indexed(transaction, self._entries(chunk)))
+            for partition, rows in chunk.items():
+                first_partition = partition
+                next_offsets[self._log_ids[partition]] = rows[-1].last_offset + 1
+
+    def _next_chunk(
+        self, transaction: lmdb.Transaction, first_partition: int, starts: Mapping[int, int], max_records: int
     ) -> tuple[dict[int, list[BatchRow]], bool]:
-        """Return the next batches by partition, from partition `first` on, and whether there are more."""
-        found: dict[int, list[BatchRow]] = {}
-        for partition in range(first, len(self._log_ids)):
+        """Return the next batches by partition, and whether there are more. `starts` has each log's next offset."""
+        chunk: dict[int, list[BatchRow]] = {}
+        record_count = 0
+        for partition in range(first_partition, len(self._log_ids)):
             log_id = self._log_ids[partition]
-            start = max(starts.get(log_id, 0), index.log_bounds(transaction, log_id)[0])
-            for row in index.batches(transaction, log_id, start):
-                if max_records <= 0:
-                    return found, True
-                found.setdefault(partition, []).append(row)
-                max_records, start = max_records - (row.last_offset + 1 - start), row.last_offset + 1
-        return found, False
+            log_start, _ = index.log_bounds(transaction, log_id)
+            offset = max(starts.get(log_id, 0), log_start)
 
-    def _add(self, transaction: lmdb.Transaction, found: Mapping[int, list[BatchRow]], new: Entries) -> bool:
-        for partition, rows in found.items():
-            now = index.batches(transaction, self._log_ids[partition], rows[0].last_offset)
-            if list(islice(now, len(rows))) != rows:
+            for row in index.batches(transaction, log_id, offset):
+                if record_count >= max_records:
+                    return chunk, True
+                chunk.setdefault(partition, []).append(row)
+                record_count += row.last_offset + 1 - offset
+                offset = row.last_offset + 1
+        return chunk, False
+
+    def _add_if_unchanged(
+        self, transaction: lmdb.Transaction, chunk: Mapping[int, list[BatchRow]], new_entries: Entries
+    ) -> bool:
+        """Add a chunk's entries. Return False instead if the index no longer has exactly the chunk's batches."""
+        for partition, rows in chunk.items():
+            current_rows = index.batches(transaction, self._log_ids[partition], rows[0].last_offset)
+            if list(islice(current_rows, len(rows))) != rows:
                 return False
-        add(transaction, _missing(transaction, dict(new)))
+
+        # `_omit_indexed` changes its argument, and this transaction may be repeated.
+        add(transaction, _omit_indexed(transaction, dict(new_entries)))
         return True
 
-    def _entries(self, found: Mapping[int, Sequence[BatchRow]]) -> Entries:
-        new: Entries = {}
-        for partition, rows in found.items():
-            new |= _packed(by_row(self._log_ids[partition], self._records(partition, rows)))
-        return new
+    def _entries(self, chunk: Mapping[int, Sequence[BatchRow]]) -> Entries:
+        """Read and decode a chunk's batches, and return their entries."""
+        chunk_entries: Entries = {}
+        for partition, rows in chunk.items():
+            records = self._records(partition, rows)
+            chunk_entries |= _pack_entries(by_row(self._log_ids[partition], records))
+        return chunk_entries
 
     def _records(self, partition: int, rows: Iterable[BatchRow]) -> Iterator[Columns]:
         """Yield the records of the readable batches: reads and `check` report the others."""
@@ -372,49 +477,66 @@ class KeyIndexBuilder:
                 )
 
 
-def _missing(transaction: lmdb.Transaction, entries: Entries) -> Entries:
-    """Omit the entries that the index has: a batch may have been merged with indexed ones, or be indexed twice."""
-    for row, new in entries.items():
-        if (old := index.get(transaction, row)) and (last := last_offset(old)) >= last_offset(new[:8]):
-            entries[row] = _kept(new, last.__lt__)
+def _omit_indexed(transaction: lmdb.Transaction, entries: Entries) -> Entries:
+    """Remove from `entries` those that the index already has, and return it.
+
+    A batch may have been merged with indexed ones, or be indexed twice.
+    """
+    for row, new_entries in entries.items():
+        stored_entries = index.get(transaction, row)
+        if not stored_entries:
+            continue
+        last_indexed_offset = last_offset(stored_entries)
+        first_new_offset = last_offset(new_entries[:_ENTRY_SIZE])
+        if first_new_offset <= last_indexed_offset:
+            entries[row] = _entries_after(new_entries, last_indexed_offset)
     return entries
+
+
+def _entries_after(value: bytes, last_omitted_offset: int) -> bytes:
+    return _filter_entries(value, lambda offset: offset > last_omitted_offset)
 
 
 def log_ids(transaction: lmdb.Transaction) -> set[int]:
     """Return the logs that have batches, of all topics that have a key index."""
-    found = set()
+    indexed_logs = set()
     for name in catalog.topic_names(transaction):
-        topic = catalog.read_topic(transaction, name, -1)
-        for first, count in topic.extents if topic and topic.settings["key_index"] else ():
-            at = first
-            while (log_id := index.next_log(transaction, index.BATCHES, at)) and log_id < first + count:
-                found.add(log_id)
-                at = log_id + 1
-    return found
+        topic = catalog.read_topic(transaction, name, epoch=-1)
+        if not topic or not topic.settings["key_index"]:
+            continue
+
+        for first_log, count in topic.extents:
+            log_id = index.next_log(transaction, index.BATCHES, first_log)
+            while log_id and log_id < first_log + count:
+                indexed_logs.add(log_id)
+                log_id = index.next_log(transaction, index.BATCHES, log_id + 1)
+    return indexed_logs
 
 
 def derive(target: index.Index, journal: Journal, starts: Mapping[int, int]) -> None:
-    """Write this table into an index that has all others. `starts` has the logs whose rows it already has, up to an
-    offset; rows of other logs do not count.
+    """Build the key index in an index whose other tables are complete.
+
+    `starts` has, by log id, the offset up to which the existing rows are valid. The rows of other logs are discarded.
     """
-    target.write(_delete_others, starts)
+    target.write(_delete_other_logs, starts)
     builder = KeyIndexBuilder(journal, sorted(target.read(log_ids)), starts=starts)
-    while builder.step(target, target.write, DERIVE_RECORDS):
+    while builder.index_chunk(target, target.write, DERIVE_RECORDS):
         pass
 
 
-def _delete_others(transaction: lmdb.Transaction, kept: Collection[int]) -> None:
+def _delete_other_logs(transaction: lmdb.Transaction, valid_logs: Collection[int]) -> None:
     """Delete the rows of all logs but these."""
     for log_id in index.logs_in(transaction, *TABLES):
-        if log_id not in kept:
+        if log_id not in valid_logs:
             delete_log_rows(transaction, log_id)
 
 
 def delete_log_rows(transaction: lmdb.Transaction, log_id: int, on_progress: Callable[[], object] = do_nothing) -> None:
-    """Delete all rows of a log."""
+    """Delete all rows that the key index has for a log."""
     for table in TABLES:
-        log, cursor = _pack_log(table[0], log_id), transaction.cursor()
-        cursor.set_range(log)
-        while bytes(cursor.key()).startswith(log):
-            cursor.delete()
+        prefix = _pack_log(table[0], log_id)
+        cursor = transaction.cursor()
+        cursor.set_range(prefix)
+        while bytes(cursor.key()).startswith(prefix):
+            cursor.delete()  # This also moves the cursor to the next row.
             on_progress()

@@ -7,7 +7,10 @@
     17 shares    segment (4), log id (4), is copy (1)   bytes of the log's frames there (8), and a lower bound of their
                                                         last offsets (8)
     18 live      segment (4)                            the sum of its shares, without those of internal logs (8)
-    19 memos     a name                                 msgpack: what a step of the last cleaning has found
+    19 memos     a name                                 msgpack: what a phase of the last cleaning has found
+
+A *share* is the part of a journal segment that one log occupies. A *frame* is a batch as the journal stores it. A
+*copy* is a batch that the cleaner has appended to replace others, with the same offsets.
 
 An append only marks its log as changed, and only if it is not marked yet. The cleaner counts the new batches later, and
 removes the mark (`cleaner.changed_logs`). So two things hold after every transaction, and `check` verifies them:
@@ -20,7 +23,6 @@ The ledger is not derived from the journal. A rebuild deletes it, and marks all 
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import takewhile
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
@@ -48,6 +50,13 @@ COUNTED: Final = MEMOS + b"counted"
 DUE_KEY: Final = Struct(">cQI")
 SHARE_KEY: Final = Struct(">cII?")
 SHARE_ROW: Final = Struct(">QQ")
+_SEGMENT_FIELD: Final = slice(1, 5)
+"""The segment in a `SHARE_KEY`."""
+_SIZE_FIELD: Final = slice(0, 8)
+"""The bytes in a value of `SHARES` or `LIVE`."""
+_LOWEST_OFFSET_FIELD: Final = slice(8, None)
+"""The lower bound of the offsets in a value of `SHARES`."""
+_LOG_ID_SIZE: Final = 4
 NEVER: Final = index.OFFSET_MAX
 
 Rows = list[tuple[bytes, bytes | None]]
@@ -95,25 +104,35 @@ def memo(transaction: lmdb.Transaction, key: bytes) -> Any:
 
 
 def totals(transaction: lmdb.Transaction, log_id: int) -> LogTotals:
-    return LogTotals(*memo(transaction, key_of(TOTALS, log_id)) or ())
+    """Return a log's totals; the defaults if the cleaner has not visited it yet."""
+    fields = memo(transaction, key_of(TOTALS, log_id)) or ()
+    return LogTotals(*fields)
 
 
 def set_totals(transaction: lmdb.Transaction, log_id: int, **changes: Any) -> None:
-    """Change fields of a log's totals."""
-    old = totals(transaction, log_id)
-    new = old._replace(**changes)
-    transaction.put(key_of(TOTALS, log_id), msgpack.packb(new))
-    if new.due_ms != old.due_ms:
-        transaction.delete(DUE_KEY.pack(DUE, old.due_ms, log_id))
-        if new.due_ms != NEVER:
-            transaction.put(DUE_KEY.pack(DUE, new.due_ms, log_id), b"")
+    """Change fields of a log's totals, and keep its row in `DUE` consistent with them."""
+    old_totals = totals(transaction, log_id)
+    new_totals = old_totals._replace(**changes)
+    transaction.put(key_of(TOTALS, log_id), msgpack.packb(new_totals))
+
+    if new_totals.due_ms != old_totals.due_ms:
+        transaction.delete(DUE_KEY.pack(DUE, old_totals.due_ms, log_id))
+        if new_totals.due_ms != NEVER:
+            transaction.put(DUE_KEY.pack(DUE, new_totals.due_ms, log_id), b"")
 
 
 def owner(transaction: lmdb.Transaction, log_id: int) -> TopicState | None:
     """Return the topic that a log belongs to, if any."""
-    extent = next(secondary.keys(transaction, secondary.TOPIC_BY_LOG, log_id.to_bytes(4)), None)
-    topic = None if extent is None else catalog.read_topic(transaction, extent[4:].decode(), -1)
-    return topic if topic is not None and topic.has_log(log_id) else None
+    # Each key has the last id of a range of a topic's logs, and then the topic's name. Only the first range that ends
+    # at or after this log can contain it.
+    key = next(secondary.keys(transaction, secondary.TOPIC_BY_LOG, log_id.to_bytes(_LOG_ID_SIZE)), None)
+    if key is None:
+        return None
+
+    topic = catalog.read_topic(transaction, key[_LOG_ID_SIZE:].decode(), epoch=-1)
+    if topic is None or not topic.has_log(log_id):
+        return None
+    return topic
 
 
 # Marks
@@ -126,17 +145,30 @@ def mark(transaction: lmdb.Transaction, log_id: int) -> Rows:
 
 
 def mark_affected(transaction: lmdb.Transaction, facts: Rows) -> None:
-    """Mark the logs that these rows of the catalog are about to change."""
-    logs: list[bytes] = []
+    """Mark the logs that these rows of the catalog change. Call it before the rows are written."""
+    log_ids: list[int] = []
     for key, value in facts:
-        if key[:1] == index.LOGS and value != index.get(transaction, key):
-            logs.append(key)
-        elif key[:1] == index.TOPICS and (old := index.get(transaction, key)) and old != value:
-            transaction.delete(MERGED)
-            for first, count in msgpack.unpackb(old)["logs"]:  # a log without totals is marked already, or has no rows
-                known = (one for one, _ in index.rows(transaction, TOTALS, key_of(TOTALS, first)))
-                logs += takewhile(key_of(TOTALS, first + count - 1).__ge__, known)
-    index.put_rows(transaction, [(CHANGED + key[1:], b"") for key in logs])
+        table = key[:1]
+        if table == index.LOGS and value != index.get(transaction, key):
+            log_ids.append(index.log_id_of(key))
+        elif table == index.TOPICS:
+            old_value = index.get(transaction, key)
+            if old_value and old_value != value:
+                transaction.delete(MERGED)
+                # A log without totals is marked already, or has no rows.
+                for first_log, log_count in msgpack.unpackb(old_value)["logs"]:
+                    log_ids += _logs_with_totals(transaction, first_log, first_log + log_count)
+
+    index.put_rows(transaction, [(key_of(CHANGED, log_id), b"") for log_id in log_ids])
+
+
+def _logs_with_totals(transaction: lmdb.Transaction, start: int, end: int) -> Iterator[int]:
+    """Yield the logs with start <= id < end that have a row in `TOTALS`."""
+    for key, _ in index.rows(transaction, TOTALS, key_of(TOTALS, start)):
+        log_id = index.log_id_of(key)
+        if log_id >= end:
+            return
+        yield log_id
 
 
 def mark_all(transaction: lmdb.Transaction) -> None:
@@ -149,77 +181,143 @@ def mark_all(transaction: lmdb.Transaction) -> None:
 
 
 def _shares(log_id: int, rows: Iterable[BatchRow]) -> dict[bytes, tuple[int, int]]:
-    """Return the shares that a log's batches have by themselves."""
-    found: dict[tuple[int, bool], list[int]] = {}
+    """Return the bytes and the lowest last offset of these batches in each share, by the share's key."""
+    sizes: dict[tuple[int, bool], int] = {}
+    lowest_offsets: dict[tuple[int, bool], int] = {}
     for last_offset, position, length, _, is_copy in rows:
-        found.setdefault((position >> NUMBER_SHIFT, is_copy), [0, last_offset])[0] += padded_size(length)
-    return {SHARE_KEY.pack(SHARES, one[0], log_id, one[1]): (size, first) for one, (size, first) in found.items()}
+        share = (position >> NUMBER_SHIFT, is_copy)
+        if share not in sizes:
+            sizes[share] = 0
+            lowest_offsets[share] = last_offset
+        sizes[share] += padded_size(length)
+
+    return {
+        SHARE_KEY.pack(SHARES, segment, log_id, is_copy): (size, lowest_offsets[segment, is_copy])
+        for (segment, is_copy), size in sizes.items()
+    }
 
 
 def count(transaction: lmdb.Transaction, log_id: int, rows: Sequence[BatchRow], sign: int = 1) -> None:
-    """Add batches, in the log's order, to the totals; with `sign` -1, subtract them. Later ones than `LogTotals.end`
-    are left out.
+    """Add batches to the totals, shares and live bytes; with `sign` -1, subtract them.
+
+    The rows must be in the log's order. Those at or after `LogTotals.end` are ignored.
     """
-    known = totals(transaction, log_id)
-    rows = [row for row in rows if row.last_offset < known.end]
-    for key, (size, first) in _shares(log_id, rows).items():
-        row = index.get(transaction, key)
-        had, lowest = SHARE_ROW.unpack(row) if row else (0, first)
-        left = had + sign * size
-        changes = [(key, SHARE_ROW.pack(left, min(lowest, first)) if left else None)]
+    log_totals = totals(transaction, log_id)
+    rows = [row for row in rows if row.last_offset < log_totals.end]
+    for share_key, (size, lowest_offset) in _shares(log_id, rows).items():
+        _add_to_share(transaction, share_key, sign * size, lowest_offset)
         if log_id >= FIRST_USER_LOG:
-            left = int.from_bytes(index.get(transaction, LIVE + key[1:5]) or b"") + sign * size
-            changes.append((LIVE + key[1:5], left.to_bytes(8) if left else None))
-        index.put_rows(transaction, changes)
+            _add_live_bytes(transaction, LIVE + share_key[_SEGMENT_FIELD], sign * size)
+
     if rows:
-        set_totals(transaction, log_id, size=known.size + sign * sum(row.length for row in rows))
+        batch_bytes = sum(row.length for row in rows)
+        set_totals(transaction, log_id, size=log_totals.size + sign * batch_bytes)
+
+
+def _add_to_share(transaction: lmdb.Transaction, key: bytes, size: int, lowest_offset: int) -> None:
+    """Add a positive or negative size to a row of `SHARES`, which exists only while its size is not zero."""
+    if value := index.get(transaction, key):
+        old_size, old_lowest_offset = SHARE_ROW.unpack(value)
+        size += old_size
+        lowest_offset = min(lowest_offset, old_lowest_offset)
+
+    if size:
+        transaction.put(key, SHARE_ROW.pack(size, lowest_offset))
+    else:
+        transaction.delete(key)
+
+
+def _add_live_bytes(transaction: lmdb.Transaction, key: bytes, size: int) -> None:
+    """Add a positive or negative size to a row of `LIVE`, which exists only while it is not zero."""
+    live_bytes = int.from_bytes(index.get(transaction, key) or b"") + size
+    if live_bytes:
+        transaction.put(key, live_bytes.to_bytes(8))
+    else:
+        transaction.delete(key)
 
 
 def delete_batches(transaction: lmdb.Transaction, log_id: int, rows: Sequence[BatchRow]) -> None:
     """Delete the rows of batches, and subtract them."""
-    count(transaction, log_id, rows, -1)
+    count(transaction, log_id, rows, sign=-1)
     for row in rows:
         transaction.delete(index.BATCH_KEY.pack(index.BATCH, log_id, row.last_offset))
 
 
 def replace_batches(transaction: lmdb.Transaction, log_id: int, copies: Iterable[tuple[int, BatchRow]]) -> None:
-    """Replace batches by the cleaner's copies, each given with its base offset, unless they have been removed.
-
-    A follower's cleaner may have deleted all rows of the log, and the copy's row would move the log end offset back.
-    """
-    start, _ = index.log_bounds(transaction, log_id)
-    old, new = list[BatchRow](), list[BatchRow]()
+    """Replace batches by the cleaner's copies, each given with its base offset."""
+    log_start, _ = index.log_bounds(transaction, log_id)
+    old_rows: list[BatchRow] = []
+    new_rows: list[BatchRow] = []
     for base_offset, copy in copies:
-        if copy.last_offset >= start:
-            replaced = list(index.batches(transaction, log_id, base_offset, copy.last_offset + 1))
-            new.append(copy._replace(max_timestamp=(replaced or [copy])[-1].max_timestamp))
-            old += replaced
-    delete_batches(transaction, log_id, old)
-    count(transaction, log_id, sorted(new))
+        if copy.last_offset < log_start:
+            # The copied records were removed meanwhile. A follower's cleaner may have deleted all rows of the log, and
+            # the copy's row would then move the log end offset back.
+            continue
+        replaced_rows = list(index.batches(transaction, log_id, base_offset, copy.last_offset + 1))
+        # A row has the running maximum timestamp of its log, so the copy inherits that of the last replaced row.
+        last_row = replaced_rows[-1] if replaced_rows else copy
+        new_rows.append(copy._replace(max_timestamp=last_row.max_timestamp))
+        old_rows += replaced_rows
+
+    delete_batches(transaction, log_id, old_rows)
+    count(transaction, log_id, sorted(new_rows))
     set_totals(transaction, log_id, rewrites=totals(transaction, log_id).rewrites + 1)
-    rows = [(index.BATCH_KEY.pack(index.BATCH, log_id, row.last_offset), row.encode()) for row in new]
-    index.put_rows(transaction, [*rows, (NOTHING_TO_FREE, None), *mark(transaction, log_id)])
+
+    changes: Rows = [(index.BATCH_KEY.pack(index.BATCH, log_id, row.last_offset), row.encode()) for row in new_rows]
+    changes.append((NOTHING_TO_FREE, None))
+    changes += mark(transaction, log_id)
+    index.put_rows(transaction, changes)
+
+
+# Checking
 
 
 def problems(batches: Iterable[tuple[int, Iterable[BatchRow]]], ledger: dict[bytes, bytes]) -> Iterator[str]:
-    """Compare the rows of a ledger with the batches of each log."""
-    expected, lowest = Counter[bytes](), dict[bytes, int]()
-    for log_id, some in batches:
-        end = LogTotals(*msgpack.unpackb(ledger.get(key_of(TOTALS, log_id), b"\x90"))).end
-        for row in some:
-            if row.last_offset >= end:
-                expected[key_of(CHANGED, log_id)] = 1
-                continue
-            key = SHARE_KEY.pack(SHARES, row.position >> NUMBER_SHIFT, log_id, row.is_copy)
-            lowest.setdefault(key, row.last_offset)
-            expected[key] += padded_size(row.length)
-            expected[LIVE + key[1:5]] += padded_size(row.length) if log_id >= FIRST_USER_LOG else 0
-            expected[key_of(TOTALS, log_id)] += row.length
-    for key in sorted(expected.keys() | {key for key in ledger if key[:1] in (TOTALS, SHARES, LIVE)}):
+    """Yield a message for each row of a ledger that disagrees with the batches, which are given with their log ids."""
+    expected_amounts, lowest_offsets = _recount(batches, ledger)
+    stored_keys = {key for key in ledger if key[:1] in (TOTALS, SHARES, LIVE)}
+
+    for key in sorted(expected_amounts.keys() | stored_keys):
         value = ledger.get(key)
-        if value is None or key[:1] == CHANGED:
-            found = int(value is not None)
-        else:
-            found = LogTotals(*msgpack.unpackb(value)).size if key[:1] == TOTALS else int.from_bytes(value[:8])
-        if found != expected[key] or (value and key in lowest and int.from_bytes(value[8:]) > lowest[key]):
-            yield f"index, ledger: the row {key.hex()} counts {found}, the batches {expected[key]}"
+        amount = _stored_amount(key, value)
+        is_bound_too_high = False
+        if value and key in lowest_offsets:
+            is_bound_too_high = int.from_bytes(value[_LOWEST_OFFSET_FIELD]) > lowest_offsets[key]
+        if amount != expected_amounts[key] or is_bound_too_high:
+            yield f"index, ledger: the row {key.hex()} counts {amount}, the batches {expected_amounts[key]}"
+
+
+def _recount(
+    batches: Iterable[tuple[int, Iterable[BatchRow]]], ledger: dict[bytes, bytes]
+) -> tuple[Counter[bytes], dict[bytes, int]]:
+    """Return, by key, the `_stored_amount` that each row should have, and the lowest last offset in each share."""
+    amounts: Counter[bytes] = Counter()
+    lowest_offsets: dict[bytes, int] = {}
+    for log_id, rows in batches:
+        totals_key = key_of(TOTALS, log_id)
+        counted_end = 0
+        if totals_key in ledger:
+            counted_end = LogTotals(*msgpack.unpackb(ledger[totals_key])).end
+
+        for row in rows:
+            if row.last_offset >= counted_end:
+                amounts[key_of(CHANGED, log_id)] = 1
+                continue
+            share_key = SHARE_KEY.pack(SHARES, row.position >> NUMBER_SHIFT, log_id, row.is_copy)
+            lowest_offsets.setdefault(share_key, row.last_offset)
+            amounts[share_key] += padded_size(row.length)
+            if log_id >= FIRST_USER_LOG:
+                amounts[LIVE + share_key[_SEGMENT_FIELD]] += padded_size(row.length)
+            amounts[totals_key] += row.length
+    return amounts, lowest_offsets
+
+
+def _stored_amount(key: bytes, value: bytes | None) -> int:
+    """Return the bytes that a row of the ledger counts; 1 for a mark in `CHANGED`, and 0 for a missing row."""
+    if value is None:
+        return 0
+    if key.startswith(CHANGED):
+        return 1
+    if key.startswith(TOTALS):
+        return LogTotals(*msgpack.unpackb(value)).size
+    return int.from_bytes(value[_SIZE_FIELD])

@@ -1,11 +1,11 @@
 """Where the replacements of the records that compaction has removed are, for readers that it overtakes (`catch_up`).
 
 A reader at an offset needs to know how far to read so that it gets a replacement for each record that was removed there
-or later. The answer only falls as the offset rises, so a log's totals store it as a few *steps*:
+or later. The answer only falls as the offset rises, so a log's totals store it as a few *spans*:
 
     [(40, 900), (700, 750)]     read to 900 from an offset up to 40, and to 750 from an offset up to 700
 
-A step is stored before its records are removed. An answer may be too high, but never too low. So a follower and a
+A span is stored before its records are removed. An answer may be too high, but never too low. So a follower and a
 rebuild, which do not know why a record is missing, assume that its replacement is the last record of the log.
 """
 
@@ -16,43 +16,50 @@ import lmdb
 
 from kafkalite.storage.index import index, ledger
 
-MAX_STEPS: Final = 16
+MAX_SPANS: Final = 16
 
-Step = tuple[int, int]
+Span = tuple[int, int]
 """The offset of a removed record, and the offset after its replacement."""
 
 
-def of_batch(offsets: Sequence[int], latest_offsets: Sequence[int]) -> list[Step]:
-    """Return the steps for a batch's records, given the offset of the latest record with the key of each."""
-    steps = []
+def of_batch(offsets: Sequence[int], latest_offsets: Sequence[int]) -> list[Span]:
+    """Return the spans for a batch's records, given the offset of the latest record with the key of each."""
+    spans = []
     max_latest = -1
     for offset, latest in zip(reversed(offsets), reversed(latest_offsets), strict=True):
         if latest > max_latest and latest > offset:
-            steps.append((offset, latest + 1))
+            spans.append((offset, latest + 1))
             max_latest = latest
-    return steps
+    return spans
 
 
-def reduced(steps: Iterable[Step]) -> list[Step]:
-    """Return at most `MAX_STEPS` steps that imply all of these, in the order of their offsets."""
-    kept: list[Step] = []
+def reduced(spans: Iterable[Span]) -> list[Span]:
+    """Return at most `MAX_SPANS` spans that imply all of these, in the order of their offsets."""
+    # A span is redundant if one with a later offset ends at least as late.
+    needed_spans: list[Span] = []
     max_end = 0
-    for offset, end in sorted(steps, reverse=True):
+    for offset, end in sorted(spans, reverse=True):
         if end > max_end:
-            kept.append((offset, end))
+            needed_spans.append((offset, end))
             max_end = end
-    kept.reverse()
+    needed_spans.reverse()
 
-    while len(kept) > MAX_STEPS:
-        pairs = [kept[start : start + 2] for start in range(0, len(kept), 2)]
-        kept = [(pair[-1][0], pair[0][1]) for pair in pairs]
-    return kept
+    while len(needed_spans) > MAX_SPANS:
+        needed_spans = [_joined(needed_spans[start : start + 2]) for start in range(0, len(needed_spans), 2)]
+    return needed_spans
 
 
-def add(transaction: lmdb.Transaction, log_id: int, steps: Iterable[Step]) -> None:
-    """Add steps to those of a log."""
-    stored = [(offset, end) for offset, end in ledger.totals(transaction, log_id).replacements]
-    ledger.set_totals(transaction, log_id, replacements=reduced([*stored, *steps]))
+def _joined(neighbors: Sequence[Span]) -> Span:
+    """Return one span that implies all of these, whose offsets rise and whose ends fall."""
+    max_offset, _ = neighbors[-1]
+    _, max_end = neighbors[0]
+    return max_offset, max_end
+
+
+def add(transaction: lmdb.Transaction, log_id: int, spans: Iterable[Span]) -> None:
+    """Add spans to those of a log."""
+    stored_spans = [(offset, end) for offset, end in ledger.totals(transaction, log_id).replacements]
+    ledger.set_totals(transaction, log_id, replacements=reduced([*stored_spans, *spans]))
 
 
 def add_unknown(transaction: lmdb.Transaction, log_id: int) -> None:
@@ -63,7 +70,7 @@ def add_unknown(transaction: lmdb.Transaction, log_id: int) -> None:
 
 
 def rebuild(transaction: lmdb.Transaction) -> None:
-    """Replace the steps that were lost with the index. A reader on a connection may outlive its server."""
+    """Replace the spans that were lost with the index. A reader on a connection may outlive its server."""
     topic = None
     for log_id in index.logs_in(transaction, index.BATCHES):
         if topic is None or not topic.has_log(log_id):
@@ -74,5 +81,5 @@ def rebuild(transaction: lmdb.Transaction) -> None:
 
 def end_from(transaction: lmdb.Transaction, log_id: int, start: int) -> int:
     """Return the offset after the replacements of all records that were removed at `start` or later; 0 for none."""
-    steps = ledger.totals(transaction, log_id).replacements
-    return max((end for offset, end in steps if offset >= start), default=0)
+    spans = ledger.totals(transaction, log_id).replacements
+    return max((end for offset, end in spans if offset >= start), default=0)

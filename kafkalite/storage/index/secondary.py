@@ -18,6 +18,9 @@ that is not zero. Most are counted once, and only their keys matter.
     QUEUES_BY_DUE       first due time (8), queue             the time is 0 if the queue's topic was deleted
     STATE_BYTES                                               the size of each row's record, in logs 1 to 4 (`space`)
 
+A *queue* is the scheduled records of one topic. It is named by the start of their keys: "s", the topic's name, NUL and
+the topic's id (`storage.delayed`). An *extent* is a range of log ids that belongs to a topic.
+
 `write` keeps them current, in the transaction that changes the primary rows. A recovery calls `rebuild` instead, so
 `check` compares the results of both.
 """
@@ -49,25 +52,46 @@ QUEUES_BY_DUE: Final = SECONDARY + b"d"
 STATE_BYTES: Final = SECONDARY + b"b"
 
 MAX_KEY_SIZE: Final = 511
+"""LMDB's limit."""
 ROWS_PER_TRANSACTION: Final = 10_000
 TOPIC_ID_SIZE: Final = 16
+
+# The key prefixes of primary rows. Those in `STATE` have a log id and a kind of record (`codec.internal_records`).
 GROUP_SETTINGS: Final = index.CATALOG + msgpack.packb(("group", ""))[:-1]
-"""The prefix of these primary rows. Those below have a log id and a kind of record (`codec.internal_records`)."""
 _OFFSETS: Final = STATE + b"\x01\x00\x01"
 _SHARE_ASSIGNMENTS: Final = STATE + b"\x01\x00\x0f"
 _TRANSACTIONS: Final = STATE + b"\x02\x00\x00"
 _SHARE_STATES: Final = STATE + b"\x03\x00\x00"
 SCHEDULED_ROWS: Final = STATE + b"\x04s"
 LOCATION: Final = Struct(f">QIIQ{ID_SIZE}s")
-"""The value of these rows: a batch's base offset; the first byte, size and XXH3 of a value in it; its schedule id."""
+"""The value of `SCHEDULED_ROWS`: a batch's base offset; the start, size and XXH3 of a value in it; its schedule id."""
 _SOURCES: Final = (TOPICS, GROUP_SETTINGS, _OFFSETS, _SHARE_ASSIGNMENTS, _TRANSACTIONS, _SHARE_STATES, SCHEDULED_ROWS)
 _BY_VALUE: Final = (TOPICS, _SHARE_ASSIGNMENTS, _TRANSACTIONS)
 """The rows whose contribution depends on their value."""
-_STATUS_BYTE: Final = slice(16, 17)
+
+# A key in `STATE` is the table (1), the log id (1) and the record's key. The key of a group's record begins with its
+# kind (2), the length of the group id (2) and the group id.
+_LOG_ID_AT: Final = 1
+_RECORD_KEY_AT: Final = 2
+_GROUP_ID_LENGTH: Final = slice(4, 6)
+_GROUP_ID_AT: Final = 6
+_OFFSET_TOPIC: Final = slice(2, -4)
+"""The topic's name in what follows the group id of a committed offset: after its length, and before the partition."""
+
+# The parts of a key in `SCHEDULED_ROWS`, which ends with the due time and a number.
+_DELAYED_LOG_ROWS: Final = SCHEDULED_ROWS[:_RECORD_KEY_AT]
+_QUEUE_KIND: Final = SCHEDULED_ROWS[_RECORD_KEY_AT:]
+_QUEUE: Final = slice(_RECORD_KEY_AT, -SUFFIX.size)
+_QUEUE_TOPIC_ID: Final = slice(-SUFFIX.size - TOPIC_ID_SIZE, -SUFFIX.size)
+_SCHEDULED_NUMBER: Final = slice(-8, None)
+_DUE_TIME_SIZE: Final = 8
+
+_TRANSACTION_STATUS: Final = slice(16, 17)
 _ONGOING: Final = b"\x01"
 _ONE: Final = (1).to_bytes(8)
 
 _Amounts = dict[bytes, int]
+"""What is to be added to secondary rows, by their keys."""
 
 
 def total(transaction: lmdb.Transaction, key: bytes) -> int:
@@ -89,134 +113,187 @@ def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | Non
     """Set rows, or delete those whose value is None, and update the secondary rows."""
     amounts: _Amounts = {}
     state_bytes = 0
-    queues: dict[bytes, int] = {}  # those whose first due time may change, each with the change of its length
+    queue_growth: dict[bytes, int] = {}  # This has each queue whose first due time may change.
 
-    def touch(queue: bytes) -> None:
-        if queue not in queues:
-            queues[queue] = 0
-            _count(amounts, _first_due(transaction, queue), -1)
+    def before_changing(queue: bytes) -> None:
+        """Subtract the queue's old row in `QUEUES_BY_DUE`, once. Its new row is added after all changes."""
+        if queue not in queue_growth:
+            queue_growth[queue] = 0
+            _accumulate(amounts, _first_due(transaction, queue), -1)
 
     for key, value in rows:
-        if key.startswith(SCHEDULED_ROWS):  # they come by the thousand
-            touch(queue := key[2 : -SUFFIX.size])
-            old: Any = transaction.pop(key) if value is None else transaction.replace(key, value)
-            if old is not None:
-                transaction.delete(_id_row(key, old))
+        if key.startswith(SCHEDULED_ROWS):
+            # One commit can have thousands of scheduled records, so their `_contributions` are inlined.
+            queue = key[_QUEUE]
+            before_changing(queue)
+            old_value: Any = transaction.pop(key) if value is None else transaction.replace(key, value)
+            if old_value is not None:
+                transaction.delete(_schedule_id_key(key, old_value))
+                queue_growth[queue] -= 1
             if value is not None:
-                transaction.put(_id_row(key, value), _ONE)
-            queues[queue] += (value is not None) - (old is not None)
-            state_bytes += state_size(key, value) - state_size(key, old)
+                transaction.put(_schedule_id_key(key, value), _ONE)
+                queue_growth[queue] += 1
+            state_bytes += state_size(key, value) - state_size(key, old_value)
             continue
-        old = index.get(transaction, key)
+
+        old_value = index.get(transaction, key)
         if key[:1] == STATE:
-            state_bytes += state_size(key, value) - state_size(key, old)
-        if key.startswith(_BY_VALUE if old is not None and value is not None else _SOURCES):
-            for version, sign in ((old, -1), (value, 1)):
-                if version is not None:
-                    _count(amounts, _contributions(key, version), sign)
-                    if key.startswith(TOPICS):
-                        touch(SCHEDULED_ROWS[2:] + key[1:] + b"\0" + msgpack.unpackb(version)["id"])
+            state_bytes += state_size(key, value) - state_size(key, old_value)
+
+        is_update = old_value is not None and value is not None
+        relevant_prefixes = _BY_VALUE if is_update else _SOURCES
+        if key.startswith(relevant_prefixes):
+            for version, sign in ((old_value, -1), (value, 1)):
+                if version is None:
+                    continue
+                _accumulate(amounts, _contributions(key, version), sign)
+                if key.startswith(TOPICS):  # A queue's due time depends on whether its topic exists.
+                    before_changing(_queue_of_topic(key, version))
+
         if value is None:
             transaction.delete(key)
         else:
             transaction.put(key, value)
-    for queue, added in queues.items():
-        _count(amounts, [(SCHEDULED_COUNT + queue, added), *_first_due(transaction, queue)], 1)
+
+    for queue, growth in queue_growth.items():
+        _accumulate(amounts, [(SCHEDULED_COUNT + queue, growth), *_first_due(transaction, queue)], 1)
     if amounts or state_bytes:
-        _add(transaction, amounts | {STATE_BYTES: state_bytes})
+        _apply(transaction, amounts | {STATE_BYTES: state_bytes})
 
 
-def _id_row(key: bytes, location: bytes) -> bytes:
-    """Return the row of a scheduled record in `SCHEDULE_IDS`."""
-    return SCHEDULE_IDS + key[-SUFFIX.size - TOPIC_ID_SIZE : -SUFFIX.size] + location[-ID_SIZE:] + key[-8:]
+def _queue_of_topic(key: bytes, value: bytes) -> bytes:
+    """Return the queue that belongs to a row of `TOPICS`."""
+    topic_id: bytes = msgpack.unpackb(value)["id"]
+    return _QUEUE_KIND + key.removeprefix(TOPICS) + b"\0" + topic_id
+
+
+def _schedule_id_key(key: bytes, location: bytes) -> bytes:
+    """Return the key in `SCHEDULE_IDS` for the primary row of a scheduled record."""
+    schedule_id = location[-ID_SIZE:]
+    return SCHEDULE_IDS + key[_QUEUE_TOPIC_ID] + schedule_id + key[_SCHEDULED_NUMBER]
 
 
 def state_size(key: bytes, value: bytes | None) -> int:
-    """Return the size of the record that has set a row."""
+    """Return the size of the record that has set a row; 0 if there is no row."""
     if value is None:
         return 0
-    return len(key) + (LOCATION.unpack(value)[2] if key.startswith(SCHEDULED_ROWS) else len(value))
+    if key.startswith(SCHEDULED_ROWS):  # The row only locates the record's value in the journal.
+        location: tuple[int, int, int, int, bytes] = LOCATION.unpack(value)
+        _, _, value_size, _, _ = location
+        return len(key) + value_size
+    return len(key) + len(value)
 
 
 def rebuild(target: Index) -> None:
     """Derive all secondary rows again, in an index that no other process uses."""
-
-    def step(transaction: lmdb.Transaction, table: bytes, start: bytes) -> bytes:
-        rows = islice(index.rows(transaction, table, start), ROWS_PER_TRANSACTION)
-        amounts: _Amounts = {}
-        key = b""
-        for key, value in rows:
-            if table == SECONDARY:
-                amounts[key] = -int.from_bytes(value, signed=True)
-            elif table == STATE:
-                _count(amounts, [(STATE_BYTES, state_size(key, value))], 1)
-            elif table == SCHEDULED_COUNT:
-                _count(amounts, _first_due(transaction, key[len(table) :]), 1)
-            else:
-                _count(amounts, _contributions(key, value), 1)
-        _add(transaction, amounts)
-        return key and key + b"\0"
-
+    # The pass over `SECONDARY` deletes the old rows. `SCHEDULED_COUNT` comes last, because by then it lists the queues.
     for table in (SECONDARY, STATE, *_SOURCES, SCHEDULED_COUNT):
-        start = table
-        while start:
-            start = target.write(step, table, start)
+        start: bytes | None = table
+        while start is not None:
+            start = target.write(_rebuild_chunk, table, start)
 
 
-def _count(amounts: _Amounts, contributions: Iterable[tuple[bytes, int]], sign: int) -> None:
+def _rebuild_chunk(transaction: lmdb.Transaction, table: bytes, start: bytes) -> bytes | None:
+    """Apply a table's next rows from the key `start` on. Return where to continue, or None if there were no rows."""
+    amounts: _Amounts = {}
+    last_key = None
+    for key, value in islice(index.rows(transaction, table, start), ROWS_PER_TRANSACTION):
+        last_key = key
+        if table == SECONDARY:
+            amounts[key] = -int.from_bytes(value, signed=True)
+        elif table == STATE:
+            _accumulate(amounts, [(STATE_BYTES, state_size(key, value))], 1)
+        elif table == SCHEDULED_COUNT:
+            _accumulate(amounts, _first_due(transaction, key.removeprefix(table)), 1)
+        else:
+            _accumulate(amounts, _contributions(key, value), 1)
+
+    _apply(transaction, amounts)
+    return None if last_key is None else last_key + b"\0"
+
+
+def _accumulate(amounts: _Amounts, contributions: Iterable[tuple[bytes, int]], sign: int) -> None:
+    """Add contributions to `amounts`; with `sign` -1, subtract them."""
     for key, amount in contributions:
         amounts[key] = amounts.get(key, 0) + sign * amount
 
 
-def _add(transaction: lmdb.Transaction, amounts: _Amounts) -> None:
+def _apply(transaction: lmdb.Transaction, amounts: _Amounts) -> None:
+    """Add amounts to the secondary rows, and delete the rows that become zero."""
     for whole_key, amount in amounts.items():
-        if amount:
-            key = whole_key[:MAX_KEY_SIZE]  # only a forged record has a longer one
-            if result := total(transaction, key) + amount:
-                transaction.put(key, result.to_bytes(8, signed=True))
-            else:
-                transaction.delete(key)
+        if not amount:
+            continue
+        key = whole_key[:MAX_KEY_SIZE]  # Only a forged record leads to a longer key.
+        new_total = total(transaction, key) + amount
+        if new_total:
+            transaction.put(key, new_total.to_bytes(8, signed=True))
+        else:
+            transaction.delete(key)
 
 
 def _contributions(key: bytes, value: bytes) -> Iterator[tuple[bytes, int]]:
     """Yield the secondary rows that a primary row counts toward, with the amounts."""
     if key.startswith(SCHEDULED_ROWS):
-        yield SCHEDULED_COUNT + key[2 : -SUFFIX.size], 1
-        yield _id_row(key, value), 1
+        yield SCHEDULED_COUNT + key[_QUEUE], 1
+        yield _schedule_id_key(key, value), 1
     elif key.startswith(TOPICS):
-        name, topic = key[1:], msgpack.unpackb(value)
-        yield TOPIC_COUNT, 1
-        yield TOPIC_BY_ID + topic["id"] + name, 1
-        yield TOPIC_BY_SPELLING + folded(name) + b"\0" + name, 1
-        for first, count in topic["logs"]:
-            yield PARTITION_COUNT, count
-            yield TOPIC_BY_LOG + (first + count - 1).to_bytes(4) + name, 1
+        yield from _topic_contributions(key, value)
     elif key.startswith(GROUP_SETTINGS):
         yield CONFIGURED_GROUPS, 1
     elif key.startswith(_TRANSACTIONS):
-        if value[_STATUS_BYTE] == _ONGOING:
-            yield OPEN_TRANSACTIONS + key[2:], 1
+        if value[_TRANSACTION_STATUS] == _ONGOING:
+            yield OPEN_TRANSACTIONS + key[_RECORD_KEY_AT:], 1
     else:
-        end = 6 + int.from_bytes(key[4:6])
-        group_id, rest = key[6:end], key[end:]
-        if key.startswith(_OFFSETS):
-            yield GROUPS_BY_TOPIC + rest[2:-4] + b"\0" + group_id, 1
-        else:
-            for topic_id in [rest[:TOPIC_ID_SIZE]] if key.startswith(_SHARE_STATES) else _assigned(key, value):
-                yield SHARE_GROUPS + topic_id + group_id, 1
+        yield from _group_contributions(key, value)
 
 
-def _assigned(key: bytes, value: bytes) -> list[bytes]:
+def _topic_contributions(key: bytes, value: bytes) -> Iterator[tuple[bytes, int]]:
+    name = key.removeprefix(TOPICS)
+    topic = msgpack.unpackb(value)
+    yield TOPIC_COUNT, 1
+    yield TOPIC_BY_ID + topic["id"] + name, 1
+    yield TOPIC_BY_SPELLING + folded(name) + b"\0" + name, 1
+
+    for first_log, count in topic["logs"]:
+        last_log = first_log + count - 1
+        yield PARTITION_COUNT, count
+        yield TOPIC_BY_LOG + last_log.to_bytes(4) + name, 1
+
+
+def _group_contributions(key: bytes, value: bytes) -> Iterator[tuple[bytes, int]]:
+    """Yield the contributions of a committed offset, or of a share group's partition state or assignment."""
+    group_id_end = _GROUP_ID_AT + int.from_bytes(key[_GROUP_ID_LENGTH])
+    group_id = key[_GROUP_ID_AT:group_id_end]
+    suffix = key[group_id_end:]
+
+    if key.startswith(_OFFSETS):
+        yield GROUPS_BY_TOPIC + suffix[_OFFSET_TOPIC] + b"\0" + group_id, 1
+    elif key.startswith(_SHARE_STATES):
+        yield SHARE_GROUPS + suffix[:TOPIC_ID_SIZE] + group_id, 1
+    else:
+        for topic_id in _assigned_topic_ids(key, value):
+            yield SHARE_GROUPS + topic_id + group_id, 1
+
+
+def _assigned_topic_ids(key: bytes, value: bytes) -> list[bytes]:
     """Return the ids of the topics that were assigned to the members of a share group."""
     from kafkalite.formats.codec.internal_records import decode  # noqa: PLC0415  (rarely used)
 
-    return [topic.topic_id for topic in getattr(decode(key[1], key[2:], value), "initialized_topics", ())]
+    record = decode(key[_LOG_ID_AT], key[_RECORD_KEY_AT:], value)
+    return [topic.topic_id for topic in getattr(record, "initialized_topics", ())]
 
 
 def _first_due(transaction: lmdb.Transaction, queue: bytes) -> Iterator[tuple[bytes, int]]:
-    """Yield the row of a queue in `QUEUES_BY_DUE`, unless the queue is empty."""
-    for suffix in islice(keys(transaction, SCHEDULED_ROWS[:2] + queue), 1):
-        name, topic_id = queue[1 : -1 - TOPIC_ID_SIZE], queue[-TOPIC_ID_SIZE:]
-        topic = index.get(transaction, TOPICS + name)
-        exists = topic is not None and msgpack.unpackb(topic)["id"] == topic_id
-        yield QUEUES_BY_DUE + (suffix[:8] if exists else bytes(8)) + queue, 1
+    """Yield the contribution of a queue to `QUEUES_BY_DUE`, unless the queue is empty."""
+    first_suffix = next(keys(transaction, _DELAYED_LOG_ROWS + queue), None)
+    if first_suffix is None:
+        return
+
+    name = queue[len(_QUEUE_KIND) : -TOPIC_ID_SIZE - 1]  # A NUL separates the name from the id.
+    topic_id = queue[-TOPIC_ID_SIZE:]
+    topic = index.get(transaction, TOPICS + name)
+    topic_exists = topic is not None and msgpack.unpackb(topic)["id"] == topic_id
+
+    # The queue of a deleted topic is due at once, so that its records are discarded.
+    due_time = first_suffix[:_DUE_TIME_SIZE] if topic_exists else bytes(_DUE_TIME_SIZE)
+    yield QUEUES_BY_DUE + due_time + queue, 1

@@ -1,8 +1,8 @@
 """Stale rows: which rows of the index have no effect anymore.
 
-A removal is a record of log 0: it raises a log's start, or deletes a topic. It takes effect immediately. The cleaner
-deletes the index rows of the removed batches later, a few at a time, so no append waits for long. What is removed stays
-removed: a log's start only increases, and a log id is never used again.
+A removal is a record of log 0, the catalog: it raises a log's start, or deletes a topic. It takes effect immediately.
+The cleaner deletes the index rows of the removed batches later, a few at a time, so no append waits for long. What is
+removed stays removed: a log's start only increases, and a log id is never used again.
 
 Idle producers are forgotten without a record. Deriving the index again brings them back, which does no harm. So rows of
 producers are compared only for batches in the newest segment, since their producers cannot be idle.
@@ -21,7 +21,7 @@ from kafkalite.storage.index.ledger import LOG_TABLES
 from kafkalite.storage.journal.segment import position_of
 
 
-class _Logs:
+class _LogSet:
     """A set of logs, as extents: [first log id, count]."""
 
     def __init__(self, extents: Sequence[list[int]]) -> None:
@@ -30,8 +30,8 @@ class _Logs:
         self._ends = [first + count for first, count in ordered]
 
     def __contains__(self, log_id: int) -> bool:
-        at = bisect_right(self._firsts, log_id) - 1
-        return at >= 0 and log_id < self._ends[at]
+        extent_number = bisect_right(self._firsts, log_id) - 1
+        return extent_number >= 0 and log_id < self._ends[extent_number]
 
 
 class StaleRows:
@@ -39,21 +39,29 @@ class StaleRows:
 
     def __init__(self, transaction: lmdb.Transaction) -> None:
         next_log = index.fact(transaction, "next_log") or FIRST_USER_LOG
-        later = [next_log, LOG_ID_LIMIT - next_log]
-        logs, indexed = [[0, FIRST_USER_LOG], later], [later]
+        internal_extent = [0, FIRST_USER_LOG]
+        # Logs that are not allocated yet cannot have been deleted, and may get a key index.
+        future_extent = [next_log, LOG_ID_LIMIT - next_log]
+        extents = [internal_extent, future_extent]
+        indexed_extents = [future_extent]
         for _, value in index.rows(transaction, index.TOPICS):
             topic = msgpack.unpackb(value)
-            logs += topic["logs"]
+            extents += topic["logs"]
             if topic["settings"].get("key_index"):
-                indexed += topic["logs"]
-        self._logs = _Logs(logs)
-        self._with_key_index = _Logs(indexed)
+                indexed_extents += topic["logs"]
+        self._logs = _LogSet(extents)
+        self._with_key_index = _LogSet(indexed_extents)
+
         self._transaction = transaction
-        self._newest_segment = position_of(max(index.segment_sizes(transaction), default=0), 0)
-        self.starts = {
-            index.LOG_KEY.unpack(key)[1]: index.LOG_ROW.unpack(value)[0]
-            for key, value in index.rows(transaction, index.LOGS)
-        }
+        newest_segment = max(index.segment_sizes(transaction), default=0)
+        self._newest_segment_start = position_of(newest_segment, 0)
+
+        self.starts: dict[int, int] = {}
+        """The log start offsets by log id. A log that is missing starts at 0."""
+        for key, value in index.rows(transaction, index.LOGS):
+            _, log_id = index.LOG_KEY.unpack(key)
+            start, _, _ = index.LOG_ROW.unpack(value)
+            self.starts[log_id] = start
 
     def is_deleted(self, log_id: int) -> bool:
         """Return whether the topic that a log belonged to was deleted."""
@@ -61,25 +69,41 @@ class StaleRows:
 
     def effect(self, key: bytes, value: bytes) -> bytes | None:
         """Return the part of a row's value that has an effect; None if it has none."""
-        log_id = int.from_bytes(key[1:5], "big")
-        if key[:1] == index.KEYS:
-            is_live = log_id in self._with_key_index and key_index.last_offset(value) >= self.starts.get(log_id, 0)
-            return value if is_live else None
-        if key[:1] not in LOG_TABLES:
+        table = key[:1]
+        if table not in LOG_TABLES:
             return value
+
+        log_id = index.log_id_of(key)
+        start = self.starts.get(log_id, 0)
+        if table == index.KEYS:
+            is_live = log_id in self._with_key_index and key_index.last_offset(value) >= start
+            return value if is_live else None
         if self.is_deleted(log_id):
             return None
-        start = self.starts.get(log_id, 0)
-        if key[:1] in (index.LOGS, index.CLEAN):
+
+        if table in (index.LOGS, index.CLEAN):
             return value
-        if key[:1] == index.BATCHES:
-            return value if int.from_bytes(key[5:], "big") >= start else None
-        state = ProducerState.decode(value)
-        known = tuple(one for one in state.batches if one[2] >= start and self._is_in_newest_segment(log_id, one[2]))
-        # The other fields depend on markers, which compaction removes.
-        return ProducerState(state.epoch, batches=known).encode() if known else None
+        if table == index.BATCHES:
+            last_offset = int.from_bytes(key[index.LOG_KEY.size :])
+            return value if last_offset >= start else None
+        return self._producer_effect(log_id, start, ProducerState.decode(value))
+
+    def _producer_effect(self, log_id: int, start: int, state: ProducerState) -> bytes | None:
+        """Return a producer's row with only its epoch and its live batches in the newest segment; None without any.
+
+        The other fields depend on transaction markers, which compaction removes.
+        """
+        recent_batches = []
+        for batch in state.batches:
+            _, _, base_offset = batch
+            if base_offset >= start and self._is_in_newest_segment(log_id, base_offset):
+                recent_batches.append(batch)
+
+        if not recent_batches:
+            return None
+        return ProducerState(state.epoch, batches=tuple(recent_batches)).encode()
 
     def _is_in_newest_segment(self, log_id: int, offset: int) -> bool:
-        """Return whether the newest segment has this batch. Only valid while the transaction is open."""
+        """Return whether a producer appended this batch to the newest segment. The transaction must still be open."""
         row = index.batch_at(self._transaction, log_id, offset)
-        return row is not None and row.position >= self._newest_segment and not row.is_copy
+        return row is not None and row.position >= self._newest_segment_start and not row.is_copy

@@ -250,7 +250,7 @@ def test_the_cleaner_runs_while_a_key_index_is_built(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(path, durability="none")
-    topic, step = store.topic("t"), key_index.KeyIndexBuilder.step
+    topic, step = store.topic("t"), key_index.KeyIndexBuilder.index_chunk
     keys = [b"%d" % (number % 5) for number in range(30)]
     for key in keys:
         topic.append(b"", key=key)
@@ -261,7 +261,7 @@ def test_the_cleaner_runs_while_a_key_index_is_built(
         merged.append(store.compact(purge=True).merged)
         return has_more
 
-    monkeypatch.setattr(key_index.KeyIndexBuilder, "step", step_and_clean)
+    monkeypatch.setattr(key_index.KeyIndexBuilder, "index_chunk", step_and_clean)
     topic.alter(key_index=True)
     assert merged[0] == 30
     assert [[one.offset for one in topic.read(key=key)] for key in keys[:5]] == [[*range(n, 30, 5)] for n in range(5)]

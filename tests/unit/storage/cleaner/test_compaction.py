@@ -228,7 +228,7 @@ def test_a_store_is_compacted_and_the_rebuilt_index_is_the_same(
 def test_a_compaction_that_is_killed_changes_no_value(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(compaction, "ROWS_PER_STEP", 20)
+    monkeypatch.setattr(compaction, "ROWS_PER_COMMIT", 20)
     steps, _ = compacted_until(path, 0)
     killed_at(path, tmp_path, len(steps) // 2, monkeypatch)
 

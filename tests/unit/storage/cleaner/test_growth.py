@@ -163,7 +163,7 @@ def test_index_stays_small_under_steady_retention(open_store: Open, path: Path, 
 def test_cleaning_overtakes_a_writer_of_new_keys(
     open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(changed_logs, "ROWS_PER_STEP", 20)
+    monkeypatch.setattr(changed_logs, "ROWS_PER_CHUNK", 20)
     store = open_store(tmp_path / "s.klite", durability="none")
     topic, batches, write = store.topic("t", key_index=True), iter(range(30)), engine_of(store).locks.write
     holding = write.holding

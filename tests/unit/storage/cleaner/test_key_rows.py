@@ -31,7 +31,7 @@ def rows(store: Store) -> int:
 
 
 def test_an_index_is_built_while_others_append(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(key_index, "STEP_RECORDS", 10)
+    monkeypatch.setattr(key_index, "RECORDS_PER_CHUNK", 10)
     topic = store.topic("t", partitions=2)
     for number in range(100):
         topic.append(b"%d" % number, key=b"%d" % (number % 10))

@@ -67,7 +67,7 @@ def verify(store: Store) -> None:
 def test_lookups_and_retention_ignore_a_removed_timestamp(
     tmp_path: Path, removal: str, shares_batch: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(timestamps, "ROWS_PER_STEP", 2)
+    monkeypatch.setattr(timestamps, "ROWS_PER_CHUNK", 2)
     with kafkalite.connect(tmp_path / "s") as store:
         REMOVALS[removal](store, fill(store, shares_batch=shares_batch))
         verify(store)

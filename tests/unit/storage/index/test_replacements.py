@@ -1,31 +1,31 @@
-"""The steps that tell an overtaken reader how far to read."""
+"""The spans that tell an overtaken reader how far to read."""
 
 import random
 from collections.abc import Callable
 from pathlib import Path
 
 from kafkalite import Store
-from kafkalite.storage.index.replacements import MAX_STEPS, Step, reduced
+from kafkalite.storage.index.replacements import MAX_SPANS, Span, reduced
 
 
-def ends_by_start(steps: list[Step]) -> list[int]:
-    return [max((end for offset, end in steps if offset >= start), default=0) for start in range(101)]
+def ends_by_start(spans: list[Span]) -> list[int]:
+    return [max((end for offset, end in spans if offset >= start), default=0) for start in range(101)]
 
 
-def test_a_few_steps_are_exact(seed: int) -> None:
+def test_a_few_spans_are_exact(seed: int) -> None:
     choices = random.Random(seed)
-    steps = [(choices.randrange(100), choices.randrange(101, 200)) for _ in range(MAX_STEPS)]
+    spans = [(choices.randrange(100), choices.randrange(101, 200)) for _ in range(MAX_SPANS)]
 
-    assert ends_by_start(reduced(steps)) == ends_by_start(steps)
+    assert ends_by_start(reduced(spans)) == ends_by_start(spans)
 
 
-def test_many_steps_are_merged_without_lowering_an_end() -> None:
-    steps = [(offset, 300 - offset) for offset in range(99)]
+def test_many_spans_are_merged_without_lowering_an_end() -> None:
+    spans = [(offset, 300 - offset) for offset in range(99)]
 
-    merged = reduced(steps)
+    merged = reduced(spans)
 
-    assert len(merged) <= MAX_STEPS
-    assert all(end >= exact for end, exact in zip(ends_by_start(merged), ends_by_start(steps), strict=True))
+    assert len(merged) <= MAX_SPANS
+    assert all(end >= exact for end, exact in zip(ends_by_start(merged), ends_by_start(spans), strict=True))
 
 
 def test_a_rebuilt_index_still_knows_how_far_to_read(open_store: Callable[..., Store], tmp_path: Path) -> None:
