@@ -16,7 +16,7 @@ A frame starts at a multiple of 8 bytes and holds a record batch, or nothing. Bi
 
 A *position* is one 64-bit number: the segment's number in the high half, the byte within it in the low half. The chain
 covers the frame's position. So a frame that was copied to another position, or bytes inside a value that look like a
-frame, never pass the check. The chain also covers the predecessor's chain, so a run of frames is in order and complete.
+frame, never pass the check. The chain also covers the predecessor's chain, so chained frames are in order and complete.
 Every frame names both chains, so a damaged frame does not hide the ones after it. (A chain made only of running state
 cannot tell a torn tail from a flipped bit in the middle.)
 
@@ -33,34 +33,46 @@ from kafkalite.formats.records.envelope import LENGTH_FIELD_END, PREFIX, PREFIX_
 
 MAGIC: Final = b"klfr"
 HEAD: Final = Struct(">4sBBHIIQQ")
+"""The header without its chain: magic, kind, flags, zero, log id, length, durable and previous."""
 CHAIN: Final = Struct(">Q")
 TRAILER: Final = Struct(">QQ")
+"""The batch's digest and the frame's position. The chain covers them, but they are not stored."""
 HEADER_SIZE: Final = 40
 ALIGNMENT: Final = 8
 assert HEAD.size + CHAIN.size == HEADER_SIZE
 
+# Kinds
 BATCH: Final = 1
 END: Final = 2
+KINDS: Final = (BATCH, END)
+
+# Flags
 COMMIT: Final = 1
 RELOCATED: Final = 2
 MUST_UNDERSTAND: Final = 128
-KINDS: Final = (BATCH, END)
+
 NO_PREFIX: Final = bytes(PREFIX_SIZE)
+"""What the chain of a frame without a batch covers in place of the batch's first bytes."""
 MAX_OVERHEAD: Final = HEADER_SIZE + BATCH_HEADER_SIZE + ALIGNMENT - 1
 """Maximum number of bytes that a frame adds to its batch's payload."""
 PADDING: Final = tuple(bytes(-size % ALIGNMENT) for size in range(ALIGNMENT))
+"""The zeros that follow a batch, by its length modulo `ALIGNMENT`."""
 
-_PAYLOAD: Final = HEADER_SIZE + BATCH_HEADER_SIZE
+_PAYLOAD_START: Final = HEADER_SIZE + BATCH_HEADER_SIZE
 
 _COVERED: Final = Struct(HEAD.format + PREFIX.format[1:] + TRAILER.format[1:])
+"""All that the chain is a hash of: the head, the batch's prefix and the trailer."""
 _HEAD_END: Final = HEAD.size
 _PREFIX_END: Final = HEAD.size + PREFIX_SIZE
+
+# These methods are bound once, because every append or read calls them.
 _pack_covered = _COVERED.pack
-_unpack_parts = Struct(">4sB3sII16sQ21s40s").unpack_from
-_pack_parts = Struct(">4sB3sII16s21sQQ").pack
 _pack_head = HEAD.pack
 _pack_chain = CHAIN.pack
 _pack_trailer = TRAILER.pack
+# These two are for `batch_of`. Fields that it only hashes stay bytes.
+_unpack_parts = Struct(">4sB3sII16sQ21s40s").unpack_from
+_pack_parts = Struct(">4sB3sII16s21sQQ").pack
 
 
 class Frame(NamedTuple):
@@ -106,8 +118,10 @@ def encode_batch(
     position: int,
 ) -> tuple[bytes, int]:
     """Return the bytes of a BATCH frame at `position` before the payload, and its chain."""
-    magic, checksum, fields, payload, digest, _, _, _, _, _, _ = batch  # half the cost of five attributes
+    # Unpacking the tuple costs half as much as reading five attributes.
+    magic, checksum, fields, payload, digest, _, _, _, _, _, _ = batch
     length = BATCH_HEADER_SIZE + len(payload)
+
     covered = _pack_covered(
         MAGIC,
         BATCH,
@@ -126,6 +140,7 @@ def encode_batch(
         position,
     )
     chain = hash64(covered)
+
     return covered[:_HEAD_END] + _pack_chain(chain) + covered[_HEAD_END:_PREFIX_END] + fields, chain
 
 
@@ -137,44 +152,50 @@ def encode_end(durable: int, previous: int, position: int) -> tuple[bytes, int]:
 
 
 def batch_of(data: bytes | memoryview, position: int, log_id: int) -> memoryview | None:
-    """Return the batch of the frame in `data`, or None unless it is a BATCH frame of this log, written at this
-    position.
+    """Return the batch of the frame in `data`; None unless it is a BATCH frame of this log, written at this position.
 
-    It makes the same checks as `decode`, but does not copy the payload.
+    This makes the same checks as `decode`, but does not copy the payload.
     """
-    if len(data) < _PAYLOAD:
+    if len(data) < _PAYLOAD_START:
         return None
-    magic, kind, flags, owner, length, links, chain, prefix, fields = _unpack_parts(data)
-    if magic != MAGIC or kind != BATCH or owner != log_id or len(data) != HEADER_SIZE + length:
+    magic, kind, flags, stored_log_id, length, durable_and_previous, chain, prefix, fields = _unpack_parts(data)
+    if magic != MAGIC or kind != BATCH or stored_log_id != log_id or len(data) != HEADER_SIZE + length:
         return None
+
     view = memoryview(data)
-    covered = _pack_parts(
-        magic, kind, flags, owner, length, links, prefix, hash64(view[_PAYLOAD:], hash64(fields)), position
-    )
-    return view[HEADER_SIZE:] if hash64(covered) == chain else None
+    digest = hash64(view[_PAYLOAD_START:], hash64(fields))  # This is `batch_digest`, inlined for speed.
+    covered = _pack_parts(magic, kind, flags, stored_log_id, length, durable_and_previous, prefix, digest, position)
+    if hash64(covered) != chain:
+        return None
+    return view[HEADER_SIZE:]
 
 
-def decode(data: bytes | memoryview, at: int, position: int) -> Frame | None:
-    """Return the frame at `data[at:]`, whose position in the journal is `position`; None unless it passes its check.
+def decode(data: bytes | memoryview, start: int, position: int) -> Frame | None:
+    """Return the frame at `data[start:]`, whose position in the journal is `position`; None unless it passes its check.
 
     Raises `StoreVersionError` for a frame of an unknown kind that must be understood.
     """
-    if len(data) - at < HEADER_SIZE:
+    if len(data) - start < HEADER_SIZE:
         return None
-    magic, kind, flags, _, log_id, length, durable, previous = HEAD.unpack_from(data, at)
-    if magic != MAGIC or at + HEADER_SIZE + length > len(data) or 0 < length < BATCH_HEADER_SIZE:
+    magic, kind, flags, _, log_id, length, durable, previous = HEAD.unpack_from(data, start)
+    batch_start = start + HEADER_SIZE
+    if magic != MAGIC or batch_start + length > len(data) or 0 < length < BATCH_HEADER_SIZE:
         return None
-    body = at + HEADER_SIZE
-    (chain,) = CHAIN.unpack_from(data, body - CHAIN.size)
-    batch = bytes(data[body : body + length])
+
+    # The batch is copied before it is verified, because `data` may be a map that another process changes.
+    (chain,) = CHAIN.unpack_from(data, batch_start - CHAIN.size)
+    batch = bytes(data[batch_start : batch_start + length])
     if length:
         fields = batch[PREFIX_SIZE:BATCH_HEADER_SIZE]
         digest = batch_digest(fields, memoryview(batch)[BATCH_HEADER_SIZE:])
         prefix = batch[:PREFIX_SIZE]
     else:
-        digest, prefix = 0, NO_PREFIX
-    if hash64(bytes(data[at : at + HEAD.size]) + prefix + _pack_trailer(digest, position)) != chain:
+        digest = 0
+        prefix = NO_PREFIX
+    head = bytes(data[start : start + HEAD.size])
+    if hash64(head + prefix + _pack_trailer(digest, position)) != chain:
         return None
+
     if kind not in KINDS and flags & MUST_UNDERSTAND:
         raise StoreVersionError(f"the frame at {position:#x} is of kind {kind}, which a newer kafkalite wrote: upgrade")
     return Frame(position, kind, flags, log_id, length, durable, previous, chain, batch)

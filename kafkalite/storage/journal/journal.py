@@ -1,8 +1,12 @@
 """The journal: frames written at positions, read back from read-only maps, flushed, rolled, scanned.
 
-It knows nothing of offsets or the index. A segment is opened and mapped when it is first used. A map is never grown,
-and a segment in use is never truncated. Before a read, the file's size is checked: a process that touches a map beyond
-its file's end is killed.
+A *frame* holds one record batch. Its *chain* is a checksum that also covers the chain of the frame before. A *position*
+is a segment's number and a byte within it. To *roll* is to begin the next segment. WRITE and SPARE are the store's
+locks for appending, and for preparing or removing segments.
+
+The journal knows nothing of offsets or the index. A segment is opened and mapped when it is first used. A map is never
+grown, and a segment in use is never truncated. Before a read, the file's size is checked: a process that touches a map
+beyond its file's end is killed.
 
 Where a map in any process prevents holes in its file (`disk.MAPS_PIN_SPACE`), only a scan has one, while it lasts. On a
 file system without holes, a map keeps the space of a removed segment, so all maps are released after a while.
@@ -11,7 +15,7 @@ A single file reuses the range of a removed segment, and a value stored there co
 looks for. So bytes count only if `Segments.changes` is the same after they were copied as before they were located.
 
 Threads share the open segments without a lock. A thread that uses a descriptor holds its file, so it stays open even if
-the journal drops it.
+the journal drops it. That is the purpose of the variables named `_keep_open`.
 """
 
 import sys
@@ -33,13 +37,17 @@ MAX_FILES: Final = 4
 """Segments of a store that stay open for writing."""
 COPY_BYTES: Final = 1 << 20
 RELEASE_SECONDS: Final = 2.0
-TICK_NS, COARSE_TICK_NS = 20_000_000, 2_000_000_000
-"""Two changes within this time may have the same timestamp; the second is for file systems that store whole seconds."""
+"""How long a journal with `releases_maps` keeps its maps and descriptors."""
+TICK_NS: Final = 20_000_000
+"""Two changes of a directory within this time may give it the same timestamp."""
+COARSE_TICK_NS: Final = 2_000_000_000
+"""Like `TICK_NS`, for file systems that store whole seconds."""
+_SECOND_NS: Final = 1_000_000_000
 HOW_TO_RECOVER: Final = "close the store in all processes, then restore a backup, or run `kafkalite repair`"
 
 
 class _Map(NamedTuple):
-    """A mapped segment, which ends at byte `end` of its file.
+    """A mapped segment, which ends at byte `end` of its file. The accelerator relies on the order of the fields.
 
     Python's map has a descriptor of its own. So `file` is not kept open for the map, and may be gone.
     """
@@ -54,7 +62,7 @@ class _Map(NamedTuple):
 
 
 class _Maps(dict[int, _Map]):
-    """The mapped segments of one journal, by number, oldest first."""
+    """The mapped segments of one journal, by number, oldest first. Unlike a plain dict, it allows weak references."""
 
 
 _all_maps: WeakValueDictionary[int, _Maps] = WeakValueDictionary()
@@ -68,11 +76,15 @@ class Journal:
         self.segments = segments
         self._changes = segments.changes
         self.store_id = store_id
+
         self._releases_maps = releases_maps
         self._release_at = 0.0
-        _all_maps[id(self)] = self._maps = _Maps()
+        """The monotonic time for which `_release` is scheduled, or 0."""
+        self._maps = _Maps()
+        _all_maps[id(self)] = self._maps
+
         self._files: dict[int, tuple[int, OpenSegment]] = {}
-        """The newest segments in use, open for writing, each after the value that `Segments.changes` had."""
+        """The newest segments in use, by number: `Segments.changes` before one was opened for writing, and its file."""
         self._linked = 0, 0
         """The segment that `check_linked` last found in the directory, and the directory's timestamp before that."""
         self.write_count = 0
@@ -83,18 +95,25 @@ class Journal:
     def write(self, position: int, buffers: Sequence[bytes | memoryview], size: int) -> None:
         """Write buffers of `size` bytes in total from `position` on, within one segment; raises the disk's OSError."""
         self.write_count += 1
-        fd, start, _held = self._file(position >> NUMBER_SHIFT)
+        fd, start, _keep_open = self._file(position >> NUMBER_SHIFT)
         disk.write(fd, buffers, start + (position & BYTE_MASK), size)
 
     def _file(self, number: int) -> OpenSegment:
         """Return a segment, open for writing. The caller holds it while it uses the descriptor."""
-        changes, found = self._changes[0], self._files.get(number)
-        if found is None or found[0] != changes:
-            found = changes, self.segments.open(number, write=True)
-            while len(self._files) >= MAX_FILES:
-                self._files.pop(min(self._files, default=number), None)
-            self._files[number] = found
-        return found[1]
+        changes = self._changes[0]
+        entry = self._files.get(number)
+        if entry is not None:
+            changes_at_open, open_segment = entry
+            if changes_at_open == changes:
+                return open_segment
+
+        open_segment = self.segments.open(number, write=True)
+        while len(self._files) >= MAX_FILES:
+            # The defaults are needed because another thread may remove entries meanwhile.
+            oldest_number = min(self._files, default=number)
+            self._files.pop(oldest_number, None)
+        self._files[number] = changes, open_segment
+        return open_segment
 
     def begin_segment(self, header: Header) -> None:
         """Write the header of a prepared segment, or write it again. Its link stays as it is."""
@@ -103,15 +122,18 @@ class Journal:
 
     def next_header(self, size: int, era: int, tail: int, chain: int, *, number: int | None = None) -> Header:
         """Return the header of the segment that follows the journal's end at `tail`."""
-        number = segment.number_of(tail) + 1 if number is None else number
+        if number is None:
+            number = segment.number_of(tail) + 1
         return Header(self.store_id, number, size, era, clock.now_ms(), tail, chain)
 
     def flush(self, start: int, end: int) -> None:
         """Return when all of [start, end) is on disk; raises OSError if the flush fails."""
-        first = (end if self.segments.is_single_file else start) >> NUMBER_SHIFT
-        for number in range(first, (end >> NUMBER_SHIFT) + 1):
+        last = end >> NUMBER_SHIFT
+        # In a single file, flushing one segment flushes all.
+        first = last if self.segments.is_single_file else start >> NUMBER_SHIFT
+        for number in range(first, last + 1):
             try:
-                fd, _, _held = self._file(number)
+                fd, _, _keep_open = self._file(number)
                 disk.flush(fd)
             finally:
                 self.check_linked(number, is_flushed=True)
@@ -123,16 +145,34 @@ class Journal:
         """
         root = self.segments.root
         if self.segments.is_single_file:
-            if disk.is_linked is None or not disk.is_linked((_file := root.file()).fd):
-                (root.check_exists if is_flushed else root.verified)()
+            if disk.is_linked is not None:
+                file = root.file()
+                if disk.is_linked(file.fd):
+                    return
+            if is_flushed:
+                root.check_exists()  # This avoids `fstat`, which would slow the next flush.
+            else:
+                root.verified()
             return
+
+        # Deleting or replacing a file changes the timestamp of its directory.
         directory = root.file()
         modified_ns = disk.modified_ns(directory.fd)
         if (number, modified_ns) == self._linked:
             return
-        is_tick_over = abs(clock.wall_ns() - modified_ns) > (TICK_NS if modified_ns % 10**9 else COARSE_TICK_NS)
-        named = disk.entry_identity(root.verified().fd, name := segment.file_name(number))
-        if named is None or named != disk.identity((_held := self._file(number))[0]):
+
+        # Within one tick, a further change could leave the timestamp as it is. So the result of the check below is
+        # remembered only if the tick had ended before the check began.
+        tick_ns = TICK_NS if modified_ns % _SECOND_NS else COARSE_TICK_NS
+        is_tick_over = abs(clock.wall_ns() - modified_ns) > tick_ns
+
+        name = segment.file_name(number)
+        identity = disk.entry_identity(root.verified().fd, name)
+        is_same_file = False
+        if identity is not None:
+            fd, _, _keep_open = self._file(number)
+            is_same_file = identity == disk.identity(fd)
+        if not is_same_file:
             raise StoreGoneError(f"{root.path / name} was deleted or replaced, with its records: {HOW_TO_RECOVER}")
         if is_tick_over:
             self._linked = number, modified_ns
@@ -143,17 +183,18 @@ class Journal:
         After a failed flush, the page cache may hold bytes that are not on disk and that no later flush would
         write.
         """
-        at = start
-        while at != end:
-            found = next(self.search(at), None)
-            if found is None or found.position != at:
-                raise CorruptRecordError(f"the frame at {at:#x}, appended and not flushed, no longer verifies")
-            self.copy_over(at, found.end)
-            at = found.end
-            if found.kind == frame.END and at != end:
-                header = self.header(segment.number_of(at) + 1)
+        position = start
+        while position != end:
+            next_frame = next(self.search(position), None)
+            if next_frame is None or next_frame.position != position:
+                raise CorruptRecordError(f"the frame at {position:#x}, appended and not flushed, no longer verifies")
+            self.copy_over(position, next_frame.end)
+            position = next_frame.end
+
+            if next_frame.kind == frame.END and position != end:
+                header = self.header(segment.number_of(position) + 1)
                 self.begin_segment(header)
-                at = header.start
+                position = header.start
 
     def copy_over(self, start: int, end: int) -> None:
         """Write the bytes of [start, end), within one segment, over themselves."""
@@ -169,190 +210,255 @@ class Journal:
         while True:
             changes = self._changes[0]
             header = self._open(number)[0]
-            if changes == self._changes[0]:
+            if changes == self._changes[0]:  # Otherwise, the segment's range may have been reused during the read.
                 return header
 
     def _open(self, number: int) -> tuple[Header, OpenSegment]:
+        """Open a segment, for writing if this user may, and read its header. Raises `CorruptRecordError`."""
         try:
             try:
-                opened = self._file(number)
+                open_segment = self._file(number)
             except StorePermissionError:
-                opened = self.segments.open(number, write=False)
+                open_segment = self.segments.open(number, write=False)
         except FileNotFoundError as error:
             raise CorruptRecordError(f"segment {number} is missing: {HOW_TO_RECOVER}") from error
-        header = segment.decode_header(disk.read(opened[0], segment.HEADER_SIZE, opened[1]), self.store_id)
+
+        fd, start, _ = open_segment
+        header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, start), self.store_id)
         if header is None or header.number != number:
             raise CorruptRecordError(f"segment {number} has no valid header")
-        return header, opened
+        return header, open_segment
 
     def link(self, header: Header, end: JournalEnd) -> None:
-        """Write durably that the segments between `end` and this one no longer count."""
+        """Write durably into a segment's header that the segments between `end` and this one no longer count."""
         data = header._replace(link=end).encode_link()
         with disk.translated(f"cannot write the header of segment {header.number}"):
             self.write(segment.position_of(header.number, segment.LINK_AT), [data], len(data))
-            fd, _, _held = self.segments.open(header.number, write=True)
+            fd, _, _keep_open = self.segments.open(header.number, write=True)
             disk.flush(fd)
 
     def read(self, position: int, length: int) -> bytes:
         """Return a copy of `length` bytes; raises `CorruptRecordError` if the file does not have them (anymore)."""
-        at = position & BYTE_MASK
-        found = self._checked(position)
-        if found.unmapped is None:
-            data = found.data[at : at + length].tobytes()
+        byte = position & BYTE_MASK
+        segment_map = self._checked(position)
+        if segment_map.unmapped is None:
+            data = segment_map.data[byte : byte + length].tobytes()
         else:
-            fd, start, _held = found.unmapped
-            data = disk.read(fd, min(length, found.end - start - at), start + at)
-        if found.changes != self._changes[0]:
+            fd, start, _keep_open = segment_map.unmapped
+            remaining_bytes = segment_map.end - start - byte
+            data = disk.read(fd, min(length, remaining_bytes), start + byte)
+
+        if segment_map.changes != self._changes[0]:
+            # The segment's range may have been reused while the bytes were copied.
             return self.read(position, length)
         if len(data) != length:
-            raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} has no {length} bytes at byte {at}")
+            raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} has no {length} bytes at byte {byte}")
         return data
 
-    def _whole(self, position: int) -> memoryview:
+    def _segment_data(self, position: int) -> memoryview:
         """Return all bytes of the segment that a position lies in."""
-        found = self._checked(position)
-        if found.unmapped is None:
-            return found.data
-        fd, start, _held = found.unmapped
-        return disk.map_read_only(fd, start, found.end - start)
+        segment_map = self._checked(position)
+        if segment_map.unmapped is None:
+            return segment_map.data
+        fd, start, _keep_open = segment_map.unmapped
+        return disk.map_read_only(fd, start, segment_map.end - start)
 
     def _checked(self, position: int) -> _Map:
         """Return the map of the segment that a position lies in, after a check that the file is as long as the map.
 
         The accelerator's `frame_reader.c` also calls this, and then does what `read` does.
         """
-        found = self._maps.get(position >> NUMBER_SHIFT) or self._map(position)
-        if found.changes != self._changes[0]:
+        segment_map = self._maps.get(position >> NUMBER_SHIFT)
+        if segment_map is None:
+            segment_map = self._map(position)
+        if segment_map.changes != self._changes[0]:
+            # The counter does not say which segment was removed, so no map can be trusted.
             self._maps.clear()
-            found = self._map(position)
-        file = found.file()
-        if (disk.map_of(found.data).size() if file is None else disk.file_size(file.fd)) < found.end:
+            segment_map = self._map(position)
+
+        file = segment_map.file()
+        file_size = disk.map_of(segment_map.data).size() if file is None else disk.file_size(file.fd)
+        if file_size < segment_map.end:
             raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} was truncated below its size while in use")
-        return found
+        return segment_map
 
     def _map(self, position: int) -> _Map:
-        number, changes = segment.number_of(position), self._changes[0]
+        """Map the segment that a position lies in, and cache the map."""
+        number = segment.number_of(position)
+        changes = self._changes[0]  # This is read first, so that a removal during `_open` invalidates the map.
         header, (fd, start, file) = self._open(number)
         end = start + header.size
         if disk.file_size(fd) < end:
             raise CorruptRecordError(f"segment {number} is shorter than its header's {header.size} bytes")
+
         _make_room(header.size)
         if disk.MAPS_PIN_SPACE:
-            found = _Map(ref(file), end, memoryview(b""), changes, (fd, start, file))
+            segment_map = _Map(ref(file), end, memoryview(b""), changes, unmapped=(fd, start, file))
         else:
-            found = _Map(ref(file), end, disk.map_read_only(fd, start, header.size), changes)
-        self._maps[number] = found
-        if self._releases_maps and (now := clock.monotonic()) >= self._release_at:
-            background.after(RELEASE_SECONDS, self._release)
-            self._release_at = now + RELEASE_SECONDS
-        return found
+            segment_map = _Map(ref(file), end, disk.map_read_only(fd, start, header.size), changes)
+        self._maps[number] = segment_map
+
+        if self._releases_maps:
+            now = clock.monotonic()
+            if now >= self._release_at:
+                background.after(RELEASE_SECONDS, self._release)
+                self._release_at = now + RELEASE_SECONDS
+        return segment_map
 
     # Replication
 
     def chain_at(self, position: int, end: int, end_chain: int) -> int | None:
-        """Return the chain of a journal that ends at `end` before a position; None if no commit can end there.
+        """Return the chain before a position, or None if no commit can end there.
 
-        Two journals of a store with the same chain at a position have the same bytes before it.
+        The journal ends at `end`, with `end_chain`. Two journals of a store with the same chain at a position have the
+        same bytes before it.
         """
-        if position >= end:
-            return end_chain if position == end else None
-        following = self._following(position, end)
-        if following is not None and position == following.predecessor:
-            return following.predecessor_chain
-        if following is not None and position >= following.previous.position:
-            return following.previous.chain if position == following.previous.position else None
-        found = frame.decode(self._whole(position), segment.byte_of(position), position)
-        return found.previous if found else None
+        if position == end:
+            return end_chain
+        if position > end:
+            return None
+
+        # No frame follows the end of a segment, so the chain there is in the next header.
+        next_header = self._header_after(position, end)
+        if next_header is not None:
+            if position == next_header.predecessor:
+                return next_header.predecessor_chain
+            if position == next_header.previous.position:
+                return next_header.previous.chain
+            if position > next_header.previous.position:
+                return None
+
+        next_frame = frame.decode(self._segment_data(position), segment.byte_of(position), position)
+        return next_frame.previous if next_frame else None
 
     def commits(self, position: int, end: int, max_bytes: int) -> tuple[int, bytes, int]:
-        """Return the next whole commits for a replica that ends at `position`: where they begin, their bytes, and their
-        end.
+        """Return the next whole commits for a replica that ends at `position`: their start, bytes and end.
 
         They lie in one segment, whose header comes first if the replica does not have it. They have about `max_bytes`.
         Raises `CorruptRecordError` if the journal no longer has them.
         """
-        start, following = position, self._following(position, end)
-        if following is not None and position == following.predecessor:
-            position, start = segment.position_of(following.number, 0), following.start
-            following = self._following(position, end)
-        if following is not None and following.link is not None:
+        frames_start = position
+        next_header = self._header_after(position, end)
+        if next_header is not None and position == next_header.predecessor:
+            # The replica has all of this segment, so it gets the beginning of the next one.
+            position = segment.position_of(next_header.number, 0)
+            frames_start = next_header.start
+            next_header = self._header_after(position, end)
+        if next_header is not None and next_header.link is not None:
             raise CorruptRecordError(f"the journal after {position:#x} is incomplete: the cleaner has freed a part")
-        stop = following.predecessor if following is not None else end
-        at = whole = start
-        while at < stop and (at - position < max_bytes or whole == start):
-            magic, _, flags, _, _, length, _, _ = frame.HEAD.unpack(self.read(at, frame.HEAD.size))
-            if magic != frame.MAGIC:
-                raise CorruptRecordError(f"the journal has no frame at {at:#x} any more")
-            at += frame.padded_size(length)
-            whole = at if flags & frame.COMMIT else whole
-        data = self.read(start, whole - start)
-        if start != position:
-            data = self.header(segment.number_of(start)).encode().ljust(segment.HEADER_SIZE, b"\0") + data
-        return position, data, whole
+        segment_end = end if next_header is None else next_header.predecessor
 
-    def _following(self, position: int, end: int) -> Header | None:
-        """Return the header of the next segment of a journal that ends at `end`."""
-        number, last = segment.number_of(position), segment.number_of(end)
-        if number == last:
+        # Find the end of the last commit that fits. The first commit is included whatever its size.
+        frame_position = frames_start
+        commits_end = frames_start
+        while frame_position < segment_end and (frame_position - position < max_bytes or commits_end == frames_start):
+            magic, _, flags, _, _, length, _, _ = frame.HEAD.unpack(self.read(frame_position, frame.HEAD.size))
+            if magic != frame.MAGIC:
+                raise CorruptRecordError(f"the journal has no frame at {frame_position:#x} any more")
+            frame_position += frame.padded_size(length)
+            if flags & frame.COMMIT:
+                commits_end = frame_position
+
+        data = self.read(frames_start, commits_end - frames_start)
+        if frames_start != position:
+            header = self.header(segment.number_of(frames_start))
+            data = header.encode().ljust(segment.HEADER_SIZE, b"\0") + data
+        return position, data, commits_end
+
+    def _header_after(self, position: int, end: int) -> Header | None:
+        """Return the header of the segment after a position's, or None if the journal up to `end` has no other."""
+        number = segment.number_of(position)
+        last_number = segment.number_of(end)
+        if number == last_number:
             return None
+
         try:
             return self.header(number + 1)
-        except CorruptRecordError:  # numbers may have gaps
-            return next(
-                (one.header for one in self.segments.extents() if one.header and number < one.number <= last), None
-            )
+        except CorruptRecordError:
+            # The numbers of segments may have gaps.
+            for extent in self.segments.extents():
+                if extent.header and number < extent.number <= last_number:
+                    return extent.header
+            return None
+
+    # Scanning
 
     def frame(self, position: int, length: int) -> Frame | None:
         """Return the frame with a batch of `length` bytes at `position`, verified; None if other bytes are there."""
         data = self.read(position, frame.HEADER_SIZE + length)
-        found = frame.decode(data, 0, position)
-        return found if found and found.length == length else None
+        stored_frame = frame.decode(data, 0, position)
+        if stored_frame is None or stored_frame.length != length:
+            return None
+        return stored_frame
 
     def frames(self, start: int, previous: int, end: int | None = None) -> Iterator[Frame]:
-        """Yield frames in order from `start`, as long as each follows the one before. An END frame is the last one."""
-        number, changes = segment.number_of(start), self._changes[0]
-        data = self._whole(start)
-        at = segment.byte_of(start)
-        stop = len(data) if end is None else segment.byte_of(end)
-        while at < stop:
-            found = frame.decode(data, at, segment.position_of(number, at))
+        """Yield frames in order from `start`, as long as each follows the one before. An END frame is the last one.
+
+        `previous` is the chain before `start`.
+        """
+        number = segment.number_of(start)
+        changes = self._changes[0]
+        data = self._segment_data(start)
+        byte = segment.byte_of(start)
+        end_byte = len(data) if end is None else segment.byte_of(end)
+
+        while byte < end_byte:
+            next_frame = frame.decode(data, byte, segment.position_of(number, byte))
             if changes != self._changes[0]:
-                changes, data = self._changes[0], self._whole(start)
+                # The segment's range may have been reused. Locate the segment again, and repeat the read.
+                changes = self._changes[0]
+                data = self._segment_data(start)
                 continue
-            if found is None or found.previous != previous:
+            if next_frame is None or next_frame.previous != previous:
                 return
-            yield found
-            if found.kind == frame.END:
+
+            yield next_frame
+            if next_frame.kind == frame.END:
                 return
-            previous, at = found.chain, segment.byte_of(found.end)
+            previous = next_frame.chain
+            byte = segment.byte_of(next_frame.end)
 
     def search(self, start: int) -> Iterator[Frame]:
         """Yield every valid frame of a segment from `start` on, whatever lies between."""
         number = segment.number_of(start)
-        return valid_frames(self._whole(start), number, segment.byte_of(start))
+        return valid_frames(self._segment_data(start), number, segment.byte_of(start))
 
     def search_headless(self, extent: Extent) -> Iterator[Frame]:
         """Yield every valid frame in a range whose segment header is damaged."""
-        return valid_frames(self._headless(extent), extent.number)
+        return valid_frames(self._map_extent(extent), extent.number)
 
     def claimed_durable(self, extent: Extent) -> int:
-        """Return the highest `durable` of what look like frames in a range. Verifying them takes its number."""
-        data, at, durable = self._headless(extent), -1, 0
-        while (at := disk.find(data, frame.MAGIC, at + 1)) >= 0 and at + frame.HEADER_SIZE <= len(data):
-            if not at % frame.ALIGNMENT:
-                durable = max(durable, frame.HEAD.unpack_from(data, at)[6])
-        return durable
+        """Return the highest `durable` position of whatever looks like a frame in a range, or 0.
 
-    def _headless(self, extent: Extent) -> memoryview | bytes:
-        segments = self.segments
-        file = segments.root.file() if segments.is_single_file else segments.open(extent.number, write=False)[2]
-        size = min(extent.size, max(0, disk.file_size(file.fd) - extent.start))
-        return disk.map_read_only(file.fd, extent.start, size) if size else b""
+        The frames are not verified, because that would require the number of their segment.
+        """
+        data = self._map_extent(extent)
+        max_durable = 0
+        byte = disk.find(data, frame.MAGIC, 0)
+        while byte >= 0 and byte + frame.HEADER_SIZE <= len(data):
+            if byte % frame.ALIGNMENT == 0:
+                *_, durable, _previous = frame.HEAD.unpack_from(data, byte)
+                max_durable = max(max_durable, durable)
+            byte = disk.find(data, frame.MAGIC, byte + 1)
+        return max_durable
+
+    def _map_extent(self, extent: Extent) -> memoryview | bytes:
+        """Return as much of a range as its file has. Unlike `_map`, this needs no valid header."""
+        if self.segments.is_single_file:
+            file = self.segments.root.file()
+        else:
+            _, _, file = self.segments.open(extent.number, write=False)
+
+        available_bytes = max(0, disk.file_size(file.fd) - extent.start)
+        size = min(extent.size, available_bytes)
+        if not size:
+            return b""
+        return disk.map_read_only(file.fd, extent.start, size)
 
     # Lifecycle
 
     def remove(self, numbers: Collection[int]) -> set[int]:
-        """Remove segments that are not on the journal's path, under SPARE; see `Segments.remove`."""
+        """Remove segments that no longer count, under SPARE. Return those that stay because a process maps them."""
         for number in numbers:
             self._maps.pop(number, None)
             self._files.pop(number, None)
@@ -365,10 +471,12 @@ class Journal:
     def close(self) -> None:
         """Close all files. Threads that still read get `ClosedError`."""
         self.segments.root.close()
-        self.share(memoryview(bytearray(b"\xff" * 8)).cast("Q"))  # the shared page is closed next
+        # The shared page with the counter is closed next. Its substitute has a value that matches no cached map.
+        self.share(memoryview(bytearray(b"\xff" * 8)).cast("Q"))
         self._release()
 
     def _release(self) -> None:
+        """Drop the cached maps and files. Each is closed when no thread uses it anymore."""
         self._release_at = 0.0
         self._maps.clear()
         self._files.clear()
@@ -380,23 +488,41 @@ def _make_room(size: int) -> None:
     The oldest map of the journal with the most maps goes first. Each journal keeps its newest map, unless address space
     is short.
     """
-    journals = [maps for reference in _all_maps.valuerefs() if (maps := reference()) is not None]
-    room = (disk.address_space_limit() or sys.maxsize) // ADDRESS_SPACE_SHARE - size
+    referents = [reference() for reference in _all_maps.valuerefs()]
+    caches = [maps for maps in referents if maps is not None]
+    address_space = disk.address_space_limit() or sys.maxsize
+    max_bytes = address_space // ADDRESS_SPACE_SHARE - size
+
     while True:
-        largest = max(journals, key=len)
-        is_short = sum(len(one.data) for maps in journals for one in list(maps.values())) > room
-        if not (largest and is_short) and (len(largest) < 2 or sum(map(len, journals)) < MAX_MAPS):
+        largest_cache = max(caches, key=len)
+        has_too_many_bytes = sum(map(_mapped_bytes, caches)) > max_bytes
+        if not (largest_cache and has_too_many_bytes):
+            has_too_many_maps = len(largest_cache) > 1 and sum(map(len, caches)) >= MAX_MAPS
+            if not has_too_many_maps:
+                return
+
+        numbers = list(largest_cache)
+        if numbers:  # Another thread may have closed that journal meanwhile.
+            largest_cache.pop(numbers[0], None)
+
+
+def _mapped_bytes(maps: _Maps) -> int:
+    # The values are copied, because other threads change the dict.
+    return sum(len(segment_map.data) for segment_map in list(maps.values()))
+
+
+def valid_frames(data: bytes | memoryview, number: int, start: int = segment.HEADER_SIZE) -> Iterator[Frame]:
+    """Yield every valid frame in the data of segment `number`, from byte `start` on, whatever lies between."""
+    while True:
+        byte = disk.find(data, frame.MAGIC, start)
+        if byte < 0:
             return
-        for number in list(largest)[:1]:  # another thread may have closed it meanwhile
-            largest.pop(number, None)
 
-
-def valid_frames(data: bytes | memoryview, number: int, at: int = segment.HEADER_SIZE) -> Iterator[Frame]:
-    """Yield every valid frame of a segment, whatever lies between."""
-    while (at := disk.find(data, frame.MAGIC, at)) >= 0:
-        found = None
-        if at % frame.ALIGNMENT == 0:
-            found = frame.decode(data, at, segment.position_of(number, at))
-        if found:
-            yield found
-        at = segment.byte_of(found.end) if found else at + 1
+        valid_frame = None
+        if byte % frame.ALIGNMENT == 0:
+            valid_frame = frame.decode(data, byte, segment.position_of(number, byte))
+        if valid_frame:
+            yield valid_frame
+            start = segment.byte_of(valid_frame.end)
+        else:
+            start = byte + 1

@@ -1,5 +1,6 @@
 """A store's location: its layout and the names of its files, from the path passed by the user.
 
+A directory store:                 A single-file store:
 data/superblock                    shop.klite              superblock, then segments in any order
 data/000…01.segment …
 data/index, data/index-lock        shop.klite-index, shop.klite-index-lock
@@ -42,15 +43,22 @@ BOOTSTRAP: Final = re.compile(r"[\w.-]+:\d+(,[\w.-]+:\d+)*")
 """The format of `bootstrap.servers` in Kafka clients."""
 URL: Final = re.compile(r"\s*([A-Za-z][\w+.-]+):[/\\]|(file|kafka):|[\w.-]+(:[^/\\]*)?@[\w.-]+:")
 """The beginning of a URL, also after a `Path` has collapsed its double slash, or of an address for `scp`."""
+_GROUP_AND_OTHERS: Final = 0o066
+"""The bits of a mode that let others than the owner read and write."""
+_DESTINATION_GLOB: Final = "[0-9a-f]" * 16
+"""The id of a continuous backup's destination: 16 hexadecimal digits."""
 
 
 class Place(NamedTuple):
-    """Where the files of a store are. `file` holds the locks, and identifies the store."""
+    """Where the files of a store are."""
 
     path: Path
+    """The store's directory or single file."""
     file: Path
-    index: Path  # type: ignore[assignment]  # a place is no tuple to search
+    """The file with the superblock. It holds the locks, and identifies the store."""
+    index: Path  # type: ignore[assignment]  # This hides `tuple.index`, which a place does not need.
     run: Path
+    """The directory for the files through which running processes coordinate, such as the shared page."""
     is_directory: bool
 
     @property
@@ -91,7 +99,8 @@ class Place(NamedTuple):
 
     def upload_states(self) -> list[Path]:
         """Return the files of all continuous backups."""
-        return sorted(self.directory.glob(glob.escape(self.upload_state("").name) + "[0-9a-f]" * 16))
+        prefix = self.upload_state("").name
+        return sorted(self.directory.glob(glob.escape(prefix) + _DESTINATION_GLOB))
 
     @property
     def replacement(self) -> Path:
@@ -134,22 +143,24 @@ class Place(NamedTuple):
     def unfinished_copies(self, *, is_replica: bool) -> list[Path]:
         """Return what interrupted operations have left beside an open store, except `staging`, which has a lock."""
         paths = [self.replacement]
-        if is_replica:  # otherwise `orders-received` is another store of the user's
-            paths += self.received, self.old_replica(is_damaged=False)
+        if is_replica:  # Beside any other store, a name such as `orders-received` belongs to the user.
+            paths += [self.received, self.old_replica(is_damaged=False)]
         if not self.is_directory:
-            old = place_at(self.vacuumed, is_directory=False)
-            paths += old.index, old.index_lock, old.path
+            old_place = place_at(self.vacuumed, is_directory=False)
+            paths += [old_place.index, old_place.index_lock, old_place.path]
         return list(filter(os.path.lexists, paths))
 
     def damaged_originals(self) -> list[Path]:
         """Return the damaged stores that were set aside. They may have the last copy of a record."""
         prefix = self.before_repair("").name
-        found = [one for one in self.path.parent.glob(glob.escape(prefix) + "*") if one.name[len(prefix) :].isdecimal()]
-        return sorted(filter(os.path.lexists, [*found, self.old_replica(is_damaged=True)]))
+        candidates = self.path.parent.glob(glob.escape(prefix) + "*")
+        originals = [path for path in candidates if path.name[len(prefix) :].isdecimal()]
+        originals.append(self.old_replica(is_damaged=True))
+        return sorted(filter(os.path.lexists, originals))
 
     def entries(self) -> list[str]:
         """Return the sorted names in a directory store, without any `VOLUME_ENTRY`."""
-        return sorted(one.name for one in self.path.iterdir() if not VOLUME_ENTRY.fullmatch(one.name))
+        return sorted(entry.name for entry in self.path.iterdir() if not VOLUME_ENTRY.fullmatch(entry.name))
 
     def refuse_mount_point(self) -> None:
         """Raise `ConfigError` if the store cannot be renamed, as a repair or a copy from the leader requires."""
@@ -163,29 +174,35 @@ class Place(NamedTuple):
         """Return the mode, owner and group that all files of the store have. Raises `OSError` if there is no store."""
         if not self.is_directory:
             return disk.access_of(self.file)
-        directory = disk.access_of(self.path)
+
+        directory_access = disk.access_of(self.path)
         try:
-            own = disk.access_of(self.file)
-        except FileNotFoundError:  # a damaged store: its segments had the superblock's access
-            own = disk.access_of(min(self.path.glob("*.segment"), default=self.path))
-        return permissions.of_directory_store(directory, own)
+            file_access = disk.access_of(self.file)
+        except FileNotFoundError:
+            # The store has lost its superblock. Its segments were created with the same permissions.
+            file_access = disk.access_of(min(self.path.glob("*.segment"), default=self.path))
+        return permissions.of_directory_store(directory_access, file_access)
 
     def correct_access(self, access: FileAccess) -> None:
         """Apply these permissions to the store's existing files, as far as this user is allowed to."""
         files = [*self.index_files, self.run, *self.upload_states()]
         if self.is_directory:
             files += self.path.glob("*.segment")
-            own = disk.access_of(self.file)
-            if (own.mode ^ access.mode) & 0o066 or own[1:] != access[1:]:  # a read-only one stays read-only
+            # The owner's bits are not compared, so that a superblock that was made read-only stays read-only.
+            file_access = disk.access_of(self.file)
+            has_other_mode = (file_access.mode ^ access.mode) & _GROUP_AND_OTHERS
+            has_other_owner = (file_access.uid, file_access.gid) != (access.uid, access.gid)
+            if has_other_mode or has_other_owner:
                 files.append(self.file)
+
         for path in files:
             permissions.apply_access(path, access)
 
     def segments(self, store_id: bytes | None) -> Segments:
-        """Return the segments of the store with this id, or of any store when the id is None. The store's file must
-        exist.
-        """
-        return (DirectorySegments if self.is_directory else SingleFileSegments)(self.file, store_id)
+        """Return the segments of the store with this id, or of any store if it is None. The store's file must exist."""
+        if self.is_directory:
+            return DirectorySegments(self.file, store_id)
+        return SingleFileSegments(self.file, store_id)
 
     def journal(self, store_id: bytes) -> "closing[Journal]":
         """Open the journal for a `with` block, without the store's locks or its shared page."""
@@ -193,9 +210,10 @@ class Place(NamedTuple):
 
 
 def resolve(target: str | os.PathLike[str]) -> Place:
-    """Find the store that a path refers to. A directory store: an existing directory, or a path that ends in a
-    separator or has no suffix. Any other path is a single file. Links are followed, so two names of a store resolve to
-    the same location.
+    """Find the store that a path refers to. Links are followed, so two names of a store resolve to the same place.
+
+    An existing directory is a directory store, and so is a new path that ends in a separator or has no suffix. Any
+    other path is a single file.
 
     Raises `ConfigError` for an empty path, a URL, and the address of a Kafka cluster.
     """
@@ -205,29 +223,36 @@ def resolve(target: str | os.PathLike[str]) -> Place:
     if problem := disk.path_problem(text):
         _refuse_non_path(text)
         raise ConfigError(f"{text!r} is not a valid path, because {problem}: choose another one")
+
     path = Path(os.path.realpath(text))
     exists = disk.exists(path)
     if "://" in text or not exists:
         _refuse_non_path(text)
-    # In this order, the answer stays the same if another process creates the store meanwhile.
-    return place_at(path, is_directory=path.is_dir() if exists else text.endswith(("/", os.sep)) or not path.suffix)
+
+    # Existence is checked before the type, so the answer is the same if another process creates the store meanwhile.
+    if exists:
+        return place_at(path, is_directory=path.is_dir())
+    looks_like_directory = text.endswith(("/", os.sep)) or not path.suffix
+    return place_at(path, is_directory=looks_like_directory)
 
 
 def place_at(path: Path, *, is_directory: bool) -> Place:
     """Return the place at a path that kafkalite has derived from a store's. Unlike `resolve`, this follows no link."""
     if is_directory:
         return Place(path, path / SUPERBLOCK_NAME, path / "index", path / "run", is_directory=True)
-    return Place(
-        path, path, path.with_name(path.name + "-index"), path.with_name(path.name + "-run"), is_directory=False
-    )
+    index = path.with_name(path.name + "-index")
+    run_directory = path.with_name(path.name + "-run")
+    return Place(path, path, index, run_directory, is_directory=False)
 
 
 def refuse_shared(place: Place) -> None:
     """Raise `StoreLocationError` if another machine may reach the store's files without seeing its locks."""
     if disk.environment_variable(SINGLE_MACHINE, "").lower() in ("1", "true"):
         return
-    directory = next(filter(disk.exists, place.file.parents), place.directory)
-    for kind in map(disk.file_system_type, (place.file, directory)):  # the file may be a mount of its own
+
+    nearest_directory = next(filter(disk.exists, place.file.parents), place.directory)
+    for path in (place.file, nearest_directory):  # The file may be a mount of its own.
+        kind = disk.file_system_type(path)
         if kind.lower().removeprefix("fuse.") in disk.SHARED_FILE_SYSTEMS:
             raise StoreLocationError(
                 f"{place.path} is on a virtual machine's shared folder or a network file system ({kind}), whose locks "
@@ -238,19 +263,21 @@ def refuse_shared(place: Place) -> None:
 
 def _refuse_non_path(text: str) -> None:
     """Refuse what would silently become a local directory with a strange name."""
-    shown = without_login(text)
+    redacted = without_login(text)
     if text.startswith("kafka://"):
-        raise ConfigError(f"{shown!r} is a Kafka cluster, and this works only on a local store: pass a path")
+        raise ConfigError(f"{redacted!r} is a Kafka cluster, and this works only on a local store: pass a path")
+
     if BOOTSTRAP.fullmatch(text) or text.startswith("kafka:"):
-        hosts = text if BOOTSTRAP.fullmatch(text) else shown.removeprefix("kafka:").lstrip("/\\")
+        hosts = text if BOOTSTRAP.fullmatch(text) else redacted.removeprefix("kafka:").lstrip("/\\")
         raise ConfigError(
-            f"{shown!r} looks like the address of a Kafka cluster: write 'kafka://{hosts}', "
-            f"or './{shown}' for a directory"
+            f"{redacted!r} looks like the address of a Kafka cluster: write 'kafka://{hosts}', "
+            f"or './{redacted}' for a directory"
         )
+
     if URL.match(text) or "://" in text:
         raise ConfigError(
-            f"{shown!r} is a URL with an unsupported scheme: pass a local path, or 'kafka://HOST:PORT' for a cluster "
-            "(TLS and SASL are chosen by security_protocol)"
+            f"{redacted!r} is a URL with an unsupported scheme: pass a local path, or 'kafka://HOST:PORT' for a "
+            "cluster (TLS and SASL are chosen by security_protocol)"
         )
     if text.startswith(("~/", f"~{os.sep}")):
         raise ConfigError(f"{text!r} would create a directory named '~': expand it with os.path.expanduser()")

@@ -1,17 +1,18 @@
 """Replacing a closed store by another one, as vacuum and repair do, without an atomic exchange of names.
 
-The new store is complete and on disk as NAME.replacing. The directory is flushed after each of the first three steps:
+The new store is complete and on disk as NAME.replacing. The directory is flushed after each of the first three phases:
 
     1  the empty file NAME.replacing-intent is created and locked; then the old store's file is closed
     2  the old store is renamed, and then the index of a single file
     3  NAME.replacing is renamed to NAME
     4  after a vacuum, the old store is removed; then the intent file is
 
-Any process that finds an intent file waits for its lock, and finishes the work. If NAME is missing, it performs step 3.
-Otherwise step 2 has not happened, or step 3 has. So it never displaces a store, whatever a user has put there.
+Any process that finds an intent file waits for its lock, and finishes the work. If NAME is missing, it does phase 3.
+Otherwise phase 2 has not happened, or phase 3 has. So it never displaces a store, whatever a user has put there.
 
-Windows cannot rename a directory with an open file, so the store's own locks are released before step 2, and the intent
-file excludes other processes instead. It is created under RECOVER, and whoever acquires RECOVER checks `is_current`.
+Windows cannot rename a directory with an open file, so the store's own locks are released before phase 2, and the
+intent file excludes other processes instead. It is created under RECOVER, the lock for opening and closing the store,
+and whoever acquires RECOVER checks `is_current`.
 """
 
 import contextlib
@@ -27,6 +28,7 @@ from kafkalite.system.access import FileAccess
 from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 TIMEOUT: Final = 60.0
+"""Seconds to wait for another process to finish a replacement."""
 
 
 def locate(target: str | os.PathLike[str], *, may_be_shared: bool = False) -> Place:
@@ -39,13 +41,15 @@ def locate(target: str | os.PathLike[str], *, may_be_shared: bool = False) -> Pl
         place = resolve(target)
         if not may_be_shared:
             refuse_shared(place)
+        # A replacement may have ended since `resolve` ran, which may then have guessed the wrong layout.
         if not finish(place) and place == resolve(target):
             return place
 
 
 def is_current(place: Place, fd: int) -> bool:
     """Under RECOVER: return whether an open file is the store's, and stays that while the lock is held."""
-    return not _has_intent(place) and disk.identity(fd) == disk.path_identity(place.file)  # in this order
+    # The intent file is checked first. In the other order, a replacement could finish between the checks unnoticed.
+    return not _has_intent(place) and disk.identity(fd) == disk.path_identity(place.file)
 
 
 def finish(place: Place) -> bool:
@@ -55,9 +59,13 @@ def finish(place: Place) -> bool:
     """
     if not _has_intent(place):
         return False
+
     try:
-        with disk.translated(f"cannot finish the replacement of {place.path}"), _intent(place, create=False) as is_left:
-            if is_left:
+        with (
+            disk.translated(f"cannot finish the replacement of {place.path}"),
+            _locked_intent(place, create=False) as is_unfinished,
+        ):
+            if is_unfinished:
                 _complete(place)
     except StorePermissionError as error:
         raise StorePermissionError(
@@ -67,21 +75,24 @@ def finish(place: Place) -> bool:
     return True
 
 
-def replace(place: Place, kept: Place, release: Callable[[], object]) -> None:
-    """Move a store to `kept`, and its replacement to its path.
+def replace(place: Place, retired_place: Place, release: Callable[[], object]) -> None:
+    """Move a store to `retired_place`, and its replacement to its path.
 
     The caller has sole access to the store. `release` ends that, and closes the last of its files.
     """
-    with disk.translated(f"cannot replace {place.path}"), _intent(place, create=place.access()):
+    with disk.translated(f"cannot replace {place.path}"), _locked_intent(place, create=place.access()):
         try:
+            # The intent file must be durable before the store's name can be missing.
             disk.flush_directory(place.path.parent)
             release()
-            disk.rename_new(place.path, kept.path)
+
+            disk.rename_new(place.path, retired_place.path)
             if not place.is_directory and place.index.exists():
-                disk.rename(place.index, kept.index)
+                disk.rename(place.index, retired_place.index)
                 disk.unlink(place.reserve)
         except Exception:
-            with contextlib.suppress(KafkaliteError, OSError):  # then the next process does it
+            # If this fails too, the intent file stays, and the next process completes the replacement.
+            with contextlib.suppress(KafkaliteError, OSError):
                 _complete(place)
             raise
         _complete(place)
@@ -92,8 +103,8 @@ def _has_intent(place: Place) -> bool:
 
 
 @contextlib.contextmanager
-def _intent(place: Place, *, create: bool | FileAccess) -> Iterator[bool]:
-    """Lock the intent file for a block. Without `create`, provide False if it is gone."""
+def _locked_intent(place: Place, *, create: bool | FileAccess) -> Iterator[bool]:
+    """Lock the intent file for a block, and provide True. Without `create`, provide False if the file is gone."""
     while create or _has_intent(place):
         try:
             fd = disk.open_file(place.intent, write=True, create=create)
@@ -101,25 +112,29 @@ def _intent(place: Place, *, create: bool | FileAccess) -> Iterator[bool]:
             if create:
                 raise
             break
+
         lock = ProcessLock("store's replacement", disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
         try:
             lock.take(TIMEOUT)
+            # The previous holder may have removed the file, and the lock of a removed file excludes nobody.
             if disk.identity(fd) == disk.path_identity(place.intent):
                 yield True
                 return
         finally:
-            lock.release()  # a child that was forked meanwhile has the descriptor and its lock
+            lock.release()  # Closing is not enough: a child that was forked meanwhile has the descriptor and its lock.
             disk.close(fd)
     yield False
 
 
 def _complete(place: Place) -> None:
-    """Perform the steps after the second, holding the lock of the intent file."""
+    """Rename the new store if the old one has left its path, and clean up. The caller has locked the intent file."""
     if place.replacement.exists() and _vacate(place):
         disk.flush_directory(place.path.parent)
         disk.rename_new(place.replacement, place.path)
     disk.flush_directory(place.path.parent)
-    if place.vacuumed.is_file() and place.path.exists() and not place.replacement.exists():
+
+    has_vacuum_succeeded = place.vacuumed.is_file() and place.path.exists() and not place.replacement.exists()
+    if has_vacuum_succeeded:
         remove_vacuumed(place)
     disk.unlink(place.intent)
 
@@ -133,12 +148,15 @@ def remove_vacuumed(place: Place) -> None:
 def _vacate(place: Place) -> bool:
     """Return whether the store's path is free, after removing an empty file or directory there.
 
-    That is the first step of a creation, which gets no further while the intent file exists.
+    A process that creates a store makes that empty file first, and gets no further while the intent file exists.
     """
     is_directory = place.path.is_dir()
     file = place.path / SUPERBLOCK_NAME if is_directory else place.path
-    if disk.path_size(file) or (is_directory and any(entry != file for entry in place.path.iterdir())):
+    if disk.path_size(file):
         return False
+    if is_directory and any(entry != file for entry in place.path.iterdir()):
+        return False
+
     if file.exists():
         disk.unlink(file)
     if is_directory:

@@ -18,6 +18,9 @@ The journal is cut into segments, numbered from 1 and never renumbered. A segmen
 and frames follow at 96. The next segment is prepared ahead, filled with zeros, so a roll only writes. A removed segment
 leaves nothing behind: its successor's link leads past it.
 
+A *position* is a segment's number and a byte within it. A *chain* is a frame's checksum, which covers the chain before
+it. An *era* is the time between two rebuilds after a crash. A *roll* begins the next segment.
+
 In a directory a segment is the file NUMBER.segment (20 digits). In a single file, segments are ranges in any order. A
 range without a segment has a *placeholder*: a header with the magic b"klvacant", and number 0 if the range is free, or
 the number of the segment that is prepared there. So a walk leads from header to header, and never reads a value that
@@ -69,6 +72,7 @@ _END: Final = Struct(">QQ")
 LINK_AT: Final = 72
 HEADER_SIZE: Final = 96
 UNIT: Final = 4096
+"""Sizes and starts of segments are multiples of this."""
 FIRST_SIZE: Final = 512 * KIB
 FILE_NAME: Final = re.compile(r"\d{20}\.segment")
 assert _LAYOUT.size + _CHECKSUM.size == LINK_AT
@@ -96,8 +100,13 @@ class Header(NamedTuple):
 
     def encode(self, magic: bytes = MAGIC) -> bytes:
         """Return the part that never changes: all but the link."""
-        fields = _LAYOUT.pack(magic, superblock.FORMAT_VERSION, *self[:-1])
+        fields = self._pack(magic)
         return fields + _CHECKSUM.pack(hash64(fields))
+
+    def _pack(self, magic: bytes) -> bytes:
+        """Return the bytes that the checksum covers."""
+        *fields, _link = self
+        return _LAYOUT.pack(magic, superblock.FORMAT_VERSION, *fields)
 
     def encode_link(self) -> bytes:
         """Return the bytes from `LINK_AT` on."""
@@ -109,7 +118,7 @@ class Header(NamedTuple):
     @property
     def checksum(self) -> int:
         """The seed of the first frame's chain."""
-        return hash64(_LAYOUT.pack(MAGIC, superblock.FORMAT_VERSION, *self[:-1]))
+        return hash64(self._pack(MAGIC))
 
     @property
     def start(self) -> int:
@@ -131,15 +140,21 @@ def decode_header(data: bytes, store_id: bytes | None = None, magic: bytes = MAG
     if len(data) < HEADER_SIZE or not data.startswith(magic):
         return None
     fields = data[: _LAYOUT.size]
-    if _CHECKSUM.unpack_from(data, _LAYOUT.size)[0] != hash64(fields):
+    (checksum,) = _CHECKSUM.unpack_from(data, _LAYOUT.size)
+    if checksum != hash64(fields):
         return None
-    _, _, *rest = _LAYOUT.unpack(fields)
-    header = Header(*rest)
+
+    _magic, _version, *values = _LAYOUT.unpack(fields)
+    header = Header(*values)
     if store_id not in (None, header.store_id) or not header.size or header.size % UNIT:
         return None
-    linked = header._replace(link=JournalEnd(*_END.unpack_from(data, LINK_AT)))
-    is_linked = linked.previous.position < header.predecessor and linked.encode_link() == data[LINK_AT:HEADER_SIZE]
-    return linked if is_linked else header
+
+    # The link is written later, and has its own checksum. Without a valid link, the header still counts.
+    link = JournalEnd(*_END.unpack_from(data, LINK_AT))
+    linked_header = header._replace(link=link)
+    if link.position < header.predecessor and linked_header.encode_link() == data[LINK_AT:HEADER_SIZE]:
+        return linked_header
+    return header
 
 
 def position_of(number: int, byte: int) -> int:
@@ -155,12 +170,23 @@ def byte_of(position: int) -> int:
     return position & BYTE_MASK
 
 
+def _round_up(size: int) -> int:
+    """Round up to a multiple of `UNIT`."""
+    return size + -size % UNIT
+
+
+def _round_down(size: int) -> int:
+    """Round down to a multiple of `UNIT`."""
+    return size - size % UNIT
+
+
 def next_size(current: int, needed: int, max_size: int) -> int:
-    """Return the size of the segment after one of `current` bytes: twice as large, up to the maximum, or as large as
-    needed.
+    """Return the size of the segment after one of `current` bytes.
+
+    Sizes double up to `max_size`, but the segment always has room for `needed` bytes of frames.
     """
-    size = max(FIRST_SIZE, min(2 * current, max_size), HEADER_SIZE + needed)
-    return -(-size // UNIT) * UNIT
+    doubled_size = min(2 * current, max_size)
+    return _round_up(max(FIRST_SIZE, doubled_size, HEADER_SIZE + needed))
 
 
 def min_size_for(needed: int) -> int:
@@ -192,7 +218,7 @@ class Segments(Protocol):
     is_single_file: bool
     """Whether flushing one segment flushes all."""
     changes: memoryview
-    """A counter: when it changes, open segments must be opened again. It changes under SPARE."""
+    """A counter in item 0: when it changes, open segments must be opened again. It changes under the SPARE lock."""
 
     def extents(self) -> list[Extent]:
         """Return all segments of the store, by number. `header` is None without a valid header of this store."""
@@ -203,7 +229,7 @@ class Segments(Protocol):
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
         """Durably make room for a segment of `size` bytes that reads as zeros, instead of an unfinished one.
 
-        If that fails, the space is freed again.
+        With `zeros`, they are written; otherwise the space is only allocated. If the disk is full, it is freed again.
         """
 
     def remove(self, numbers: Collection[int]) -> set[int]:
@@ -223,10 +249,10 @@ class Root:
     refers to the store that was opened, wherever it was moved.
     """
 
-    def __init__(self, path: Path, fd: int, is_there: Callable[[int], bool]) -> None:
+    def __init__(self, path: Path, fd: int, store_exists: Callable[[int], bool]) -> None:
         self.path = path
         self._file: disk.OpenFile | None = disk.OpenFile(fd)
-        self._is_there = is_there
+        self._store_exists = store_exists
         self._known_path = disk.known_path(fd)
         self.explain: Callable[[], object] = do_nothing
         """Raises a more specific error if it knows why the store is closed or gone."""
@@ -242,7 +268,7 @@ class Root:
     def verified(self) -> disk.OpenFile:
         """Like `file`, but first check that the store still exists; raise `StoreGoneError` otherwise."""
         file = self.file()
-        if not self._is_there(file.fd):
+        if not self._store_exists(file.fd):
             self.explain()
             raise StoreGoneError(
                 f"the store {self.path} was deleted, or its files were moved away one by one, while it was open: "
@@ -281,26 +307,30 @@ class DirectorySegments:
 
     def __init__(self, file: Path, store_id: bytes | None) -> None:
         self._directory = file.parent
-        self._superblock = file.name
+        self._superblock_name = file.name
         self._store_id = store_id
         self.changes = memoryview(bytearray(8)).cast("Q")
+
+        # The store exists as long as its directory has the same superblock file.
         fd = disk.open_directory(self._directory)
         identity = disk.entry_identity(fd, file.name)
         self.root = Root(self._directory, fd, lambda fd: disk.entry_identity(fd, file.name) == identity)
 
     def extents(self) -> list[Extent]:
         root = self.root.verified()
-        found = []
+        extents = []
         for name in sorted(filter(FILE_NAME.fullmatch, disk.names_in(root.fd))):
-            with contextlib.suppress(FileNotFoundError):  # removed meanwhile
-                found.append(self._extent(root.fd, name))
-        return found
+            with contextlib.suppress(FileNotFoundError):  # The cleaner may remove a segment after the listing.
+                extents.append(self._read_extent(root.fd, name))
+        return extents
 
-    def _extent(self, root: int, name: str) -> Extent:
+    def _read_extent(self, directory_fd: int, name: str) -> Extent:
         path = self._directory / name
-        with disk.opened(path, write=False, directory=root) as fd:
+        number = int(path.stem)
+        with disk.opened(path, write=False, directory=directory_fd) as fd:
             header = decode_header(disk.read(fd, HEADER_SIZE, 0), self._store_id)
-            number, size = int(path.stem), disk.file_size(fd)
+            size = disk.file_size(fd)
+
         if header and (header.number != number or size < header.size):
             raise CorruptRecordError(
                 f"{path} says it is segment {header.number} of {header.size} bytes; the file has {size} bytes"
@@ -315,47 +345,58 @@ class DirectorySegments:
         """
         root = self.root.verified()
         try:
-            access = create and self._access(root.fd)
+            access = self._access(root.fd) if create else False
             file = disk.OpenFile(disk.open_file(self.path(number), write=write, create=access, directory=root.fd))
         finally:
             self.root.verified()
         return file.fd, 0, file
 
-    def _access(self, root: int) -> FileAccess:
-        directory = disk.access_of(root)
+    def _access(self, directory_fd: int) -> FileAccess:
+        """Return the mode, owner and group for a new segment."""
+        directory_access = disk.access_of(directory_fd)
         try:
-            return of_directory_store(directory, disk.access_of(self._superblock, root))
+            return of_directory_store(directory_access, disk.access_of(self._superblock_name, directory_fd))
         except FileNotFoundError:
-            return directory
+            return directory_access
 
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
-        self.remove([number])
+        self.remove([number])  # An interrupted call may have left a file.
         try:
-            fd, _, _held = self.open(number, write=True, create=True)
+            fd, _, _keep_open = self.open(number, write=True, create=True)
             with disk.translated(f"cannot prepare {self.path(number)} ({size} bytes)"):
-                (disk.fill_with_zeros if zeros else disk.preallocate)(fd, 0, size)
+                if zeros:
+                    disk.fill_with_zeros(fd, 0, size)
+                else:
+                    disk.preallocate(fd, 0, size)
                 disk.flush(fd)
         except StoreFullError:
             self.remove([number])
             raise
+
         root = self.root.file()
         disk.flush_directory(self._directory, root.fd)
 
     def remove(self, numbers: Collection[int]) -> set[int]:
-        """A hole is punched first, because another process's map or descriptor would keep the file's blocks."""
-        root, pinned = self.root.verified(), set[int]()
+        """Delete the files of segments. Return the numbers of those that stay because a process maps them."""
+        root = self.root.verified()
+        pinned_numbers: set[int] = set()
         for number in numbers:
             try:
-                fd, _, _held = self.open(number, write=True)
+                fd, _, _keep_open = self.open(number, write=True)
                 self.changes[0] += 1
-                if (size := disk.file_size(fd)) > UNIT and not disk.punch_hole(fd, UNIT, size) and disk.MAPS_PIN_SPACE:
-                    _truncate_unmapped(fd)
+
+                # A hole is punched first, because another process's map or descriptor would keep the file's blocks.
+                size = disk.file_size(fd)
+                if size > UNIT:
+                    is_hole = disk.punch_hole(fd, UNIT, size)
+                    if not is_hole and disk.MAPS_PIN_SPACE:
+                        _truncate_unmapped(fd)
                 disk.unlink(self.path(number), root.fd)
             except BlockingIOError:
-                pinned.add(number)
+                pinned_numbers.add(number)
             except FileNotFoundError:
                 continue
-        return pinned
+        return pinned_numbers
 
     def used_bytes(self) -> int:
         directory = self.root.current_path()
@@ -363,7 +404,9 @@ class DirectorySegments:
         return superblock.SIZE + sum(disk.path_size(directory / name) for name in names)
 
     def fit(self, min_size: int, max_size: int, room: int) -> int:
-        return min(max_size, room - room % UNIT) if room >= min_size else 0
+        if room < min_size:
+            return 0
+        return min(max_size, _round_down(room))
 
     def path(self, number: int) -> Path:
         """Return a segment's path, unless the store was moved since it was opened."""
@@ -371,11 +414,11 @@ class DirectorySegments:
 
 
 def _truncate_unmapped(fd: int) -> None:
-    """Empty a file where the system refuses that under a map, as Windows does. Then raise `BlockingIOError`."""
+    """Empty a file, or raise `BlockingIOError` if a process maps it. Only for systems that refuse then, as Windows."""
     try:
         disk.truncate(fd, 0)
     except KafkaliteError as error:
-        if getattr(error.__cause__, "errno", None) in (errno.EACCES, errno.EINVAL):  # the latter under Wine
+        if getattr(error.__cause__, "errno", None) in (errno.EACCES, errno.EINVAL):  # Wine reports EINVAL.
             raise BlockingIOError(str(error)) from error
         raise
 
@@ -393,37 +436,57 @@ UNKNOWN: Final = -1
 
 def walk(fd: int, store_id: bytes | None) -> Iterator[Extent]:
     """Yield all ranges of a single file, in its order. A segment may be longer than the file: then it is damaged."""
-    end, at = disk.file_size(fd), superblock.SIZE
-    gap = at
-    while at < end:
-        data = disk.read(fd, HEADER_SIZE, at)
+    file_size = disk.file_size(fd)
+    byte = superblock.SIZE
+    previous_end = byte
+    while byte < file_size:
+        data = disk.read(fd, HEADER_SIZE, byte)
         header = decode_header(data, store_id)
-        found = header or decode_header(data, store_id, VACANT)
-        if found is None:
-            at = _after_frames(fd, at, end) if at == gap else at + UNIT
+        header_or_placeholder = header or decode_header(data, store_id, VACANT)
+        if header_or_placeholder is None:
+            # The size of this range is not known, so search for the next header.
+            if byte == previous_end:
+                byte = _after_frames(fd, byte, file_size)
+            else:
+                byte += UNIT
             continue
-        if gap < at:
-            yield Extent(UNKNOWN, gap, at - gap, None)
-        yield Extent(found.number, at, header.size if header else min(found.size, end - at), header)
-        at = gap = at + found.size
-    if gap < end:
-        yield Extent(UNKNOWN, gap, end - gap, None)
+
+        if previous_end < byte:
+            yield Extent(UNKNOWN, previous_end, byte - previous_end, None)
+        size = header_or_placeholder.size
+        if header:
+            yield Extent(header.number, byte, size, header)
+        else:
+            yield Extent(header_or_placeholder.number, byte, min(size, file_size - byte), None)
+        byte += size
+        previous_end = byte
+
+    if previous_end < file_size:
+        yield Extent(UNKNOWN, previous_end, file_size - previous_end, None)
 
 
-def _after_frames(fd: int, start: int, end: int) -> int:
-    """Return where to search after a damaged header: past the frames that follow it, and so past their values."""
-    at = start + HEADER_SIZE
-    while len(head := disk.read(fd, frame.HEAD.size, at)) == frame.HEAD.size and head.startswith(frame.MAGIC):
-        if at + (size := frame.padded_size(frame.HEAD.unpack(head)[5])) > end:
+def _after_frames(fd: int, start: int, file_size: int) -> int:
+    """Return where to search after a damaged header at `start`: past its frames, whose values could imitate one."""
+    byte = start + HEADER_SIZE
+    while True:
+        head = disk.read(fd, frame.HEAD.size, byte)
+        if len(head) != frame.HEAD.size or not head.startswith(frame.MAGIC):
             break
-        at += size
-    return at + -at % UNIT
+
+        *_, length, _durable, _previous = frame.HEAD.unpack(head)
+        frame_end = byte + frame.padded_size(length)
+        if frame_end > file_size:
+            break
+        byte = frame_end
+    return _round_up(byte)
 
 
 def _zero(fd: int, start: int, end: int) -> None:
-    """Zero a range after its header, and free its space if possible. Raises as `disk.punch_hole`."""
-    is_hole = end > start + UNIT and disk.punch_hole(fd, start + UNIT, end)
-    disk.fill_with_zeros(fd, start + HEADER_SIZE, start + UNIT if is_hole else end)
+    """Zero a range after its header, and free its space if possible. Raises `BlockingIOError` if a map pins it."""
+    hole_start = start + UNIT
+    is_hole = end > hole_start and disk.punch_hole(fd, hole_start, end)
+    zeros_end = hole_start if is_hole else end
+    disk.fill_with_zeros(fd, start + HEADER_SIZE, zeros_end)
 
 
 class SingleFileSegments:
@@ -435,130 +498,193 @@ class SingleFileSegments:
         self._path = file
         self._store_id = store_id
         self.changes = memoryview(bytearray(8)).cast("Q")
-        self._known: tuple[int, dict[int, int]] = 0, {}
-        """The value of `changes` before the last walk, and where that found the segments."""
+        self._last_walk: tuple[int, dict[int, int]] = 0, {}
+        """The value of `changes` before the last walk, and the start of each segment that it found, by number.
+
+        They are one tuple, so that a thread never sees the counter of one walk with the starts of another.
+        """
         fd = disk.open_file(file, write=disk.may_write(file))
         self.root = Root(file, fd, lambda fd: disk.link_count(fd) > 0)
 
     def extents(self) -> list[Extent]:
-        """A range with a damaged header has the number `UNKNOWN`."""
-        return sorted(one for one in self._ranges() if one.number != FREE)
+        """Return the ranges that are not free, by number. One with a damaged header has the number `UNKNOWN`."""
+        return sorted(extent for extent in self._ranges() if extent.number != FREE)
 
     def _ranges(self) -> list[Extent]:
-        file, changes = self.root.file(), None
-        while changes != self.changes[0]:
-            changes, ranges = self.changes[0], list(walk(file.fd, self._store_id))
-        end, starts = disk.file_size(file.fd), dict[int, int]()
+        """Return all ranges in the file's order, and cache where the segments start. Raises `CorruptRecordError`."""
+        file = self.root.file()
+        changes = None
+        while changes != self.changes[0]:  # The walk is repeated if a range was freed or reused meanwhile.
+            changes = self.changes[0]
+            ranges = list(walk(file.fd, self._store_id))
+
+        file_size = disk.file_size(file.fd)
+        starts: dict[int, int] = {}
         for number, start, size, header in ranges:
-            if header and start + size > end:
+            if not header:
+                continue
+            if start + size > file_size:
                 raise CorruptRecordError(
-                    f"{self._path} ends at byte {end}, within segment {number} ({size} bytes from {start})"
+                    f"{self._path} ends at byte {file_size}, within segment {number} ({size} bytes from {start})"
                 )
-            if header and starts.setdefault(number, start) != start:
+            if number in starts:
                 raise CorruptRecordError(
                     f"{self._path} has segment {number} at bytes {starts[number]} and {start}: a block was written "
                     "where it does not belong"
                 )
-        self._known = changes, {one.number: one.start for one in ranges if one.number > FREE} | starts
+            starts[number] = start
+
+        # A prepared segment can be opened too, but a range with a header wins over a placeholder with its number.
+        starts_with_prepared = {extent.number: extent.start for extent in ranges if extent.number > FREE}
+        self._last_walk = changes, starts_with_prepared | starts
         return ranges
 
     def open(self, number: int, *, write: bool) -> OpenSegment:  # noqa: ARG002  (all share one descriptor)
-        file, (changes, starts) = self.root.file(), self._known
+        file = self.root.file()
+        changes, starts = self._last_walk
         if changes == self.changes[0] and number in starts:
             return file.fd, starts[number], file
-        found = [one for one in self._ranges() if one.number == number]
-        if not found:
+
+        # The cache is not read again, because another thread's older walk may overwrite the result of this one.
+        candidates = [extent for extent in self._ranges() if extent.number == number]
+        if not candidates:
             raise FileNotFoundError(f"{self._path} has no segment {number}")
-        return file.fd, max(found, key=lambda one: one.header is not None).start, file
+        best_extent = max(candidates, key=lambda extent: extent.header is not None)
+        return file.fd, best_extent.start, file
 
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
-        """Take the beginning of the first free run that is long enough, or else extend the file.
-
-        The steps are flushed in order, so that after a power failure every range but the last still has a header.
-        """
+        """Prepare a segment at the beginning of the first free area that is long enough, or else extend the file."""
         file = self.root.verified()
         ranges = self._ranges()
-        if unfinished := {one.number for one in ranges if one.number == number or (one.number > 0 and not one.header)}:
-            if self.remove(unfinished):
+        unfinished_numbers = {extent.number for extent in ranges if extent.number == number or _is_prepared(extent)}
+        if unfinished_numbers:
+            pinned_numbers = self.remove(unfinished_numbers)
+            if pinned_numbers:
                 raise StoreBusyError(f"{self._path} is mapped by another process: try again")
             ranges = self._ranges()
-        length = disk.file_size(file.fd)
-        *runs, last = self._free_runs(file.fd, ranges)
-        start = next((first for first, end in runs if end - first >= size), last[0])
+
+        file_size = disk.file_size(file.fd)
+        *inner_areas, (last_area_start, _) = self._free_areas(file.fd, ranges)
+        fitting_starts = (area_start for area_start, area_end in inner_areas if area_end - area_start >= size)
+        start = next(fitting_starts, last_area_start)
         end = start + size
+
         try:
             with disk.translated(f"cannot prepare a segment of {size} bytes in {self._path}"):
-                for one in ranges:
-                    if one.start < end < one.start + one.size:
-                        self._write_placeholder(file.fd, FREE, end, one.start + one.size)
-                        disk.flush(file.fd)
-                self._write_placeholder(file.fd, number, start, end)
-                if any(start < one.start < end for one in ranges):
-                    disk.flush(file.fd)
-                if not zeros and start + UNIT < length:
-                    _zero(file.fd, start, min(end, length))
-                (disk.fill_with_zeros if zeros else disk.preallocate)(file.fd, start + HEADER_SIZE, end)
+                self._claim(file.fd, ranges, number, start, end)
+                if zeros:
+                    disk.fill_with_zeros(file.fd, start + HEADER_SIZE, end)
+                else:
+                    if start + UNIT < file_size:  # Allocating would not erase the placeholders of merged ranges.
+                        _zero(file.fd, start, min(end, file_size))
+                    disk.preallocate(file.fd, start + HEADER_SIZE, end)
                 disk.flush(file.fd)
         except StoreFullError:
-            if end > length:  # nothing has ever mapped this part
-                disk.truncate(file.fd, length)
+            if end > file_size:  # Truncating is safe here, because no process has ever mapped the new part.
+                disk.truncate(file.fd, file_size)
             self.remove([number])
             raise
-        if start < length:
+
+        is_reused = start < file_size
+        if is_reused:
             self.changes[0] += 1
 
-    def _free_runs(self, fd: int, ranges: Sequence[Extent]) -> list[tuple[int, int]]:
-        """Return start and end of each run of free ranges. The last one, which may be empty, ends the file.
+    def _claim(self, fd: int, ranges: Sequence[Extent], number: int, start: int, end: int) -> None:
+        """Turn the free bytes [start, end) into one range for segment `number`, by writing placeholders.
+
+        The writes are flushed in order, so that after a power failure every range but the last still has a header.
+        """
+        # If a free range is split, its remainder needs a placeholder before a walk can lead there.
+        for extent in ranges:
+            extent_end = extent.start + extent.size
+            if extent.start < end < extent_end:
+                self._write_placeholder(fd, FREE, end, extent_end)
+                disk.flush(fd)
+
+        # If free ranges are merged, the new placeholder must be durable before the caller erases theirs.
+        self._write_placeholder(fd, number, start, end)
+        if any(start < extent.start < end for extent in ranges):
+            disk.flush(fd)
+
+    def _free_areas(self, fd: int, ranges: Sequence[Extent]) -> list[tuple[int, int]]:
+        """Return start and end of each area of adjacent free ranges. Areas may be empty. The last one ends the file.
 
         A range without a header is free only if it is all zeros. Otherwise a repair may still find records in it.
         """
-        runs = [(superblock.SIZE, superblock.SIZE)]
+        areas = [(superblock.SIZE, superblock.SIZE)]
         for number, start, size, _ in ranges:
-            end = start + size + -size % UNIT
+            end = start + _round_up(size)
             if number == FREE or (number == UNKNOWN and disk.is_zeros(fd, start, end)):
-                runs[-1] = runs[-1][0], end
+                area_start, _ = areas[-1]
+                areas[-1] = area_start, end
             else:
-                runs.append((end, end))
-        return runs
+                areas.append((end, end))
+        return areas
 
     def _write_placeholder(self, fd: int, number: int, start: int, end: int) -> None:
         assert self._store_id is not None, "only a known store is written"
-        header = Header(self._store_id, number, end - start + (start - end) % UNIT, 0, 0, 0, 0)
+        size = _round_up(end - start)
+        header = Header(self._store_id, number, size, era=0, created_ms=0, predecessor=0, predecessor_chain=0)
         disk.write(fd, [header.encode(VACANT).ljust(HEADER_SIZE, b"\0")], start, HEADER_SIZE)
 
     def remove(self, numbers: Collection[int]) -> set[int]:
-        file, pinned = self.root.verified(), set[int]()
-        ranges = [one for one in self._ranges() if one.number in numbers]
+        """Free the ranges of segments. Return the numbers of those that stay because a process maps them."""
+        file = self.root.verified()
+        pinned_numbers: set[int] = set()
+        ranges = [extent for extent in self._ranges() if extent.number in numbers]
         if not ranges:
-            return pinned
+            return pinned_numbers
+
         self.changes[0] += 1
         with disk.translated(f"cannot free space in {self._path}"):
             for number, start, size, _ in ranges:
                 try:
                     _zero(file.fd, start, start + size)
                 except BlockingIOError:
-                    pinned.add(number)
+                    pinned_numbers.add(number)
+
+            # The zeros are durable before a range is marked as free, so that a free range never has old values.
             disk.flush(file.fd)
             for number, start, size, _ in ranges:
-                if number not in pinned:
+                if number not in pinned_numbers:
                     self._write_placeholder(file.fd, FREE, start, start + size)
+
+        # A walk since the first increment may still have found the old headers, and cached their ranges.
         self.changes[0] += 1
-        return pinned
+        return pinned_numbers
 
     def used_bytes(self) -> int:
-        return self._usage(self._ranges())[1]
+        _, disk_bytes = self._usage(self._ranges())
+        return disk_bytes
 
     def _usage(self, ranges: Sequence[Extent]) -> tuple[int, int]:
         """Return the size of what is not free; and the disk space, which includes free ranges that are not holes."""
-        taken = superblock.SIZE + sum(one.size for one in ranges if one.number != FREE)
-        return taken, max(taken, disk.used_bytes(self.root.current_path()))
+        occupied_bytes = superblock.SIZE + sum(extent.size for extent in ranges if extent.number != FREE)
+        disk_bytes = max(occupied_bytes, disk.used_bytes(self.root.current_path()))
+        return occupied_bytes, disk_bytes
 
     def fit(self, min_size: int, max_size: int, room: int) -> int:
-        """A smaller segment is better than a longer file. Holes count as used if the file must be extended."""
-        file, ranges = self.root.file(), self._ranges()
-        taken, used = self._usage(ranges)
-        *runs, (last, length) = self._free_runs(file.fd, ranges)
-        largest_range = max(end - start for start, end in [*runs, (last, length)])
-        reused = min(max_size, largest_range, room + used - taken)
-        size = reused if reused >= min_size else min(max_size, room + min(0, used - length) + length - last)
-        return size - size % UNIT if size >= min_size else 0
+        """Return a size for the next segment, or 0 if none fits. A smaller segment is better than a longer file."""
+        file = self.root.file()
+        ranges = self._ranges()
+        occupied_bytes, disk_bytes = self._usage(ranges)
+        areas = self._free_areas(file.fd, ranges)
+
+        # Free ranges that are not holes already have disk space, so reusing them takes none of `room`.
+        largest_area_size = max(end - start for start, end in areas)
+        size = min(max_size, largest_area_size, room + disk_bytes - occupied_bytes)
+
+        if size < min_size:
+            # The file must be extended, from its last free area on. In that case, its holes count as used.
+            last_area_start, file_end = areas[-1]
+            hole_bytes = max(0, file_end - disk_bytes)
+            size = min(max_size, room - hole_bytes + file_end - last_area_start)
+
+        if size < min_size:
+            return 0
+        return _round_down(size)
+
+
+def _is_prepared(extent: Extent) -> bool:
+    """Return whether a range of a single file is reserved for a segment that has no header yet."""
+    return extent.number > FREE and not extent.header

@@ -46,7 +46,7 @@ SLOT_SIZE: Final = 4096
 SIZE: Final = 2 * SLOT_SIZE
 _LAYOUT: Final = Struct(">8sHB5xQ16s16sQQQQIIQQQQQQQQ")
 _CHECKSUM: Final = Struct(">Q")
-_CHECKED: Final = SLOT_SIZE - _CHECKSUM.size
+_CHECKSUM_START: Final = SLOT_SIZE - _CHECKSUM.size
 assert _LAYOUT.size == 160
 
 
@@ -85,16 +85,20 @@ class Superblock(NamedTuple):
 
 
 def encode(superblock: Superblock) -> bytes:
-    """Return one slot."""
-    slot = _LAYOUT.pack(MAGIC, FORMAT_VERSION, *superblock).ljust(_CHECKED, b"\0")
+    """Return the bytes of one slot."""
+    slot = _LAYOUT.pack(MAGIC, FORMAT_VERSION, *superblock).ljust(_CHECKSUM_START, b"\0")
     return slot + _CHECKSUM.pack(hash64(slot))
 
 
 def decode(slot: bytes, name: str = "the store") -> Superblock | None:
     """Return a slot's superblock; None if it fails its check. Raises `StoreVersionError` for another format."""
-    if len(slot) != SLOT_SIZE or _CHECKSUM.unpack_from(slot, _CHECKED)[0] != hash64(slot[:_CHECKED]):
+    if len(slot) != SLOT_SIZE:
         return None
-    magic, version, state, *rest = _LAYOUT.unpack_from(slot)
+    (checksum,) = _CHECKSUM.unpack_from(slot, _CHECKSUM_START)
+    if checksum != hash64(slot[:_CHECKSUM_START]):
+        return None
+
+    magic, version, state, *other_fields = _LAYOUT.unpack_from(slot)
     if magic != MAGIC:
         return None
     if version != FORMAT_VERSION:
@@ -102,33 +106,36 @@ def decode(slot: bytes, name: str = "the store") -> Superblock | None:
         raise StoreVersionError(f"{name} has format {version}, but this version supports {FORMAT_VERSION}: {fix}")
     if state not in STATES:
         return None
-    return Superblock(SuperblockState(state), *rest)
+    return Superblock(SuperblockState(state), *other_fields)
 
 
 def read_existing(fd: int, name: str) -> Superblock:
     """Like `read`, for a store whose creation is known to be finished."""
-    found = read(fd, name)
-    assert found is not None, "an open store or a backup has a superblock"
-    return found
+    superblock = read(fd, name)
+    assert superblock is not None, "an open store or a backup has a superblock"
+    return superblock
 
 
 def write(fd: int, superblock: Superblock) -> None:
     """Write a superblock into its slot, and return when it is on disk."""
+    slot_number = superblock.generation % 2
     with disk.translated("cannot write the superblock"):
-        disk.write(fd, [encode(superblock)], (superblock.generation % 2) * SLOT_SIZE, SLOT_SIZE)
+        disk.write(fd, [encode(superblock)], slot_number * SLOT_SIZE, SLOT_SIZE)
         disk.flush(fd)
 
 
 def read(fd: int, name: str) -> Superblock | None:
-    """Return the store's superblock; None for a creation that was not finished.
+    """Return the store's superblock; None for a creation that was not finished. Errors call the store `name`.
 
     Raises `NotAStoreError`, `StoreVersionError`, or `CorruptRecordError` when both slots are damaged.
     """
     data = disk.read(fd, SIZE, 0)
     slots = [data[:SLOT_SIZE], data[SLOT_SIZE:]]
-    valid = [found for found in (decode(slot, name) for slot in slots) if found]
-    if valid:
-        return max(valid, key=lambda found: found.generation)
+    decoded_slots = [decode(slot, name) for slot in slots]
+    superblocks = [superblock for superblock in decoded_slots if superblock]
+    if superblocks:
+        return max(superblocks, key=lambda superblock: superblock.generation)
+
     if not data.strip(b"\0") or _is_first_write_torn(slots):
         return None
     if not any(slot.startswith(MAGIC) for slot in slots):
@@ -140,13 +147,19 @@ def read(fd: int, name: str) -> Superblock | None:
 
 
 def _is_first_write_torn(slots: list[bytes]) -> bool:
-    """Return whether only one slot was ever written, and only one of its two sectors that are not zeros: the fields or
-    the checksum.
+    """Return whether the slots look as if a power failure had interrupted the very first write to them.
+
+    A slot has two sectors that are not zeros: the one with the fields, and the one with the checksum. A torn first
+    write leaves one of them, and zeros everywhere else.
     """
-    written = [slot for slot in slots if slot.strip(b"\0")]
-    if len(written) != 1:
+    written_slots = [slot for slot in slots if slot.strip(b"\0")]
+    if len(written_slots) != 1:
         return False
-    fields, rest, checksum = written[0][: _LAYOUT.size], written[0][_LAYOUT.size : _CHECKED], written[0][_CHECKED:]
-    is_fields = fields.startswith(MAGIC) and not checksum.strip(b"\0")
-    is_checksum = written[0] is slots[0] and not fields.strip(b"\0")  # a creation begins with the first slot
-    return (is_fields or is_checksum) and not rest.strip(b"\0")
+
+    (slot,) = written_slots
+    fields = slot[: _LAYOUT.size]
+    padding = slot[_LAYOUT.size : _CHECKSUM_START]
+    checksum = slot[_CHECKSUM_START:]
+    has_only_fields = fields.startswith(MAGIC) and not checksum.strip(b"\0")
+    has_only_checksum = slot is slots[0] and not fields.strip(b"\0")  # A creation begins with the first slot.
+    return (has_only_fields or has_only_checksum) and not padding.strip(b"\0")

@@ -12,7 +12,7 @@ to the index (`Place.upload_state`), which outlives it. Big-endian:
     48     8  checksum    XXH3 of bytes 0 to 48
 
 The file is overwritten in place, and never flushed. Nothing relies on it: an uploader that finds a segment missing
-begins a new generation.
+begins a new *generation* of the backup, with a complete snapshot.
 """
 
 import contextlib
@@ -30,9 +30,10 @@ from kafkalite.system import clock, disk
 from kafkalite.system.access import FileAccess
 
 _LAYOUT: Final = Struct(">16sQQQq")
-SIZE: Final = _LAYOUT.size + 8
+_CHECKSUM_SIZE: Final = 8
+SIZE: Final = _LAYOUT.size + _CHECKSUM_SIZE
 READ_ATTEMPTS: Final = 3
-"""A read may overlap a write."""
+"""How often a file is read before it counts as damaged. A read that overlaps a write sees a wrong checksum."""
 
 
 class UploadState(NamedTuple):
@@ -45,10 +46,15 @@ class UploadState(NamedTuple):
     time_ms: int
 
 
+def _checksum(fields: bytes) -> bytes:
+    return hash64(fields).to_bytes(_CHECKSUM_SIZE)
+
+
 def write(path: Path, state: UploadState, access: FileAccess) -> None:
+    """Overwrite the state in a file, or create the file with these permissions."""
     fields = _LAYOUT.pack(*state)
     with disk.opened(path, write=True, create=access) as fd, disk.translated(f"cannot write {path}"):
-        disk.write(fd, [fields + hash64(fields).to_bytes(8)], 0, SIZE)
+        disk.write(fd, [fields + _checksum(fields)], 0, SIZE)
 
 
 def read(path: Path, store_id: bytes) -> UploadState | None:
@@ -57,12 +63,14 @@ def read(path: Path, store_id: bytes) -> UploadState | None:
         file = disk.OpenFile(disk.open_file(path, write=False))
         for _ in range(READ_ATTEMPTS):
             data = disk.read(file.fd, SIZE, 0)
-            if data[_LAYOUT.size :] == hash64(data[: _LAYOUT.size]).to_bytes(8) and data.startswith(store_id):
+            is_intact = data[_LAYOUT.size :] == _checksum(data[: _LAYOUT.size])
+            if is_intact and data.startswith(store_id):
                 return UploadState(*_LAYOUT.unpack_from(data))
     return None
 
 
 def _states(place: Place, store_id: bytes) -> Iterator[tuple[Path, UploadState]]:
+    """Yield the file and the state of each continuous backup of a store."""
     for path in place.upload_states():
         if state := read(path, store_id):
             yield path, state
@@ -75,34 +83,49 @@ def release(place: Place, store_id: bytes) -> None:
 
 
 def retained(place: Place, store_id: bytes, dead: Mapping[int, int], *, has_room: bool = True) -> set[int]:
-    """Return the segments that the cleaner keeps for uploaders. `dead` has the sizes of those that it could free."""
-    kept = set[int]()
+    """Return the numbers of the segments that the cleaner keeps for uploaders.
+
+    `dead` has the sizes of the segments that it could free, by number. Without `has_room`, it keeps none.
+    """
+    retained_numbers: set[int] = set()
     for path, state in _states(place, store_id):
-        needed = [number for number in dead if state.needed and number >= segment.number_of(state.needed)]
+        first_needed = segment.number_of(state.needed)
+        needed_numbers = [number for number in dead if state.needed and number >= first_needed]
         max_bytes = state.max_bytes if has_room else 0
-        if sum(dead[number] for number in needed) <= max_bytes:
-            kept.update(needed)
+
+        if sum(dead[number] for number in needed_numbers) <= max_bytes:
+            retained_numbers.update(needed_numbers)
         else:
             rarely.warning(
                 "a continuous backup of %s lags so far that more than %d bytes of deleted records were kept for it. "
                 "They are freed, and it will need a new snapshot. If that backup is no longer used, delete %s",
-                place.path, max_bytes, path,
-            )  # fmt: skip
-    return kept
+                place.path,
+                max_bytes,
+                path,
+            )
+    return retained_numbers
 
 
 def lag(place: Place, store_id: bytes, tail: int, sizes: Mapping[int, int]) -> tuple[float, int] | tuple[None, None]:
     """Return upper bounds of the seconds and bytes that the most outdated backup lacks; None without a backup.
 
-    `sizes` has the size of each segment in use.
+    `tail` is the journal's end, and `sizes` has the size of each segment in use.
     """
-    lagging = [state for _, state in _states(place, store_id)]
-    if not lagging:
+    states = [state for _, state in _states(place, store_id)]
+    if not states:
         return None, None
-    lagging = [state for state in lagging if state.uploaded != tail]
-    if not lagging:
+    lagging_states = [state for state in states if state.uploaded != tail]
+    if not lagging_states:
         return 0.0, 0
-    start = min(state.uploaded if state.uploaded < tail else 0 for state in lagging)
-    ranges = ((segment.position_of(number, 0), size) for number, size in sizes.items())
-    missing = sum(max(0, min(first + size, tail) - max(first, start)) for first, size in ranges)
-    return max(0, clock.now_ms() - min(state.time_ms for state in lagging)) / 1000, missing
+
+    # A position after the tail is not one of this journal, so such a backup counts as lacking everything.
+    uploaded = min(state.uploaded if state.uploaded < tail else 0 for state in lagging_states)
+    missing_bytes = 0
+    for number, size in sizes.items():
+        segment_start = segment.position_of(number, 0)
+        missing_start = max(segment_start, uploaded)
+        missing_end = min(segment_start + size, tail)
+        missing_bytes += max(0, missing_end - missing_start)
+
+    lag_ms = clock.now_ms() - min(state.time_ms for state in lagging_states)
+    return max(0, lag_ms) / 1000, missing_bytes

@@ -208,7 +208,7 @@ def test_a_single_file_that_grows_while_it_is_walked_is_not_damaged(
 
 def test_an_older_walk_of_another_thread_hides_no_segment(tmp_path: Path) -> None:
     segments = single_file(tmp_path, FIRST_SIZE)
-    segments._known = segments.changes[0], {}  # as a walk that began before the first segment, and ends now
+    segments._last_walk = segments.changes[0], {}  # as a walk that began before the first segment, and ends now
     assert segments.open(1, write=True)[1] == superblock.SIZE
 
 
