@@ -1,7 +1,8 @@
 """Backup: copy a complete store as of one moment, while any number of processes write.
 
-The moment is one snapshot of the index. Everything published before the call lies before its tail. The journal up to
-the tail consists of complete commits and is never overwritten; later appends come after it. So writers need not wait:
+The moment is one snapshot of the index. Everything that readers could see before the call lies before its *tail*, the
+journal's end. The journal up to the tail consists of complete commits and is never overwritten; later appends come
+after it. So writers need not wait:
 
     1  LMDB copies and compacts the index of that snapshot
     2  the kernel copies the segments, each up to its end; after the tail come zeros again
@@ -10,7 +11,7 @@ the tail consists of complete commits and is never overwritten; later appends co
     4  the index gets its positions, then the superblock is written: sealed at the tail, with *these* files' inodes
     5  everything is flushed, renamed without replacing anything, and the directory is flushed
 
-Steps 1 to 4 happen in NAME-unfinished/ next to the target, which is not a store until its superblock exists. A lock in
+Phases 1 to 4 happen in NAME-unfinished/ next to the target, which is not a store until its superblock exists. A lock in
 it shows that a backup is still running. After a killed backup, the next one to that target removes what is left. After
 an error the backup itself removes it. In a single-file backup the index is renamed just before the file. After a kill
 in between, only an index without a store is left, which the next creation or backup replaces.
@@ -66,34 +67,38 @@ STORE_NAME: Final = "store"
 
 
 def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | None = None) -> BackupReport:
-    """Copy an open store to `target`, which must not exist; see the module.
+    """Copy an open store to `target`, which must not exist.
 
-    Raises `StoreExistsError`, `StoreBusyError` when another backup to that target is running or after repeated
-    evictions, `StoreFullError`, `StorePermissionError`, `CorruptRecordError`, `StoreFailedError`, `ConfigError`,
-    `ClosedError`.
+    Raises `StoreBusyError` if another backup to that target is running, or if appends have repeatedly taken the space
+    of segments that were still to be copied. Also raises `StoreExistsError`, `StoreFullError`, `StorePermissionError`,
+    `CorruptRecordError`, `StoreFailedError`, `ConfigError` and `ClosedError`.
     """
     return restarting(partial(_attempt, engine, _place_of(target), progress or do_nothing))
 
 
 def _attempt(engine: Engine, place: Place, progress: Progress) -> BackupReport:
-    with _errors_named(place):
+    """Try once to make a backup. Raises `EvictedError` if the cleaner frees a segment that it needs."""
+    with _translated_errors(place):
         refuse_existing(place)
         disk.make_directory(place.path.parent)
         engine.check_open()
         access = engine.current_location().access()
+
         with staging_for(place, access) as staging:
+            # The segments are retained before the index is copied, so that all batches that the copy names still exist.
             with RetainedJournal(engine.positions, engine.journal, engine.current_location()) as retained:
                 positions = copy_index(engine.index, staging.index)
-                now = superblock_of(engine)
+                source_superblock = superblock_of(engine)
                 report = _copy_journal(engine, retained, staging, positions, progress)
-            _seal(staging, now, positions)
+
+            _seal(staging, source_superblock, positions)
             permissions.apply_access(staging.directory, access)
             rename_into_place(staging, place)
     return report._replace(path=place.path)
 
 
 @contextlib.contextmanager
-def _errors_named(place: Place) -> Iterator[None]:
+def _translated_errors(place: Place) -> Iterator[None]:
     """Raise the system's errors as errors of `kafkalite.errors`."""
     try:
         with disk.translated(f"cannot write the backup {place.path}"):
@@ -115,12 +120,16 @@ def _place_of(target: str | os.PathLike[str]) -> Place:
     return locate(text, may_be_shared=True)
 
 
-def refuse_existing(place: Place, what: str = "backup") -> None:
-    """Raise `StoreExistsError` even for an empty directory: a copy gets its name by one atomic rename."""
-    if place.path.exists():
-        is_volume = place.is_directory and not disk.exists(place.file)
-        fix = f"a new subdirectory, such as {place.path / 'store'}" if is_volume else "another path, or move it away"
-        raise StoreExistsError(f"{place.path} exists, and a {what} never overwrites anything: choose {fix}")
+def refuse_existing(place: Place, operation: str = "backup") -> None:
+    """Raise `StoreExistsError` if the path exists, even as an empty directory: a copy gets its name by one rename."""
+    if not place.path.exists():
+        return
+
+    is_volume = place.is_directory and not disk.exists(place.file)
+    fix = "another path, or move it away"
+    if is_volume:
+        fix = f"a new subdirectory, such as {place.path / 'store'}"
+    raise StoreExistsError(f"{place.path} exists, and a {operation} never overwrites anything: choose {fix}")
 
 
 # The unfinished backup
@@ -130,12 +139,13 @@ def refuse_existing(place: Place, what: str = "backup") -> None:
 def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
     """Provide an empty place for this backup alone, next to the target and in its layout. It is removed at the end."""
     directory = place.staging
-    fd = _claim(directory, place)
+    fd = _lock_staging(directory, place)
     unlock = disk.unlock_call(fd, 0)
     try:
         _clear(directory)
         if access is not None:
             permissions.apply_access(directory, access)
+
         name = STORE_NAME if place.is_directory else f"{STORE_NAME}.klite"
         staging = place_at(directory / name, is_directory=place.is_directory)
         disk.make_directory(staging.directory)
@@ -144,9 +154,11 @@ def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
         try:
             _remove(directory)
         finally:
-            unlock()  # a child that was forked meanwhile has the descriptor and its lock
+            unlock()  # Closing is not enough: a child that was forked meanwhile has the descriptor and its lock.
             disk.close(fd)
-        with contextlib.suppress(OSError):  # only now: Windows cannot remove a directory with an open file
+
+        # The directory is removed last, because Windows cannot remove a directory with an open file.
+        with contextlib.suppress(OSError):
             disk.remove_directory(directory)
 
 
@@ -157,8 +169,11 @@ def remove_staging(place: Place) -> None:
             pass
 
 
-def _claim(directory: Path, place: Place) -> int:
-    """Lock the directory, and create it if necessary; raises `StoreBusyError` if another backup has locked it."""
+def _lock_staging(directory: Path, place: Place) -> int:
+    """Lock the staging directory, after creating it if necessary, and return the lock's descriptor.
+
+    Raises `StoreBusyError` if another backup has locked it.
+    """
     lock = directory / LOCK_NAME
     while True:
         try:
@@ -166,12 +181,14 @@ def _claim(directory: Path, place: Place) -> int:
             disk.make_directory(directory)
             fd = disk.open_file(lock, write=True, create=True)
         except FileNotFoundError:
-            continue  # the other backup has just ended
+            continue  # Another backup has just ended, and removed the directory.
+
         try:
             if not disk.is_taken(disk.lock_call(fd, 0)):
                 raise StoreBusyError(
                     f"another backup to {place.path} is in progress in {directory}: wait for it, or choose another path"
                 )
+            # The previous holder may have removed the file, and the lock of a removed file excludes nobody.
             if disk.identity(fd) == disk.path_identity(lock):
                 return fd
         except BaseException:
@@ -181,7 +198,7 @@ def _claim(directory: Path, place: Place) -> int:
 
 
 def _refuse_foreign(directory: Path) -> None:
-    """Refuse a directory of this name with other contents: in a backup's, the lock is the first and last file."""
+    """Refuse a directory with files but no lock file. A backup creates that file first, and removes it last."""
     if directory.is_dir() and not (directory / LOCK_NAME).exists() and any(directory.iterdir()):
         raise StoreExistsError(f"{directory} is needed for the backup, but contains other files: move it away")
 
@@ -206,10 +223,13 @@ def rename_into_place(staging: Place, place: Place) -> None:
     """Rename the backup to its final name, which makes it a store."""
     disk.flush_directory(staging.directory)
     refuse_existing(place)
+
     try:
         if not place.is_directory:
-            for left_over in (*place.index_files, *place.upload_states()):  # of a deleted store
-                disk.unlink(left_over)
+            # A deleted store of the same name may have left these files.
+            for leftover in (*place.index_files, *place.upload_states()):
+                disk.unlink(leftover)
+            # The index is renamed first, so that no process finds the store without it.
             disk.rename_new(staging.index, place.index)
         disk.rename_new(staging.path, place.path)
     except FileExistsError as error:
@@ -240,25 +260,37 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
     with contextlib.closing(Index(staging.index)) as environment:
         tail = positions.tail
         # The segment that the source has prepared is not copied.
-        whole = positions._replace(durable=tail, published=tail, flush_failed=0, spare_size=0)
+        sealed_positions = positions._replace(durable=tail, published=tail, flush_failed=0, spare_size=0)
 
         def write(transaction: lmdb.Transaction) -> None:
-            index.write_positions(transaction, whole)
+            index.write_positions(transaction, sealed_positions)
             disk.fault_point("index commit")
 
         environment.write(write)
         environment.sync()
     disk.unlink(staging.index_lock)
+
     with disk.opened(staging.file, write=True, create=True) as fd:
         device, inode = disk.identity(fd)
-        identity = disk.path_identity(staging.index)
-        assert identity is not None, "the index was written above"
+        index_identity = disk.path_identity(staging.index)
+        assert index_identity is not None, "the index was written above"
+        _, index_inode = index_identity
+
         sealed = source._replace(
-            state=SuperblockState.SEALED, boot_id=disk.boot_id(), device=device, pid_namespace=disk.pid_namespace(),
-            journal_inode=inode, index_inode=identity[1], index_schema=index.SCHEMA, tail=tail,
-            tail_chain=positions.chain, index_size=disk.path_size(staging.index), copy=0, epoch=0,
-        )  # fmt: skip
-        for generation in (1, 2):  # both slots, in case one is damaged later
+            state=SuperblockState.SEALED,
+            boot_id=disk.boot_id(),
+            device=device,
+            pid_namespace=disk.pid_namespace(),
+            journal_inode=inode,
+            index_inode=index_inode,
+            index_schema=index.SCHEMA,
+            tail=tail,
+            tail_chain=positions.chain,
+            index_size=disk.path_size(staging.index),
+            copy=0,  # The backup of a replica is not a replica.
+            epoch=0,
+        )
+        for generation in (1, 2):  # Both slots are written, in case one is damaged later.
             superblock.write(fd, sealed._replace(generation=generation))
 
 
@@ -272,11 +304,13 @@ def _copy_journal(
     parts = retained.snapshot(positions.tail)
     total = sum(part.end for part in parts)
     copier = _Copier(engine.journal, progress, total)
-    is_filled = engine.settings()["durability"] != "none"
-    for part, (path, at) in zip(parts, _layout(staging, parts), strict=True):
-        copier.segment(part, path, at, ends_journal=part is parts[-1], is_filled=is_filled)
+    writes_zeros = engine.settings()["durability"] != "none"
+    for part, (path, start) in zip(parts, _layout(staging, parts), strict=True):
+        copier.copy_segment(part, path, start, ends_journal=part is parts[-1], writes_zeros=writes_zeros)
         retained.release_oldest()
-    if positions.durable < positions.tail and not _is_whole(staging, engine.journal.store_id, positions):
+
+    # If a flush of the source has failed meanwhile, the page cache may have dropped its unflushed frames.
+    if positions.durable < positions.tail and not _has_unflushed_frames(staging, engine.journal.store_id, positions):
         raise StoreFailedError(
             f"{engine.place.path} has unflushed data that does not verify: close the store in all processes and open "
             "it again, which recovers it, then make the backup"
@@ -285,14 +319,14 @@ def _copy_journal(
 
 
 def _layout(place: Place, parts: Sequence[SegmentToCopy]) -> Iterator[tuple[Path, int]]:
-    """For each part, its file and the byte at which it starts there."""
-    at = superblock.SIZE
+    """Yield for each segment its file in the backup, and the byte at which it starts there."""
+    start = superblock.SIZE
     for part in parts:
         if place.is_directory:
             yield place.path / segment.file_name(part.header.number), 0
         else:
-            yield place.file, at
-            at += part.header.size
+            yield place.file, start
+            start += part.header.size
 
 
 class _Copier:
@@ -301,64 +335,79 @@ class _Copier:
     def __init__(self, source: Journal, progress: Progress, total: int) -> None:
         self._source = source
         self._progress = progress
-        self._total = total
-        self._done = 0
+        self._total_bytes = total
+        self._copied_bytes = 0
         progress(0, total)
 
-    def segment(self, part: SegmentToCopy, path: Path, at: int, *, ends_journal: bool, is_filled: bool) -> None:
-        """Copy one segment to `path` at byte `at`, and flush it. The rest of the last segment is filled with zeros,
-        because the store will append to it. The rest of an earlier segment is a hole.
+    def copy_segment(
+        self, part: SegmentToCopy, path: Path, start: int, *, ends_journal: bool, writes_zeros: bool
+    ) -> None:
+        """Copy one segment to `path` at byte `start`, and flush it.
+
+        The unused rest of the last segment gets disk space, because the store will append to it. The rest of an
+        earlier segment is a hole.
         """
-        size = part.header.size
+        frames_end = start + part.end
+        segment_end = start + part.header.size
         with disk.opened(path, write=True, create=True) as fd:
-            self._bytes(part, fd, at)
+            self._copy_bytes(part, fd, start)
             if not ends_journal:
-                disk.truncate(fd, at + size)
-            elif part.end < size:
-                (disk.fill_with_zeros if is_filled else disk.preallocate)(fd, at + part.end, at + size)
-            # The source's header may have gained a link since the snapshot.
-            disk.write(fd, [part.header.encode(), part.header.encode_link()], at, segment.HEADER_SIZE)
+                disk.truncate(fd, segment_end)
+            elif frames_end < segment_end:
+                if writes_zeros:
+                    disk.fill_with_zeros(fd, frames_end, segment_end)
+                else:
+                    disk.preallocate(fd, frames_end, segment_end)
+
+            # The source's header may have gained a link since the snapshot, which would skip segments of this backup.
+            disk.write(fd, [part.header.encode(), part.header.encode_link()], start, segment.HEADER_SIZE)
             disk.flush(fd)
 
-    def _bytes(self, part: SegmentToCopy, target: int, at: int) -> None:
+    def _copy_bytes(self, part: SegmentToCopy, target_fd: int, target_start: int) -> None:
+        """Copy a segment's header and frames, and report the progress after each chunk."""
         number = part.header.number
         try:
-            fd, start, _held = self._source.segments.open(number, write=False)
+            source_fd, source_start, _keep_open = self._source.segments.open(number, write=False)
         except FileNotFoundError as error:
             raise CorruptRecordError(f"segment {number} is missing: `kafkalite check` reports what is left") from error
+
         copied = 0
         while copied < part.end:
             size = min(part.end - copied, CHUNK_BYTES)
-            count = disk.copy_range(fd, start + copied, target, at + copied, size)
+            count = disk.copy_range(source_fd, source_start + copied, target_fd, target_start + copied, size)
             if not count:
                 raise CorruptRecordError(
                     f"segment {number} ends at byte {copied}, within its {part.header.size} bytes: `kafkalite check` "
                     "reports what is left"
                 )
             copied += count
-            self._done += count
-            self._progress(self._done, self._total)
+            self._copied_bytes += count
+            self._progress(self._copied_bytes, self._total_bytes)
 
 
-def _is_whole(place: Place, store_id: bytes, positions: Positions) -> bool:
-    """Return whether the copy has all frames from `durable` to the tail."""
-    with place.journal(store_id) as copy, contextlib.suppress(CorruptRecordError):
-        first = next(copy.search(positions.durable), None)
-        if first is None or first.position != positions.durable:
+def _has_unflushed_frames(place: Place, store_id: bytes, positions: Positions) -> bool:
+    """Return whether the backup has all frames from the source's durable position to its tail."""
+    with place.journal(store_id) as journal, contextlib.suppress(CorruptRecordError):
+        first_frame = next(journal.search(positions.durable), None)
+        if first_frame is None or first_frame.position != positions.durable:
             return False
-        at, goal = JournalEnd(first.position, first.previous), JournalEnd(positions.tail, positions.chain)
+
+        verified_end = JournalEnd(first_frame.position, first_frame.previous)
+        tail = JournalEnd(positions.tail, positions.chain)
         while True:
-            kind = frame.BATCH
-            for found in copy.frames(*at):
-                at, kind = JournalEnd(found.end, found.chain), found.kind
-                if at == goal:
+            has_segment_ended = False
+            for next_frame in journal.frames(*verified_end):
+                verified_end = JournalEnd(next_frame.end, next_frame.chain)
+                has_segment_ended = next_frame.kind == frame.END
+                if verified_end == tail:
                     return True
-            if kind != frame.END:
+            if not has_segment_ended:
                 return False
-            following = copy.header(segment.number_of(at.position) + 1)
-            if (following.predecessor, following.predecessor_chain) != at:
+
+            next_header = journal.header(segment.number_of(verified_end.position) + 1)
+            if (next_header.predecessor, next_header.predecessor_chain) != verified_end:
                 return False
-            at = JournalEnd(following.start, following.checksum)
-            if at == goal:
+            verified_end = JournalEnd(next_header.start, next_header.checksum)
+            if verified_end == tail:
                 return True
     return False

@@ -5,9 +5,10 @@
     3  copy the records, the key index and the scheduled records
     4  in one commit, give the name to the new topic, and move each group to the end of the new partitions
 
-Until step 4, no topic has the new logs. To everything else they are the logs of a deleted topic: invisible, and freed
-by the cleaner. The delay timer likewise drops their scheduled records. After step 4 the same holds for the old logs. So
-an interrupted run needs no recovery. In return, nothing may clean the store between steps 2 and 4.
+A *log* is the batches of one partition. Until phase 4, no topic has the new logs. To everything else they are the logs
+of a deleted topic: invisible, and freed by the cleaner. The delay timer likewise drops their scheduled records. After
+phase 4 the same holds for the old logs. So an interrupted repartition needs no recovery. In return, nothing may clean
+the store between phases 2 and 4.
 
 A key can have records in several old partitions. They are merged in `_Order`.
 """
@@ -64,6 +65,7 @@ from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.records.split import sealed_like
 from kafkalite.log import log
 from kafkalite.model import Progress
+from kafkalite.noop import do_nothing
 from kafkalite.scalars import accepts_numpy
 from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs, opening
 from kafkalite.storage.allocator import Effort
@@ -91,20 +93,25 @@ from kafkalite.system import clock
 COMMIT_BYTES: Final = 4 * MIB
 """How much is copied in one commit, and so held in memory."""
 BATCH_BYTES: Final = MIB // 16
+"""The size at which a new batch is complete."""
 RECORD_BYTES: Final = 64
 """What a record counts toward these limits, in addition to its contents."""
 MAX_BATCH_SPAN_MS: Final = 60_000
 """How far a batch's timestamps may be from its first one. Retention removes only whole batches."""
 MAX_MARKERS: Final = 10_000
 """The transaction markers that are remembered for a partition, before they are read again."""
-FINISHED: Final = 2, 4
+KEY_ROW_FACTOR: Final = 3
+"""The disk space that a copied row of the key index may take, as a multiple of its size. Pages may be half full."""
+MAX_LOGGED_KEY_BYTES: Final = 100
+OFFSET_BYTES: Final = 8
+FINISHED_STATES: Final = 2, 4
 """The delivery states of a share group's acknowledged and archived records."""
 SQL_TOPIC: Final = "_sql"
 """Has the definitions of queries (`sql.catalog`), and the column types of topics (`formats.tables.declared`)."""
 SCHEMAS_TOPIC: Final = "_schemas"
 
 _Record = tuple[int, int, bytes | None, bytes | None, HeaderTuple]
-"""A row of `Columns`: offset, timestamp, key, value and headers."""
+"""A row of `Columns`: offset, timestamp, key, value and headers. It is a plain tuple, because each record needs one."""
 
 
 @accepts_numpy
@@ -142,36 +149,46 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
     check_partitions(partitions)
     if topic in (SQL_TOPIC, SCHEMAS_TOPIC):
         raise InvalidTopicError(f"topic {topic!r} is kafkalite's own, and must keep one partition: choose another")
-    with _exclusive(replacement.locate(path)) as engine:
+
+    with _exclusive_engine(replacement.locate(path)) as engine:
         old = engine.topic(topic)
-        _free_space(engine)  # of an interrupted run
+        _free_space(engine)  # An interrupted repartition may have left its logs.
         _make_room(engine, old)
-        sources = [_Source(engine, old, number) for number in range(old.partition_count)]
-        sql = _sql_entries(engine)
-        _refuse_queries(old, sql)
+
+        sources = [_Source(engine, old, partition) for partition in range(old.partition_count)]
+        sql_entries = _sql_entries(engine)
+        _refuse_queries(old, sql_entries)
         _refuse_transactions(engine, old)
         _refuse_scheduled(engine, old, partitions)
         groups = _Groups(engine, old, sources)
+
         try:
-            new, fact = _allocate_logs(engine, old, partitions, max(source.end for source in sources) + 1)
-            _copy_records(_Target(engine, old, new), sources, progress or (lambda *_: None))
+            start_offset = max(source.end for source in sources) + 1
+            new, topic_fact = _allocate_logs(engine, old, partitions, start_offset)
+            _copy_records(_Target(engine, old, new), sources, progress or do_nothing)
             _build_key_index(engine, new)
-            for rows in _scheduled(engine, old):
-                copies = [(delayed.queue_of(new) + key[-SUFFIX.size :], value) for key, value in rows]
-                engine.commit(InternalWrite(delayed.appends_of(copies), priority=Priority.COPYING))
-            switch = [*_column_types(engine, old, new, sql), *catalog.appends_of([fact])]
-            engine.commit(InternalWrite((), lambda now: [*groups.move(now, new), *switch], Priority.DRAINING))
+            _copy_scheduled(engine, old, new)
+
+            topic_appends = [*_column_types(engine, old, new, sql_entries), *catalog.appends_of([topic_fact])]
+
+            def switch_to_new_topic(snapshot: WritableSnapshot) -> list[Append]:
+                return [*groups.move(snapshot, new), *topic_appends]
+
+            engine.commit(InternalWrite((), switch_to_new_topic, Priority.DRAINING))
             engine.flush()
         finally:
+            # This frees the old logs after a success, and the new ones after a failure.
             _free_space(engine)
 
 
 @contextlib.contextmanager
-def _exclusive(place: Place) -> Iterator[Engine]:
+def _exclusive_engine(place: Place) -> Iterator[Engine]:
     """Provide an engine without a cleaner or a delay timer, on a store that no other process or thread can open."""
     repair.check_is_store(place)
-    with repair.exclusive_access(place):  # its error names the processes
+    # This first check is only for its error message, which names the processes that have the store open.
+    with repair.exclusive_access(place):
         pass
+
     engine = Engine(place, opening.open_store(place, create=False, read_only=False))
     with contextlib.closing(engine):
         if engine.replica.id:
@@ -179,12 +196,14 @@ def _exclusive(place: Place) -> Iterator[Engine]:
                 f"{place.path} is a replica, and cannot be repartitioned: on the running cluster, create a topic with "
                 "the new number of partitions, and copy the records into it with a consumer and a producer"
             )
-        engine.locks.recover.take(DEFAULT_TIMEOUT)  # whoever opens the store waits for it
+
+        # Opening the store requires the RECOVER lock. So if no other process has it open now, that stays true.
+        engine.locks.recover.take(DEFAULT_TIMEOUT)
         try:
             if not engine.locks.open.try_exclusive():
                 raise StoreBusyError(f"{place.path} was just opened by another process: close it there, then try again")
             engine.locks.open.share()
-            engine.flush()  # publishes what a killed process has left
+            engine.flush()  # This makes the last commits of a killed process visible, so that they are copied too.
             yield engine
         finally:
             engine.locks.recover.release()
@@ -195,21 +214,37 @@ def _make_room(engine: Engine, topic: TopicState) -> None:
 
     Nothing can be cleaned during the copy. It takes whole segments, and large batches leave up to half of each unused.
     """
+    worst_case_bytes = 2 * _copy_size(engine, topic)
+    missing_bytes = worst_case_bytes - _available_bytes(engine) + 2 * engine.space.segment_limit()
+    if missing_bytes <= 0:
+        return
 
-    def missing(factor: int = 1) -> int:
-        size = sum(row.length for log_id in topic.log_ids for row in published.forward(engine, log_id))
-        if topic.settings["key_index"]:  # its rows are copied too, into pages that are half full
-            prefixes = (ledger.key_of(table, log_id) for table in key_index.TABLES for log_id in topic.log_ids)
-            size += 3 * sum(len(key) + len(value) for one in prefixes for key, value in published.table(engine, one))
-        return factor * size - engine.space.room(Priority.COPYING) - segment_space.unused_bytes(engine)
+    # The topic is measured again, because the cleaning may shrink it too.
+    cleaner_of(engine).make_room(Effort.THOROUGH, missing_bytes, DEFAULT_TIMEOUT)
+    missing_bytes = _copy_size(engine, topic) - _available_bytes(engine)
+    if missing_bytes > 0:
+        raise StoreFullError(
+            f"a copy of topic {topic.name!r} needs about {missing_bytes} more bytes than the store has room for: free "
+            "space, or raise max_store_bytes, then try again"
+        )
 
-    if (size := missing(2) + 2 * engine.space.segment_limit()) > 0:
-        cleaner_of(engine).make_room(Effort.THOROUGH, size, DEFAULT_TIMEOUT)
-        if (size := missing()) > 0:
-            raise StoreFullError(
-                f"a copy of topic {topic.name!r} needs about {size} more bytes than the store has room for: free "
-                "space, or raise max_store_bytes, then try again"
-            )
+
+def _copy_size(engine: Engine, topic: TopicState) -> int:
+    """Estimate the bytes that a copy of a topic's batches and key index takes."""
+    size = 0
+    for log_id in topic.log_ids:
+        size += sum(row.length for row in published.forward(engine, log_id))
+
+    if topic.settings["key_index"]:
+        for table in key_index.TABLES:
+            for log_id in topic.log_ids:
+                rows = published.table(engine, ledger.key_of(table, log_id))
+                size += KEY_ROW_FACTOR * sum(len(key) + len(value) for key, value in rows)
+    return size
+
+
+def _available_bytes(engine: Engine) -> int:
+    return engine.space.room(Priority.COPYING) + segment_space.unused_bytes(engine)
 
 
 def _free_space(engine: Engine) -> None:
@@ -238,7 +273,10 @@ class _Order:
         if self.generation != other.generation:
             return self.generation < other.generation
         if self.row.is_copy or other.row.is_copy:
-            return (self.timestamp_ms, not self.row.is_copy) < (other.timestamp_ms, not other.row.is_copy)
+            if self.timestamp_ms != other.timestamp_ms:
+                return self.timestamp_ms < other.timestamp_ms
+            # With equal timestamps, the rewritten batch comes first.
+            return self.row.is_copy and not other.row.is_copy
         return self.row.position < other.row.position
 
 
@@ -249,6 +287,12 @@ class _Range(NamedTuple):
     source: "_Source"
     first: int
     end: int
+
+
+class _DecodedBatch(NamedTuple):
+    row: BatchRow
+    header: Envelope
+    columns: Columns
 
 
 class _Source:
@@ -262,43 +306,60 @@ class _Source:
         self.start = engine.read(Snapshot.log_start_offset, self._log_id)
         self.end = engine.read(Snapshot.log_end_offset, self._log_id)
         self._markers: Markers | None = None
-        self._unfinished: tuple[BatchRow, Envelope, Columns] | None = None
+        self._partial_batch: _DecodedBatch | None = None
         """The batch that was read last, if only in part."""
 
     def ranges(self) -> Iterator[_Range]:
         """Yield the offsets in order: batch by batch, or record by record where the cleaner may have joined batches."""
-        earlier = self._topic.earlier_end_offsets
-        generations = [ends[self.partition] if self.partition < len(ends) else 0 for ends in earlier]
+        # These are the offsets at which partitions were added, or 0 where this one did not exist yet.
+        generation_ends = [
+            ends[self.partition] if self.partition < len(ends) else 0 for ends in self._topic.earlier_end_offsets
+        ]
         first = self.start
+
         for row in published.forward(self._engine, self._log_id):
             end = row.last_offset + 1
             if row.is_copy:
-                starts = [record[:2] for record in self.read(row, first, end)[1]]
+                starts = self._offsets_and_timestamps(row, first, end)
             else:
-                cuts = sorted({first, *(one for one in generations if first < one < end)})
-                starts = [(one, row.max_timestamp) for one in cuts]
-            for (offset, timestamp_ms), (following, _) in pairwise([*starts, (end, 0)]):
-                yield _Range(_Order(bisect_right(generations, offset), row, timestamp_ms), self, offset, following)
+                boundaries = {offset for offset in generation_ends if first < offset < end}
+                starts = [(offset, row.max_timestamp) for offset in sorted({first, *boundaries})]
+
+            # Each range ends where the next one starts, and the last one with the batch.
+            for (offset, timestamp_ms), (next_offset, _) in pairwise([*starts, (end, 0)]):
+                generation = bisect_right(generation_ends, offset)
+                yield _Range(_Order(generation, row, timestamp_ms), self, offset, next_offset)
             first = end
+
+    def _offsets_and_timestamps(self, row: BatchRow, first: int, end: int) -> list[tuple[int, int]]:
+        _, records = self.read(row, first, end)
+        return [(offset, timestamp_ms) for offset, timestamp_ms, _, _, _ in records]
 
     def read(self, row: BatchRow, first: int, end: int) -> tuple[Envelope, list[_Record]]:
         """Return a batch's header, and its committed records with the offsets [first, end)."""
-        if self._unfinished is not None and self._unfinished[0] == row:
-            _, header, columns = self._unfinished
+        if self._partial_batch is not None and self._partial_batch.row == row:
+            _, header, columns = self._partial_batch
         else:
             view = published.read(self._engine, self._log_id, row)
             header = parse(view)
-            if header.is_control or not header.count or (header.is_transactional and not self._is_committed(header)):
+            if header.is_control or not header.count:
                 return header, []
-            columns = batch.decode(view)[1]
-        self._unfinished = (row, header, columns) if end <= row.last_offset else None
-        chosen = slice(bisect_left(columns.offsets, first), bisect_left(columns.offsets, end))
-        return header, list(zip(*(column[chosen] for column in columns), strict=True))
+            if header.is_transactional and not self._is_committed(header):
+                return header, []
+            _, columns = batch.decode(view)
+
+        has_more_records = end <= row.last_offset
+        self._partial_batch = _DecodedBatch(row, header, columns) if has_more_records else None
+
+        selection = slice(bisect_left(columns.offsets, first), bisect_left(columns.offsets, end))
+        selected_columns = [column[selection] for column in columns]
+        return header, list(zip(*selected_columns, strict=True))
 
     def records(self, first: int, end: int) -> Iterator[_Record]:
         """Yield the committed records with the offsets [first, end)."""
         for row in published.forward(self._engine, self._log_id, first):
-            yield from self.read(row, max(first, self.start), end)[1]
+            _, records = self.read(row, max(first, self.start), end)
+            yield from records
             if row.last_offset + 1 >= end:
                 return
 
@@ -306,27 +367,33 @@ class _Source:
         """Return whether a transactional batch was committed, by reading ahead to its marker."""
         markers = self._markers
         if markers is None or markers.count > MAX_MARKERS or not markers.start <= header.base_offset < markers.end:
-            markers = self._markers = Markers(header)
+            markers = Markers(header)
+            self._markers = markers
+
         rows = published.forward(self._engine, self._log_id, markers.end)
-        while (is_committed := markers.is_committed(header)) is None:
-            if (row := next(rows, None)) is None:
-                raise _open_transaction(self._topic, f"producer {header.producer_id}")
+        while True:
+            is_committed = markers.is_committed(header)
+            if is_committed is not None:
+                return is_committed
+            row = next(rows, None)
+            if row is None:
+                raise _open_transaction_error(self._topic, f"producer {header.producer_id}")
             markers.add(row.last_offset, published.read(self._engine, self._log_id, row))
-        return is_committed
 
 
 def _scheduled(engine: Engine, topic: TopicState) -> Iterator[list[Row]]:
     """Yield a topic's scheduled records, a page at a time."""
-    after = b""
-    while rows := delayed.page(engine, delayed.queue_of(topic), after):
+    last_key = b""
+    while rows := delayed.page(engine, delayed.queue_of(topic), last_key):
         yield rows
-        after = rows[-1][0]
+        last_key, _ = rows[-1]
 
 
 def _states(engine: Engine, log_id: int, prefix: bytes = b"") -> Iterator[object]:
     """Yield the current records of an internal log whose keys have a prefix."""
     table = internal_logs.state_key(log_id, b"")
-    return (decode(log_id, key[len(table) :], value) for key, value in published.table(engine, table + prefix))
+    rows = published.table(engine, table + prefix)
+    return (decode(log_id, key[len(table) :], value) for key, value in rows)
 
 
 # Writing
@@ -334,12 +401,15 @@ def _states(engine: Engine, log_id: int, prefix: bytes = b"") -> Iterator[object
 
 def _allocate_logs(engine: Engine, old: TopicState, partitions: int, start: int) -> tuple[TopicState, catalog.Fact]:
     """Allocate logs that start at an offset. Return the new topic, and the record that will put it in the catalog."""
-    first, next_log = engine.read(catalog_changes.new_logs, engine, old.name, partitions)
-    facts = [next_log, *(catalog.start_fact(log_id, start) for log_id in range(first, first + partitions))]
-    engine.commit(InternalWrite(catalog.appends_of(facts), priority=Priority.COPYING))
+    first_log_id, next_log_fact = engine.read(catalog_changes.new_logs, engine, old.name, partitions)
+    start_facts = [catalog.start_fact(log_id, start) for log_id in range(first_log_id, first_log_id + partitions)]
+    engine.commit(InternalWrite(catalog.appends_of([next_log_fact, *start_facts]), priority=Priority.COPYING))
+
+    # A partition that is removed now may be added again later, and must not reuse its offsets then.
     added_start = start if partitions < old.partition_count else old.added_start_offset
-    fact = catalog.topic_fact(old.name, [[first, partitions]], old.overrides, added_start=added_start)
-    return TopicState(old.name, fact[1], -1), fact
+    topic_fact = catalog.topic_fact(old.name, [[first_log_id, partitions]], old.overrides, added_start=added_start)
+    _, description = topic_fact
+    return TopicState(old.name, description, epoch=-1), topic_fact
 
 
 @dataclass(slots=True)
@@ -351,10 +421,13 @@ class _Batch:
     size: int = 0
 
     def accepts(self, header: Envelope, timestamp_ms: int) -> bool:
+        """Return whether a record may join this batch. `header` is that of the batch that the record came from."""
         if self.size >= BATCH_BYTES or header.attributes != self.header.attributes:
             return False
-        first_ms = self.records[0][1]
-        if header.attributes & LOG_APPEND_TIME or min(first_ms, timestamp_ms) < 0:  # the header has the time
+
+        _, first_ms, _, _, _ = self.records[0]
+        if header.attributes & LOG_APPEND_TIME or min(first_ms, timestamp_ms) < 0:
+            # Only the header has the time of such records, so all records of a batch must agree on it.
             return header.max_timestamp == self.header.max_timestamp
         return abs(timestamp_ms - first_ms) <= MAX_BATCH_SPAN_MS
 
@@ -372,51 +445,69 @@ class _Target:
         self._partitions = KeyPartitions(topic.partition_count)
         self._batches: defaultdict[int, list[_Batch]] = defaultdict(list)
         self.size = 0
+        """The bytes of the records that are not yet committed."""
 
     def add(self, old_partition: int, header: Envelope, records: Iterable[_Record]) -> None:
+        """Add records from one batch of an old partition to the batches of their new partitions."""
         for record in records:
             _, timestamp_ms, key, value, headers = record
-            if key is not None and self._old_partitions:
-                self._check_placement(key, old_partition)
-            batches = self._batches[old_partition % len(self._log_ids) if key is None else self._partitions[key]]
+            if key is None:
+                partition = old_partition % len(self._log_ids)
+            else:
+                if self._old_partitions:
+                    self._check_placement(key, old_partition)
+                partition = self._partitions[key]
+
+            batches = self._batches[partition]
             if not batches or not batches[-1].accepts(header, timestamp_ms):
                 batches.append(_Batch(header))
+
             size = RECORD_BYTES + record_size(key, value, headers, RECORD_BYTES)
             batches[-1].records.append(record)
             batches[-1].size += size
             self.size += size
 
     def _check_placement(self, key: bytes, partition: int) -> None:
+        """Warn, once, if a key was in an old partition that kafkalite's partitioner would never have chosen."""
         if all(partitions[key] != partition for partitions in self._old_partitions):
             self._old_partitions.clear()
             log().warning(
                 "key %r of topic %r was in partition %d, which is not the one that murmur2 chooses. Keys are now "
                 "placed by murmur2: to keep their order, producers must do the same (partitioner=murmur2_random in "
-                "librdkafka)", key[:100], self._name, partition,
-            )  # fmt: skip
+                "librdkafka)",
+                key[:MAX_LOGGED_KEY_BYTES],
+                self._name,
+                partition,
+            )
 
     def commit(self) -> None:
         """Commit each batch by itself: one large commit would get a segment that the cleaner cannot move."""
         for partition, batches in self._batches.items():
-            for one in batches:
-                sealed = sealed_like(one.header, Columns(*zip(*one.records, strict=True)))
+            for new_batch in batches:
+                columns = Columns(*zip(*new_batch.records, strict=True))
+                sealed = sealed_like(new_batch.header, columns)
                 operation = InternalWrite([Append(self._log_ids[partition], sealed)], priority=Priority.COPYING)
                 self._engine.commit(operation, waits=False)
+
         self._engine.flush()
         self._batches.clear()
         self.size = 0
 
 
 def _copy_records(target: _Target, sources: Sequence[_Source], progress: Progress) -> None:
+    """Copy the records of all old partitions, in the order in which they were appended."""
     total = sum(source.end - source.start for source in sources)
     copied = 0
     progress(copied, total)
-    for order, source, first, end in merge(*(one.ranges() for one in sources), key=attrgetter("order")):
+
+    ranges_by_source = [source.ranges() for source in sources]
+    for order, source, first, end in merge(*ranges_by_source, key=attrgetter("order")):
         target.add(source.partition, *source.read(order.row, first, end))
         copied += end - first
         if target.size >= COMMIT_BYTES:
             target.commit()
             progress(copied, total)
+
     target.commit()
     progress(total, total)
 
@@ -428,122 +519,185 @@ def _build_key_index(engine: Engine, topic: TopicState) -> None:
             pass
 
 
-def _chunks(records: Sequence[Any]) -> list[Sequence[Any]]:
-    return [records[first : first + MAX_BATCH_RECORDS] for first in range(0, len(records), MAX_BATCH_RECORDS)]
+def _copy_scheduled(engine: Engine, old: TopicState, new: TopicState) -> None:
+    """Copy the scheduled records to the new topic's queue. Their keys keep the suffix with due time and order."""
+    for rows in _scheduled(engine, old):
+        copies = [(delayed.queue_of(new) + key[-SUFFIX.size :], value) for key, value in rows]
+        engine.commit(InternalWrite(delayed.appends_of(copies), priority=Priority.COPYING))
+
+
+def _appends_of(records_by_log: dict[int, list[KeyedRecord]]) -> list[Append]:
+    """Return the appends of records for internal logs, in as many batches as they need."""
+    appends = []
+    for log_id, records in records_by_log.items():
+        for start in range(0, len(records), MAX_BATCH_RECORDS):
+            sealed = internal_logs.batch_of(records[start : start + MAX_BATCH_RECORDS])
+            appends.append(Append(log_id, sealed))
+    return appends
 
 
 # Groups
 
 
 class _Groups:
-    """The groups of both kinds that read a topic. Raises `GroupNotEmptyError` unless all have caught up."""
+    """The consumer groups and share groups of a topic. Raises `GroupNotEmptyError` unless all have caught up."""
 
     def __init__(self, engine: Engine, topic: TopicState, sources: Sequence[_Source]) -> None:
         self._engine = engine
         self._topic = topic
         self._offsets: defaultdict[str, dict[int, OffsetCommit]] = defaultdict(dict)
+        """The committed offsets of consumer groups, by group id and partition."""
         self._shares: defaultdict[str, dict[int, ShareSnapshot]] = defaultdict(dict)
-        self._removed: defaultdict[int, list[KeyedRecord]] = defaultdict(list)
+        """The states of share groups, by group id and partition."""
+        self._tombstones: defaultdict[int, list[KeyedRecord]] = defaultdict(list)
         """The records that remove the groups' state in the old partitions, by internal log."""
-        for found in _states(engine, OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2)):
-            if isinstance(found, OffsetCommit) and found.topic == topic.name:
-                self._offsets[found.group_id][found.partition] = found
-                self._removed[OFFSETS_LOG].append((found.key(), None))
-        for found in _states(engine, SHARE_LOG):
-            if isinstance(found, ShareSnapshot) and found.topic_id == topic.topic_id:
-                self._shares[found.group_id][found.partition] = found
-                self._removed[SHARE_LOG].append((found.key(), None))
-        for found in _states(engine, OFFSETS_LOG, ShareGroupMetadata.KIND.to_bytes(2)):
-            if isinstance(found, ShareGroupMetadata):  # acquiring records creates locks, but no state
-                prefix = group_prefix(ShareSnapshot, found.group_id) + topic.topic_id
-                if engine.read(Snapshot.locked_share_partitions, prefix):
-                    self._shares.setdefault(found.group_id, {})
+
+        self._load_consumer_groups()
+        self._load_share_groups()
         for source in sources:
-            for group_id, offsets in self._offsets.items():
-                committed = offsets.get(source.partition)
-                self._refuse_unfinished(group_id, source, committed.offset if committed else 0, source.end)
-            for group_id, states in self._shares.items():
-                self._check_share_partition(group_id, source, states.get(source.partition))
+            self._check_partition(source)
+
+    def _load_consumer_groups(self) -> None:
+        for commit in _states(self._engine, OFFSETS_LOG, OffsetCommit.KIND.to_bytes(2)):
+            if isinstance(commit, OffsetCommit) and commit.topic == self._topic.name:
+                self._offsets[commit.group_id][commit.partition] = commit
+                self._tombstones[OFFSETS_LOG].append((commit.key(), None))
+
+    def _load_share_groups(self) -> None:
+        for state in _states(self._engine, SHARE_LOG):
+            if isinstance(state, ShareSnapshot) and state.topic_id == self._topic.topic_id:
+                self._shares[state.group_id][state.partition] = state
+                self._tombstones[SHARE_LOG].append((state.key(), None))
+
+        # A group that has only acquired records so far has locks, but no state.
+        for group in _states(self._engine, OFFSETS_LOG, ShareGroupMetadata.KIND.to_bytes(2)):
+            if isinstance(group, ShareGroupMetadata):
+                prefix = group_prefix(ShareSnapshot, group.group_id) + self._topic.topic_id
+                if self._engine.read(Snapshot.locked_share_partitions, prefix):
+                    self._shares.setdefault(group.group_id, {})
+
+    def _check_partition(self, source: _Source) -> None:
+        """Raise `GroupNotEmptyError` unless every group has finished all records of a partition."""
+        for group_id, offsets in self._offsets.items():
+            commit = offsets.get(source.partition)
+            committed_offset = commit.offset if commit else 0
+            self._refuse_unfinished(group_id, source, committed_offset, source.end)
+        for group_id, states in self._shares.items():
+            self._check_share_partition(group_id, source, states.get(source.partition))
 
     def _check_share_partition(self, group_id: str, source: _Source, state: ShareSnapshot | None) -> None:
-        first = state.start_offset if state else 0
-        for done in state.state_batches if state else ():
-            if done.delivery_state in FINISHED:
-                self._refuse_unfinished(group_id, source, first, done.first_offset)
-                first = max(first, done.last_offset + 1)
+        """Raise `GroupNotEmptyError` unless a share group has finished a partition. Collect its obsolete retries."""
+        if state is None:
+            self._refuse_unfinished(group_id, source, 0, source.end)
+            return
+
+        # There must be no records before, between or after the finished ranges.
+        first = state.start_offset
+        for state_batch in state.state_batches:
+            if state_batch.delivery_state in FINISHED_STATES:
+                self._refuse_unfinished(group_id, source, first, state_batch.first_offset)
+                first = max(first, state_batch.last_offset + 1)
         self._refuse_unfinished(group_id, source, first, source.end)
-        if state is not None:
-            table = internal_logs.state_key(DELAYED_LOG, b"")
-            for key, value in published.table(self._engine, table + delayed.RETRY + state.key()):
-                self._refuse_unfinished(group_id, source, int.from_bytes(key[-8:]), int.from_bytes(value[:8]) + 1)
-                self._removed[DELAYED_LOG].append((key[len(table) :], None))  # retention has removed these records
+
+        # Records that wait for a retry are not in that state, but have rows in the log of delayed records.
+        table = internal_logs.state_key(DELAYED_LOG, b"")
+        for key, value in published.table(self._engine, table + delayed.RETRY + state.key()):
+            first_offset = int.from_bytes(key[-OFFSET_BYTES:])
+            last_offset = int.from_bytes(value[:OFFSET_BYTES])
+            self._refuse_unfinished(group_id, source, first_offset, last_offset + 1)
+            # Retention has removed the records of this retry, or it would have been refused.
+            self._tombstones[DELAYED_LOG].append((key[len(table) :], None))
 
     def _refuse_unfinished(self, group_id: str, source: _Source, first: int, end: int) -> None:
-        if first < end and (record := next(source.records(first, end), None)) is not None:
-            raise GroupNotEmptyError(
-                f"group {group_id!r} has not finished offset {record[0]} of topic {self._topic.name!r}, partition "
-                f"{source.partition}: let it catch up, skip its records with `kafkalite group seek`, or delete it with "
-                "`kafkalite group delete`; then try again"
-            )
+        """Raise `GroupNotEmptyError` if a partition has a committed record at the offsets [first, end)."""
+        if first >= end:
+            return
+        record = next(source.records(first, end), None)
+        if record is None:
+            return
+
+        offset, *_ = record
+        raise GroupNotEmptyError(
+            f"group {group_id!r} has not finished offset {offset} of topic {self._topic.name!r}, partition "
+            f"{source.partition}: let it catch up, skip its records with `kafkalite group seek`, or delete it with "
+            "`kafkalite group delete`; then try again"
+        )
 
     def move(self, snapshot: WritableSnapshot, new: TopicState) -> list[Append]:
         """Return the appends that replace the groups' state with the end offsets of the new topic."""
-        records = defaultdict(list, {log_id: list(some) for log_id, some in self._removed.items()})
-        ends, now_ms = list(enumerate(map(snapshot.log_end_offset, new.log_ids))), clock.now_ms()
+        # The lists are copied, because this runs again if the index's transaction is repeated.
+        records = defaultdict(list, {log_id: list(tombstones) for log_id, tombstones in self._tombstones.items()})
+        end_offsets = [snapshot.log_end_offset(log_id) for log_id in new.log_ids]
+        now_ms = clock.now_ms()
+
         for group_id, offsets in self._offsets.items():
-            encoder, texts = OffsetCommits(group_id), {one.metadata for one in offsets.values()}
-            metadata = texts.pop() if len(texts) == 1 else ""
-            records[OFFSETS_LOG] += [
-                (encoder.key(new.name, partition), encoder.value(end, now_ms, metadata, topic_id=new.topic_id))
-                for partition, end in ends
-            ]
+            encoder = OffsetCommits(group_id)
+            # A group keeps the metadata of its offsets only if all old partitions had the same.
+            metadata_texts = {commit.metadata for commit in offsets.values()}
+            metadata = metadata_texts.pop() if len(metadata_texts) == 1 else ""
+            for partition, end in enumerate(end_offsets):
+                key = encoder.key(new.name, partition)
+                value = encoder.value(end, now_ms, metadata, topic_id=new.topic_id)
+                records[OFFSETS_LOG].append((key, value))
+
         for group_id in self._shares:
-            for partition, end in ends:
+            for partition, end in enumerate(end_offsets):
                 state = ShareSnapshot(
-                    group_id=group_id, topic_id=new.topic_id, partition=partition, snapshot_epoch=0, start_offset=end,
-                    create_timestamp_ms=now_ms, write_timestamp_ms=now_ms,
-                )  # fmt: skip
+                    group_id=group_id,
+                    topic_id=new.topic_id,
+                    partition=partition,
+                    snapshot_epoch=0,
+                    start_offset=end,
+                    create_timestamp_ms=now_ms,
+                    write_timestamp_ms=now_ms,
+                )
                 records[SHARE_LOG].append((state.key(), state.value()))
+
         records[OFFSETS_LOG] += [*self._resubscribe(snapshot, new), *self._reassign(snapshot, new)]
-        for key in snapshot.locked_share_partitions(b""):  # of members that were killed
+
+        # Members of share groups that were killed may have left locks in the old partitions.
+        for key in snapshot.locked_share_partitions(b""):
             if self._topic.topic_id in key:
                 snapshot.set_share_locks(key, None)
-        return [Append(log_id, internal_logs.batch_of(some)) for log_id in records for some in _chunks(records[log_id])]
+        return _appends_of(records)
 
     def _resubscribe(self, snapshot: Snapshot, new: TopicState) -> Iterator[KeyedRecord]:
         """Yield the records by which consumer groups know the new topic, and so recognize partitions added later."""
-        replaced = TopicMetadata(topic_id=new.topic_id, topic=new.name, partition_count=new.partition_count)
-        for found in records_of_kind(snapshot, ConsumerGroupPartitionMetadata):
-            kept = [one for one in found.topics if one.topic_id != self._topic.topic_id]
-            if len(kept) < len(found.topics):
-                found.topics = [*kept, replaced]
-                yield found.key(), found.value()
+        new_entry = TopicMetadata(topic_id=new.topic_id, topic=new.name, partition_count=new.partition_count)
+        for metadata in records_of_kind(snapshot, ConsumerGroupPartitionMetadata):
+            other_topics = [topic for topic in metadata.topics if topic.topic_id != self._topic.topic_id]
+            if len(other_topics) < len(metadata.topics):
+                metadata.topics = [*other_topics, new_entry]
+                yield metadata.key(), metadata.value()
+
         for key, value in snapshot.states(OFFSETS_LOG, JOINED_TOPICS_KIND.to_bytes(2)):
             if self._topic.topic_id in value:
                 yield key, value.replace(self._topic.topic_id, new.topic_id)
 
     def _reassign(self, snapshot: Snapshot, new: TopicState) -> Iterator[KeyedRecord]:
         """Yield the records that replace the old topic among those that share groups were assigned."""
-        replaced = TopicPartitions(topic_id=new.topic_id, topic=new.name, partitions=range(new.partition_count))
-        for found in records_of_kind(snapshot, ShareGroupStatePartitionMetadata):
-            kept = [one for one in found.initialized_topics if one.topic_id != self._topic.topic_id]
-            if len(kept) < len(found.initialized_topics):
-                found.initialized_topics = [*kept, replaced]
-                yield found.key(), found.value()
+        new_entry = TopicPartitions(topic_id=new.topic_id, topic=new.name, partitions=range(new.partition_count))
+        for metadata in records_of_kind(snapshot, ShareGroupStatePartitionMetadata):
+            other_topics = [topic for topic in metadata.initialized_topics if topic.topic_id != self._topic.topic_id]
+            if len(other_topics) < len(metadata.initialized_topics):
+                metadata.initialized_topics = [*other_topics, new_entry]
+                yield metadata.key(), metadata.value()
 
 
 # Transactions, scheduled records and queries
 
 
 def _refuse_transactions(engine: Engine, topic: TopicState) -> None:
-    for found in _states(engine, TRANSACTION_LOG):
-        if isinstance(found, TransactionLog) and (
-            topic.name in (found.partitions or ()) or any(topic.name == one.topic for one in found.offsets)
-        ):
-            raise _open_transaction(topic, f"transactional_id={found.transactional_id!r}")
+    """Raise `TransactionStateError` if an open transaction writes to the topic, or commits offsets of it."""
+    for state in _states(engine, TRANSACTION_LOG):
+        if not isinstance(state, TransactionLog):
+            continue
+        writes_topic = topic.name in (state.partitions or ())
+        if writes_topic or any(topic.name == offset.topic for offset in state.offsets):
+            raise _open_transaction_error(topic, f"transactional_id={state.transactional_id!r}")
 
 
-def _open_transaction(topic: TopicState, owner: str) -> TransactionStateError:
+def _open_transaction_error(topic: TopicState, owner: str) -> TransactionStateError:
     return TransactionStateError(
         f"topic {topic.name!r} is in an open transaction of {owner}: run `kafkalite serve` until the producer has "
         "finished the transaction or it has timed out, then try again"
@@ -551,9 +705,14 @@ def _open_transaction(topic: TopicState, owner: str) -> TransactionStateError:
 
 
 def _refuse_scheduled(engine: Engine, topic: TopicState, partitions: int) -> None:
-    for rows in _scheduled(engine, topic) if partitions < topic.partition_count else ():
+    """Raise `InvalidPartitionsError` if a record is scheduled for a partition that would be removed."""
+    if partitions >= topic.partition_count:
+        return
+
+    for rows in _scheduled(engine, topic):
         for _, value in rows:
-            if (partition := Scheduled.decode(value).partition or 0) >= partitions:
+            partition = Scheduled.decode(value).partition
+            if partition is not None and partition >= partitions:
                 raise InvalidPartitionsError(
                     f"topic {topic.name!r} has a record that is scheduled for partition {partition}, which "
                     f"partitions={partitions} would remove: wait until it is delivered, or keep more partitions"
@@ -563,30 +722,47 @@ def _refuse_scheduled(engine: Engine, topic: TopicState, partitions: int) -> Non
 def _sql_entries(engine: Engine) -> dict[bytes, dict[str, Any]]:
     """Return the latest JSON object of each key in `SQL_TOPIC`."""
     topic = engine.read(Snapshot.topic, SQL_TOPIC)
+    if not topic:
+        return {}
+
     entries: dict[bytes, Any] = {}
-    for source in (_Source(engine, topic, number) for number in range(topic.partition_count)) if topic else ():
+    for partition in range(topic.partition_count):
+        source = _Source(engine, topic, partition)
         for _, _, key, value, _ in source.records(source.start, source.end):
-            with contextlib.suppress(ValueError, RecursionError):  # SQL ignores such a record too
+            with contextlib.suppress(ValueError, RecursionError):  # SQL also ignores a record that is not JSON.
                 entries[key or b""] = json.loads(value or "null")
     return {key: entry for key, entry in entries.items() if isinstance(entry, dict)}
 
 
-def _refuse_queries(topic: TopicState, sql: dict[bytes, dict[str, Any]]) -> None:
-    for query in (entry for key, entry in sql.items() if key.startswith(b"query:")):
+def _refuse_queries(topic: TopicState, sql_entries: dict[bytes, dict[str, Any]]) -> None:
+    """Raise `QueryError` if a persistent query reads the topic, or updates rows in it. A stream only appends."""
+    queries = [entry for key, entry in sql_entries.items() if key.startswith(b"query:")]
+    for query in queries:
         is_updated = query.get("target") == topic.name and query.get("kind") != "STREAM"
         if is_updated or topic.name in query.get("sources", ()):
+            verb = "writes" if is_updated else "reads"
             raise QueryError(
-                f"the query {query.get('name')!r} {'writes' if is_updated else 'reads'} topic {topic.name!r}: DROP the "
-                "query, and create it again after the repartition"
+                f"the query {query.get('name')!r} {verb} topic {topic.name!r}: DROP the query, and create it again "
+                "after the repartition"
             )
 
 
-def _column_types(engine: Engine, old: TopicState, new: TopicState, sql: dict[bytes, dict[str, Any]]) -> list[Append]:
+def _column_types(
+    engine: Engine, old: TopicState, new: TopicState, sql_entries: dict[bytes, dict[str, Any]]
+) -> list[Append]:
     """Return the append that gives the old topic's stored column types, if it has any, to the new one."""
     key = b"columns:" + old.name.encode()
-    old_id, new_id = (urlsafe_b64encode(one.topic_id).rstrip(b"=").decode() for one in (old, new))
-    if sql.get(key, {}).get("topic_id") != old_id:
+    entry = sql_entries.get(key, {})
+    if entry.get("topic_id") != _id_as_text(old):
         return []
-    topic, value = engine.topic(SQL_TOPIC), json.dumps(sql[key] | {"topic_id": new_id}).encode()
-    record = native.encode([value], keys=[key], base_timestamp=clock.now_ms())
-    return [Append(topic.log_ids[KeyPartitions(topic.partition_count)[key]], record, topic)]
+
+    sql_topic = engine.topic(SQL_TOPIC)
+    value = json.dumps(entry | {"topic_id": _id_as_text(new)}).encode()
+    sealed = native.encode([value], keys=[key], base_timestamp=clock.now_ms())
+    partition = KeyPartitions(sql_topic.partition_count)[key]
+    return [Append(sql_topic.log_ids[partition], sealed, sql_topic)]
+
+
+def _id_as_text(topic: TopicState) -> str:
+    """Return a topic's id as Kafka prints it: in URL-safe base64, without padding."""
+    return urlsafe_b64encode(topic.topic_id).rstrip(b"=").decode()

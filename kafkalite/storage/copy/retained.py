@@ -1,5 +1,8 @@
 """Retained segments: how a copy or a scan reads the journal while the cleaner runs.
 
+The journal's *path* is the sequence of the segments that count, in which each header names the segment before it. Its
+*tail* is the position at which it ends.
+
 A copy shares the locks of the segments that it still needs (`system.locks`), which end with its process. The cleaner
 frees a segment under its exclusive lock, and leaves one that it cannot lock for a later cleaning. A continuous backup
 needs segments even while its process is dead, so it names them in a file (`upload_state`).
@@ -44,17 +47,20 @@ class SegmentToCopy(NamedTuple):
 
 def parts_up_to(headers: Sequence[Header], tail: int) -> list[SegmentToCopy]:
     """Return the segments of a path. Anything after a part's end was truncated by a recovery, or was appended later."""
-    ends = [*(header.previous.position for header in headers[1:]), tail]
+    ends = [header.previous.position for header in headers[1:]]
+    ends.append(tail)
     return [SegmentToCopy(header, segment.byte_of(end)) for header, end in zip(headers, ends, strict=True)]
 
 
 def current_parts(positions: Callable[[], Positions], journal: Journal) -> list[SegmentToCopy]:
     """Return the journal's segments, oldest first, while the cleaner may run. Raises `CorruptRecordError`."""
     while True:
-        changes, tail = journal.segments.changes[0], positions().tail
+        changes = journal.segments.changes[0]
+        tail = positions().tail
         try:
             return parts_up_to(recovery.whole_path(journal, tail).headers, tail)
         except CorruptRecordError:
+            # A segment that is freed while the headers are read looks like damage. Then the counter has changed.
             if changes == journal.segments.changes[0]:
                 raise
 
@@ -71,11 +77,13 @@ class RetainedJournal:
         self._place = place
         self._locks = SegmentLocks(place.file)
         self._verified_changes = -1
+        """The value of `Segments.changes` at the last successful `verify`. Freeing any segment changes that counter."""
 
     def __enter__(self) -> Self:
         try:
+            # The locks come first, so that only an eviction can change the path once it has been read.
             self._locks.retain(0)
-            self._needed = self._headers()
+            self._needed_headers = self._current_headers()
         except BaseException:
             self._locks.close()
             raise
@@ -86,35 +94,45 @@ class RetainedJournal:
             if isinstance(error, (CorruptRecordError, FileNotFoundError)):
                 self.verify()
 
-    def _headers(self) -> list[Header]:
+    def _current_headers(self) -> list[Header]:
+        """Return the headers of the journal's current path, oldest first."""
         return [part.header for part in current_parts(self._positions, self._journal)]
 
     def snapshot(self, tail: int, *, keeps_later: bool = False) -> list[SegmentToCopy]:
         """Return the segments up to a tail read in this block. Release later ones, unless it `keeps_later`."""
-        headers, count, last = self._headers(), len(self._needed), segment.number_of(tail)
-        if headers[:count] != self._needed or any(header.link for header in headers[count:]):
-            raise self._evicted()
-        self._needed = [header for header in headers if header.number <= last]
+        # Since the block began, the path may only have grown. A changed header or a new link means an eviction.
+        headers = self._current_headers()
+        old_headers = headers[: len(self._needed_headers)]
+        new_headers = headers[len(self._needed_headers) :]
+        if old_headers != self._needed_headers or any(header.link for header in new_headers):
+            raise self._eviction_error()
+
+        last_number = segment.number_of(tail)
+        self._needed_headers = [header for header in headers if header.number <= last_number]
         if not keeps_later:
-            self._locks.retain(0, last + 1)
-        return parts_up_to(self._needed, tail)
+            self._locks.retain(0, last_number + 1)
+        return parts_up_to(self._needed_headers, tail)
 
     def verify(self) -> None:
         """Raise `EvictedError` unless all segments that are still needed have been intact until now."""
         changes = self._journal.segments.changes[0]
-        if changes != self._verified_changes:
-            if {header.number for header in self._needed} - {header.number for header in self._headers()}:
-                raise self._evicted()
-            self._verified_changes = changes
+        if changes == self._verified_changes:
+            return
+
+        needed_numbers = {header.number for header in self._needed_headers}
+        current_numbers = {header.number for header in self._current_headers()}
+        if not needed_numbers <= current_numbers:
+            raise self._eviction_error()
+        self._verified_changes = changes
 
     def release_oldest(self) -> None:
-        """Call `verify` after the oldest retained segment was read, and let the cleaner free that one."""
+        """Let the cleaner free the oldest retained segment, which the caller has read. Raises `EvictedError`."""
         self.verify()
-        del self._needed[0]
-        if self._needed:
-            self._locks.retain(self._needed[0].number, self._needed[-1].number + 1)
+        del self._needed_headers[0]
+        if self._needed_headers:
+            self._locks.retain(self._needed_headers[0].number, self._needed_headers[-1].number + 1)
 
-    def _evicted(self) -> EvictedError:
+    def _eviction_error(self) -> EvictedError:
         return EvictedError(
             f"{self._place.path} ran out of space while it was being copied or checked, so appends took the space of "
             "segments that were still to be read. The store is not damaged by that: raise max_store_bytes or free "
@@ -134,7 +152,14 @@ def restarting(attempt: Callable[[], T]) -> T:
 
 @contextlib.contextmanager
 def freeing(place: Place, store_id: bytes, dead: Mapping[int, int], *, evicts: bool) -> Iterator[set[int]]:
-    """Provide the dead segments that must stay. No copy can begin to retain the others during the block."""
+    """Provide the numbers of the dead segments that must stay. No copy can begin to retain the others during the block.
+
+    `dead` has the sizes of the segments that the cleaner wants to free, by number.
+    """
     with contextlib.closing(SegmentLocks(place.file)) as locks:
-        shared = locks.exclude(dead)  # first: an uploader has the locks until it has written its file
-        yield upload_state.retained(place, store_id, dead, has_room=not evicts) | (set() if evicts else shared)
+        # The locks are tried before the files are read, because an uploader holds them until it has written its file.
+        locked_numbers = locks.exclude(dead)
+        retained_numbers = upload_state.retained(place, store_id, dead, has_room=not evicts)
+        if not evicts:
+            retained_numbers |= locked_numbers
+        yield retained_numbers

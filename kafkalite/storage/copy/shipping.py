@@ -5,6 +5,8 @@ with its position. The index is not shipped. A restore derives it, which verifie
 
 No lock is held while pieces are read, because an upload can take any time. `storage.journal.upload_state` asks the
 cleaner to keep the segments. If it frees one anyway, reading raises `CorruptRecordError`.
+
+An *era* is the time between two rebuilds of a store. A *link* in a segment's header skips segments that were freed.
 """
 
 import contextlib
@@ -48,10 +50,10 @@ class JournalSpan(NamedTuple):
 def durable_end(engine: Engine) -> JournalEnd:
     """Return the journal's end, once everything before it is durable and published. Flushes if necessary."""
     engine.check_open()
-    now = engine.positions()
-    if min(now.durable, now.published) < now.tail:
+    positions = engine.positions()
+    if min(positions.durable, positions.published) < positions.tail:
         engine.flush()
-    return JournalEnd(now.tail, now.chain)
+    return JournalEnd(positions.tail, positions.chain)
 
 
 def used_bytes(engine: Engine) -> int:
@@ -60,17 +62,22 @@ def used_bytes(engine: Engine) -> int:
 
 
 def all_spans(retained: RetainedJournal, end: JournalEnd) -> list[JournalSpan]:
-    """Return the whole journal."""
-    return _spans_of([part.header for part in retained.snapshot(end.position, keeps_later=True)], end)
+    """Return the whole journal up to `end`."""
+    parts = retained.snapshot(end.position, keeps_later=True)
+    return _spans_of([part.header for part in parts], end)
 
 
 def _spans_of(headers: Sequence[segment.Header], end: JournalEnd) -> list[JournalSpan]:
-    ends = [*(header.previous for header in headers[1:]), end]
-    return [_span_of(header, last) for header, last in zip(headers, ends, strict=True)]
+    """Return a span for each of these consecutive segments. The last one ends at `end`."""
+    segment_ends = [header.previous for header in headers[1:]]
+    segment_ends.append(end)
+    return [_span_of(header, segment_end) for header, segment_end in zip(headers, segment_ends, strict=True)]
 
 
 def _span_of(header: segment.Header, end: JournalEnd) -> JournalSpan:
-    return JournalSpan(header.encode() + header.encode_link(), JournalEnd(header.start, header.checksum), end)
+    """Return a segment from its beginning to `end`, with its header."""
+    start = JournalEnd(header.start, header.checksum)
+    return JournalSpan(header.encode() + header.encode_link(), start, end)
 
 
 def spans_between(journal: Journal, start: JournalEnd, end: JournalEnd) -> list[JournalSpan]:
@@ -78,11 +85,14 @@ def spans_between(journal: Journal, start: JournalEnd, end: JournalEnd) -> list[
 
     The headers are without their links: a restore to an earlier time needs the segments that they skip.
     """
+    # Walk backward, because each header names the end of the segment before it.
     spans = []
     while segment.number_of(end.position) > segment.number_of(start.position):
         header = journal.header(segment.number_of(end.position))
         spans.append(_span_of(header._replace(link=None), end))
         end = JournalEnd(header.predecessor, header.predecessor_chain)
+
+    # What remains is in the segment of `start`. The first frame there must continue the chain of `start`.
     if end != start:
         if end.position <= start.position or next(journal.frames(*start), None) is None:
             raise CorruptRecordError(f"the journal does not continue from {start.position:#x}")
@@ -98,15 +108,23 @@ def lacks_commits(journal: Journal, point: JournalEnd, era: int, end: JournalEnd
     number = segment.number_of(point.position)
     with contextlib.suppress(CorruptRecordError):
         headers = recovery.whole_path(journal, end.position).headers
-        if following := next((header for header in headers if header.skips(number)), None):
-            return point.position > following.predecessor
-        if headers[0].number > number or headers[0].era > era:
+        linking_header = next((header for header in headers if header.skips(number)), None)
+        if linking_header:
+            # The segment was freed. All that is known is where the freed segments ended.
+            return point.position > linking_header.predecessor
+
+        is_rewritten = headers[0].number > number or headers[0].era > era
+        if is_rewritten:
             return False
-        span = next((one for one in _spans_of(headers, end) if segment.number_of(one.end.position) == number), None)
+
+        spans = _spans_of(headers, end)
+        span = next((span for span in spans if segment.number_of(span.end.position) == number), None)
         if span is None or span.end.position < point.position:
             return True
         if point not in (span.start, span.end):
-            return _read_commits(journal, span, point.position - span.start.position)[1] != point
+            # The journal has the same commits only if one of them ends at that position, with the same chain.
+            _, commit_end = _read_commits(journal, span, point.position - span.start.position)
+            return commit_end != point
     return False
 
 
@@ -115,10 +133,11 @@ def read_pieces(
 ) -> tuple[list[Piece], JournalEnd, list[JournalSpan]]:
     """Read about `room` bytes of whole commits. Return them, their end, and the remaining spans.
 
-    Every frame is verified. Raises `CorruptRecordError`.
+    `spans` must not be empty. Every frame is verified. Raises `CorruptRecordError`.
     """
     pieces: list[Piece] = []
-    for count, span in enumerate(spans, 1):  # noqa: B007  (used after the loop)
+    unread_spans = iter(spans)
+    for span in unread_spans:
         data, end = _read_commits(journal, span, room)
         if span.header:
             pieces.append((span.start.position - segment.HEADER_SIZE, span.header))
@@ -127,22 +146,30 @@ def read_pieces(
         room -= span.size
         if room <= 0:
             break
-    return pieces, end, [*([JournalSpan(b"", end, span.end)] if end != span.end else []), *spans[count:]]
+
+    remaining_spans = list(unread_spans)
+    if end != span.end:
+        remaining_spans.insert(0, JournalSpan(b"", end, span.end))
+    return pieces, end, remaining_spans
 
 
 def _read_commits(journal: Journal, span: JournalSpan, room: int) -> tuple[bytes, JournalEnd]:
     """Return a span's frames up to its end, or to the first end of a commit after `room` bytes; and that end.
 
-    They are the copies that were verified, because the cleaner may overwrite the segment at any time.
+    The bytes come from the verified frames, not from a second read: the cleaner may overwrite the segment at any time.
     """
-    frames, end = list[bytes](), span.start
+    end = span.start
     if end == span.end:
         return b"", end
-    for found in journal.frames(*span.start):
-        frames += found.encode()
-        end = JournalEnd(found.end, found.chain)
-        if end == span.end or (found.is_commit and end.position - span.start.position >= room):
-            return b"".join(frames), end
+
+    buffers: list[bytes] = []
+    for frame in journal.frames(*span.start):
+        buffers += frame.encode()
+        end = JournalEnd(frame.end, frame.chain)
+        is_full = end.position - span.start.position >= room
+        if end == span.end or (frame.is_commit and is_full):
+            return b"".join(buffers), end
+
     raise CorruptRecordError(
         f"segment {segment.number_of(end.position)} has no valid frame at byte {segment.byte_of(end.position)}"
     )
@@ -169,40 +196,49 @@ class StoreBuilder:
         self._place = place
         self._fd: int | None = None
         self._headers: list[segment.Header] = []
-        self._start = self._end = superblock.SIZE
-        """Where the current segment is in its file."""
+        # These are the bytes of the current segment in its file.
+        self._start = superblock.SIZE
+        self._end = superblock.SIZE
 
     def add(self, pieces: Sequence[Piece]) -> None:
-        """Write pieces, which may come from anyone. Raises `CorruptRecordError` for one that is outside its segment."""
+        """Write pieces, which are not trusted. Raises `CorruptRecordError` for one that is outside its segment."""
         with disk.translated(f"cannot restore {self._place.path}"):
             for position, data in pieces:
-                if not segment.byte_of(position):
-                    self._begin(data)
-                at = self._start + segment.byte_of(position)
+                if segment.byte_of(position) == 0:
+                    self._begin_segment(data)
+
+                file_offset = self._start + segment.byte_of(position)
                 if (
                     self._fd is None
                     or segment.number_of(position) != self._headers[-1].number
-                    or at + len(data) > self._end
+                    or file_offset + len(data) > self._end
                 ):
                     raise CorruptRecordError(f"the backup's bytes for {position:#x} are outside their segment")
-                disk.write(self._fd, [data], at, len(data))
+                disk.write(self._fd, [data], file_offset, len(data))
 
-    def _begin(self, data: bytes) -> None:
+    def _begin_segment(self, data: bytes) -> None:
+        """Make room for the segment whose header is `data`, and make it the current one."""
         header = segment.decode_header(data)
         if header is None or not segment.HEADER_SIZE <= header.size <= segment.BYTE_MASK:
             raise CorruptRecordError("the backup has a segment without a valid header")
         self._headers.append(header)
-        path, self._start = self._staging.file, self._end
-        if self._staging.is_directory:
-            path, self._start = self._staging.path / segment.file_name(header.number), 0
-        self._end = self._start + header.size
-        disk.truncate(self._open(path), self._end)
 
-    def _open(self, path: Path) -> int:
+        if self._staging.is_directory:
+            path = self._staging.path / segment.file_name(header.number)
+            self._start = 0
+        else:
+            path = self._staging.file
+            self._start = self._end
+        self._end = self._start + header.size
+        disk.truncate(self._switch_file(path), self._end)
+
+    def _switch_file(self, path: Path) -> int:
+        """Flush and close the current file, open another one, and return its descriptor."""
         if self._fd is not None:
             disk.flush(self._fd)
         self.close()
-        self._fd = disk.open_file(path, write=True, create=True)  # private: the original's mode is not known
+        # The file is private to this user, because the mode of the original is not known.
+        self._fd = disk.open_file(path, write=True, create=True)
         return self._fd
 
     def finish(self, end: JournalEnd, era: int, progress: Progress | None) -> int:
@@ -212,27 +248,49 @@ class StoreBuilder:
         """
         if not self._headers:
             raise CorruptRecordError("the backup's snapshot has no segment")
-        first = self._headers[0]
+
+        # This superblock names no index, so opening the store derives one.
+        first_header = self._headers[0]
         sealed = Superblock(
-            SuperblockState.SEALED, 0, first.store_id, opening.NO_BOOT_ID, 0, 0, 0, 0, 0, era, first.number, *end, 0
+            state=SuperblockState.SEALED,
+            generation=0,
+            store_id=first_header.store_id,
+            boot_id=opening.NO_BOOT_ID,
+            device=0,
+            pid_namespace=0,
+            journal_inode=0,
+            index_inode=0,
+            index_schema=0,
+            era=era,
+            era_segment=first_header.number,
+            tail=end.position,
+            tail_chain=end.chain,
+            index_size=0,
         )
         with disk.translated(f"cannot restore {self._place.path}"):
-            fd = self._open(self._staging.file)
-            for generation in (1, 2):
+            fd = self._switch_file(self._staging.file)
+            for generation in (1, 2):  # Both slots are written, in case one is damaged later.
                 superblock.write(fd, sealed._replace(generation=generation))
             self.close()
+
             engine = open_engine(self._staging.path)
             with contextlib.closing(engine):
-                report, built = check_open_store(engine, progress), self._staging
+                report = check_open_store(engine, progress)
                 if not report.ok:
                     raise CorruptRecordError(f"the restored store fails its check: {report}")
-                # The backup also has the segments that the original has freed since its snapshot.
-                if free_segments(engine).freed and not built.is_directory:
-                    built = locate(backup.backup(engine, built.path.with_stem(f"{built.path.stem}-packed")).path)
-            backup.rename_into_place(built, self._place)
+
+                # The backup also has the segments that the original has freed since its snapshot. Freeing them does
+                # not shorten a single file, but copying it does.
+                finished_store = self._staging
+                if free_segments(engine).freed and not self._staging.is_directory:
+                    packed_path = self._staging.path.with_stem(f"{self._staging.path.stem}-packed")
+                    finished_store = locate(backup.backup(engine, packed_path).path)
+
+            backup.rename_into_place(finished_store, self._place)
         return report.records
 
     def close(self) -> None:
+        # The descriptor is forgotten before it is closed, so that it is never closed twice.
         fd, self._fd = self._fd, None
         if fd is not None:
             disk.close(fd)
