@@ -141,10 +141,10 @@ class CheckReport:
             f"{self.segments} segments, {self.frames} batches, {self.records} records, {self.bytes} bytes, "
             f"{self.rows} index rows, {self.topics} topics, {self.logs} logs"
         )
-        lost = [f"lost, and discarded by a repair: {one}" for one in self.lost]
+        losses = [f"lost, and discarded by a repair: {offsets}" for offsets in self.lost]
         if self.ok:
-            return "\n".join([f"ok: {summary}", *lost])
-        return "\n".join([f"{len(self.problems)} problems in {summary}:", *self.problems, *lost])
+            return "\n".join([f"ok: {summary}", *losses])
+        return "\n".join([f"{len(self.problems)} problems in {summary}:", *self.problems, *losses])
 
 
 @dataclass(slots=True)
@@ -193,7 +193,7 @@ class RepairReport:
     @property
     def damaged_bytes(self) -> int:
         """Damaged bytes of the journal, without missing segments."""
-        return sum(one.size for one in self.damages)
+        return sum(damage.size for damage in self.damages)
 
     def warnings(self) -> list[str]:
         """List what to verify in the repaired store.
@@ -201,8 +201,13 @@ class RepairReport:
         Returns:
             One message per warning.
         """
-        lines = [f"the topic of log {name.split('-')[2]} is not known: it is {name!r} now" for name in self.recovered]
-        if any(one.log_id == CATALOG_LOG for one in self.lost) or (self.recovered and not self.is_exact):
+        lines = []
+        for name in self.recovered:
+            log_id = name.split("-")[2]  # The name is "recovered-log-ID", perhaps with a further suffix.
+            lines.append(f"the topic of log {log_id} is not known: it is {name!r} now")
+
+        has_catalog_losses = any(offsets.log_id == CATALOG_LOG for offsets in self.lost)
+        if has_catalog_losses or (self.recovered and not self.is_exact):
             lines.append("topics, users, ACLs and settings may be older than they were, and deleted topics may be back")
         if not self.is_exact:
             lines.append("the extent of the damage is unknown: the last records of a partition may be lost undetected")
@@ -210,18 +215,21 @@ class RepairReport:
         return lines
 
     def __str__(self) -> str:
-        has = f"{self.segments} segments, {self.batches} batches, {self.records} records, {self.bytes} bytes"
+        totals = f"{self.segments} segments, {self.batches} batches, {self.records} records, {self.bytes} bytes"
         if self.ok:
-            return f"{self.path} is healthy: {has}; nothing was changed"
-        would = "would be " if self.dry_run else ""
+            return f"{self.path} is healthy: {totals}; nothing was changed"
+
         if self.outcome == "index":
-            first = f"{self.path}: the journal is intact ({has}); the index {would or 'was '}rebuilt"
+            action = "would be rebuilt" if self.dry_run else "was rebuilt"
+            summary = f"{self.path}: the journal is intact ({totals}); the index {action}"
         else:
-            first = f"{self.path}: {would}rebuilt around the damage with {has}"
-        lines = [first, *self.problems]
-        lines += [f"damaged: {one}" for one in self.damages]
-        lines += [f"lost: {one}" for one in self.lost]
-        lines += [f"torn: {one}" for one in self.torn]
+            action = "would be rebuilt" if self.dry_run else "rebuilt"
+            summary = f"{self.path}: {action} around the damage with {totals}"
+
+        lines = [summary, *self.problems]
+        lines += [f"damaged: {damage}" for damage in self.damages]
+        lines += [f"lost: {offsets}" for offsets in self.lost]
+        lines += [f"torn: {commit}" for commit in self.torn]
         lines += self.warnings()
         if self.kept is not None:
             lines.append(f"the damaged original is {self.kept}")

@@ -2,7 +2,7 @@
 
 It verifies invariants 1 to 3 of docs/reading-the-source.md. It reads the journal from end to end, derives the tables
 again into a temporary index, and compares both row by row. Offsets without a batch must be known as lost: a repair
-leaves the fact `["lost", log]` in log 0.
+leaves the record `["lost", log]` in log 0, the catalog. A *log* is the batches of one partition.
 
 Other processes continue, and so does the cleaner. The check compares a temporary copy of the index, because a long
 snapshot would make the store's index grow, and retains the segments of that moment (`storage.copy.retained`).
@@ -17,7 +17,7 @@ import tempfile
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from functools import partial
-from itertools import groupby, islice
+from itertools import groupby, islice, starmap
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -65,10 +65,11 @@ TABLE_NAMES: Final = {
 }
 
 Row = tuple[bytes, bytes]
+"""The key and the value of a row of the index. The first byte of the key names its table."""
 
 
 def check_open_store(engine: Engine, progress: Progress | None = None) -> CheckReport:
-    """`check` for a store that this process has open."""
+    """Check a store that this process has open."""
     engine.check_open()
     return check(engine.index, engine.journal, engine.current_location(), progress)
 
@@ -81,11 +82,19 @@ def check(environment: Index, journal: Journal, place: Place, progress: Progress
 
 
 def _check_snapshot(environment: Index, journal: Journal, place: Place, progress: Progress | None) -> CheckReport:
-    """Check the store as of now. If the journal is damaged, locate the damage. Raises `EvictedError`."""
-    report, positions, retained = CheckReport(), environment.positions(), None
+    """Check the store as of now. If the journal is damaged, locate the damage.
+
+    Raises `EvictedError` if appends took the space of a segment that was still to be read.
+    """
+    report = CheckReport()
+    positions = environment.positions()
+    retained = None
+
     with contextlib.ExitStack() as stack:
-        path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-check-")), "index")
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-check-"))
+        path = Path(directory, "index")
         try:
+            # The segments are retained before the index is copied, so that all batches that the copy names still exist.
             retained = stack.enter_context(RetainedJournal(environment.positions, journal, place))
             positions = copy_index(environment, path)
             headers = [part.header for part in retained.snapshot(positions.tail)]
@@ -93,10 +102,12 @@ def _check_snapshot(environment: Index, journal: Journal, place: Place, progress
                 _Comparison(copy, journal, derived, report, progress).run(SegmentPath(headers, ()))
         except CorruptRecordError as error:
             if retained:
-                retained.verify()
+                retained.verify()  # An evicted segment looks like damage.
             report.problems.append(str(error))
-            _locate(place, JournalEnd(positions.tail, positions.chain), report)
-        if retained and not report.ok:  # otherwise, whatever was evicted had been read before
+            _locate_damage(place, JournalEnd(positions.tail, positions.chain), report)
+
+        # A check without problems is valid even after an eviction, because it had read that segment before.
+        if retained and not report.ok:
             retained.verify()
     return report
 
@@ -110,23 +121,23 @@ def _temporary_index() -> Iterator[Index]:
         yield derived
 
 
-def check_journal(place: Place, found: Superblock, progress: Progress | None = None) -> CheckReport:
+def check_journal(place: Place, superblock: Superblock, progress: Progress | None = None) -> CheckReport:
     """Check the journal of a closed store without its index, as a rebuild would read it.
 
     Raises the errors of a rebuild: `CorruptRecordError`, `StoreVersionError`.
     """
     report = CheckReport()
-    with place.journal(found.store_id) as journal:
-        sealed_at = recovery.sealed_end(found)
-        path = recovery.find_path(journal, found.era_segment, sealed_at)
+    with place.journal(superblock.store_id) as journal:
+        sealed_at = recovery.sealed_end(superblock)
+        path = recovery.find_path(journal, superblock.era_segment, sealed_at)
         with _temporary_index() as derived:
-            reading = _Reading(journal, derived, report, progress)
-            reading.read(path, sealed_at)
-            reading.finish()
+            replay = _Replay(journal, derived, report, progress)
+            replay.read(path, sealed_at)
+            replay.finish()
     return report
 
 
-def matches_index(place: Place, found: Superblock) -> list[str]:
+def index_problems(place: Place, superblock: Superblock) -> list[str]:
     """Return the problems in the index of a closed store whose journal is undamaged.
 
     A child process reads it: LMDB has no checksums, and a process that follows damaged pages may be killed.
@@ -134,8 +145,9 @@ def matches_index(place: Place, found: Superblock) -> list[str]:
     if not place.index.exists():
         return ["the index is missing"]
     with disk.opened(place.file, write=False) as fd:
-        if not is_trusted(place, fd, found):
+        if not is_trusted(place, fd, superblock):
             return ["the index belongs to another store, or to an earlier state of this one"]
+
     try:
         command = [*helper_command(__name__), str(place.path)]
     except UnsupportedError as error:
@@ -143,20 +155,27 @@ def matches_index(place: Place, found: Superblock) -> list[str]:
     child = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PROBE_TIMEOUT)  # noqa: S603
     if child.returncode == 0:
         return []
-    reported = [line.removeprefix("problem: ") for line in child.stdout.splitlines() if line.startswith("problem: ")]
-    return reported or [f"the index cannot be read: a process that reads it exits with status {child.returncode}"]
+
+    lines = child.stdout.splitlines()
+    problems = [line.removeprefix("problem: ") for line in lines if line.startswith("problem: ")]
+    if not problems:
+        return [f"the index cannot be read: a process that reads it exits with status {child.returncode}"]
+    return problems
 
 
 def probe() -> None:
-    """Run in the child of `matches_index`: compare the index at the path in argv, and exit with 0 if it matches."""
+    """Run in the child of `index_problems`: compare the index at the path in argv, and exit with 0 if it matches."""
     place = resolve(sys.argv[1])
-    found, why = damaged_files.read_superblock(place)
-    if found is None:
-        sys.exit(f"problem: {why}")
-    journal = Journal(place.segments(found.store_id), found.store_id)
+    superblock, superblock_problem = damaged_files.read_superblock(place)
+    if superblock is None:
+        sys.exit(f"problem: {superblock_problem}")
+
+    journal = Journal(place.segments(superblock.store_id), superblock.store_id)
     environment = Index(place.index, read_only=True)
     problems = _check_snapshot(environment, journal, place, None).problems
-    sys.stdout.writelines(f"problem: {' '.join(line.split())}\n" for line in problems)
+    for problem in problems:
+        single_line = " ".join(problem.split())
+        sys.stdout.write(f"problem: {single_line}\n")
     sys.exit(1 if problems else 0)
 
 
@@ -169,11 +188,11 @@ class _UnreadableBatch(NamedTuple):
     log_id: int
     envelope: Envelope
     position: int
-    why: str
+    problem: str
 
 
-class _Reading:
-    """The journal, read and derived into an empty index, with its problems by topic."""
+class _Replay:
+    """Reads the journal, derives an index from it, and reports the problems of its batches by topic."""
 
     def __init__(self, journal: Journal, derived: Index, report: CheckReport, progress: Progress | None) -> None:
         self._journal = journal
@@ -182,81 +201,104 @@ class _Reading:
         self._report = report
         self._progress = progress
         self.headers: list[Header] = []
-        self._unreadable: list[_UnreadableBatch] = []
-        self._empty: list[tuple[int, int, int]] = []
-        self._done = self._reported = self._total = 0
+        self._read_bytes = 0
+        self._reported_bytes = 0
+        self._total_bytes = 0
+
+        # These batches are judged at the end, when the topics and the recorded losses are known.
+        self._unreadable_batches: list[_UnreadableBatch] = []
+        self._empty_ranges: list[LogRange] = []
 
     def read(self, path: SegmentPath, end: JournalEnd | None) -> None:
         """Read everything up to `end`, or as far as a rebuild would; raises `CorruptRecordError`."""
-        starts = [segment.byte_of(header.previous.position) for header in path.headers[1:]]
-        self._total = sum(starts) + (segment.byte_of(end.position) if end else path.headers[-1].size)
+        # Each header says where the segment before it ends.
+        earlier_bytes = sum(segment.byte_of(header.previous.position) for header in path.headers[1:])
+        last_segment_bytes = segment.byte_of(end.position) if end else path.headers[-1].size
+        self._total_bytes = earlier_bytes + last_segment_bytes
+
         scan = JournalScan(self._journal, path, end)
-        for found in scan.frames():
-            self._add(found)
+        for frame in scan.frames():
+            self._add(frame)
+
         self.headers += [header for header, _ in scan.entered]
         self._report.segments = len(self.headers)
-        self._report_progress(self._total)
+        self._report_progress(self._total_bytes)
 
-    def _add(self, found: Frame) -> None:
+    def _add(self, frame: Frame) -> None:
+        """Add a frame to the derived index and to the totals, and check its batch."""
         report = self._report
-        envelope = self.derivation.add(found)
+        envelope = self.derivation.add(frame)
         report.frames += 1
-        report.bytes += found.length
-        why = salvage.batch_problem(found)
-        if why:
-            self._unreadable.append(_UnreadableBatch(found.log_id, envelope, found.position, why))
+        report.bytes += frame.length
+
+        problem = salvage.batch_problem(frame)
+        if problem:
+            self._unreadable_batches.append(_UnreadableBatch(frame.log_id, envelope, frame.position, problem))
         else:
             report.records += envelope.count
-        if not envelope.count and not envelope.attributes & DELETE_HORIZON:  # compaction leaves empty batches as well
-            self._empty.append((found.log_id, envelope.base_offset, envelope.last_offset))
-        self._report_progress(found.end - found.position)
+
+        # An empty batch stands for lost offsets, unless compaction has left it, which sets DELETE_HORIZON.
+        if not envelope.count and not envelope.attributes & DELETE_HORIZON:
+            self._empty_ranges.append(LogRange(frame.log_id, envelope.base_offset, envelope.last_offset))
+        self._report_progress(frame.end - frame.position)
 
     def _report_progress(self, size: int) -> None:
-        self._done = min(self._done + size, self._total)
-        if self._progress is not None and (self._done - self._reported >= PROGRESS_BYTES or self._done == self._total):
-            self._reported = self._done
-            self._progress(self._done, self._total)
+        """Count `size` more bytes as read. Call the callback after every `PROGRESS_BYTES`, and at the end."""
+        self._read_bytes = min(self._read_bytes + size, self._total_bytes)
+        if self._progress is None:
+            return
+        if self._read_bytes - self._reported_bytes >= PROGRESS_BYTES or self._read_bytes == self._total_bytes:
+            self._reported_bytes = self._read_bytes
+            self._progress(self._read_bytes, self._total_bytes)
 
     def finish(self) -> None:
-        """Once the tables are complete, compute the totals and report the problems."""
+        """Complete the derived index, compute the totals, and report the problems."""
         self.derivation.finish(self.headers)
-        report, owners = self._report, Owners()
+        report = self._report
+        owners = Owners()
         with self._derived.reading, self._derived.snapshot() as transaction:
             for key, value in index.rows(transaction, index.TOPICS):
-                owners.add(key[1:].decode(errors="replace"), msgpack.unpackb(value)["logs"])
+                name = key.removeprefix(index.TOPICS).decode(errors="replace")
+                owners.add(name, msgpack.unpackb(value)["logs"])
                 report.topics += 1
-            known_lost = _known_lost(transaction)
-            removed = StaleRows(transaction)
+            recorded_losses = _recorded_losses(transaction)
+            stale_rows = StaleRows(transaction)
         report.logs = len(self.derivation.ends)
-        for log_id, envelope, position, why in self._unreadable:
-            where = f"segment {segment.number_of(position)}, byte {segment.byte_of(position)}"
+
+        for log_id, envelope, position, problem in self._unreadable_batches:
+            location = f"segment {segment.number_of(position)}, byte {segment.byte_of(position)}"
             offsets = owners.named(LogRange(log_id, envelope.base_offset, envelope.last_offset))
-            report.problems.append(f"{offsets}, {where}: {why}")
-        for log_id, first, last in self._empty:
-            is_removed = removed.is_deleted(log_id) or last < removed.starts.get(log_id, 0)
-            if not is_removed and not any(start <= first and last < end for start, end in known_lost.get(log_id, [])):
-                report.problems.append(
-                    f"{owners.named(LogRange(log_id, first, last))} have no records, and are not recorded as lost"
-                )
-        report.lost += [
-            owners.named(LogRange(log_id, start, end - 1))
-            for log_id, ranges in sorted(known_lost.items())
-            for start, end in ranges
-        ]
-        ownerless = [one for one in self.derivation.ends if removed.is_deleted(one)]
-        if ownerless:
-            report.notes.append(f"{len(ownerless)} logs of deleted topics, whose space has not been reclaimed yet")
+            report.problems.append(f"{offsets}, {location}: {problem}")
+
+        for offsets in self._empty_ranges:
+            if stale_rows.is_deleted(offsets.log_id) or offsets.last < stale_rows.starts.get(offsets.log_id, 0):
+                continue
+            losses = recorded_losses.get(offsets.log_id, [])
+            if not any(start <= offsets.first and offsets.last < end for start, end in losses):
+                report.problems.append(f"{owners.named(offsets)} have no records, and are not recorded as lost")
+
+        for log_id, losses in sorted(recorded_losses.items()):
+            report.lost += [owners.named(LogRange(log_id, start, end - 1)) for start, end in losses]
+
+        deleted_logs = [log_id for log_id in self.derivation.ends if stale_rows.is_deleted(log_id)]
+        if deleted_logs:
+            report.notes.append(f"{len(deleted_logs)} logs of deleted topics, whose space has not been reclaimed yet")
 
 
-def _known_lost(transaction: lmdb.Transaction) -> dict[int, list[list[int]]]:
-    """Return the offsets of each log that a repair discarded: [first, end]."""
-    found = {}
-    for row, value in index.rows(transaction, index.CATALOG):
-        if row[1:2] >= b"\x80":  # a packed key; facts with a name in the index have text keys
-            key = msgpack.unpackb(row[1:])
-            if key[0] == "lost":
-                found[key[1]] = msgpack.unpackb(value)
-    return found
+def _recorded_losses(transaction: lmdb.Transaction) -> dict[int, list[list[int]]]:
+    """Return the ranges of offsets that a repair discarded, as [first, end], by log id."""
+    losses = {}
+    for row_key, value in index.rows(transaction, index.CATALOG):
+        # A key of the catalog is either a name in ASCII, or a MessagePack array, whose first byte is not ASCII.
+        packed_key = row_key.removeprefix(index.CATALOG)
+        if packed_key[:1].isascii():
+            continue
+
+        key = msgpack.unpackb(packed_key)
+        if key[0] == "lost":
+            log_id = key[1]
+            losses[log_id] = msgpack.unpackb(value)
+    return losses
 
 
 # Comparing
@@ -272,86 +314,126 @@ class _Comparison:
         self._journal = journal
         self._derived = derived
         self._report = report
-        self._reading = _Reading(journal, derived, report, progress)
+        self._replay = _Replay(journal, derived, report, progress)
 
     def run(self, path: SegmentPath) -> None:
         """Compare everything. Raises `CorruptRecordError` if the journal is damaged."""
         positions = self._environment.positions()
-        if not positions.durable <= positions.tail >= positions.published:
+        if positions.durable > positions.tail or positions.published > positions.tail:
             self._report.problems.append(f"the positions are out of order: {positions}")
-        self._reading.read(path, JournalEnd(positions.tail, positions.chain))
-        self._reading.finish()
-        with self._environment.begin() as actual:
+
+        self._replay.read(path, JournalEnd(positions.tail, positions.chain))
+        self._replay.finish()
+
+        with self._environment.begin() as stored:
             for table in TABLE_NAMES:
-                self._compare(table, actual)
+                self._compare(table, stored)
             if self._report.ok:
-                self._check_ledger(actual)
+                self._check_ledger(stored)
 
-    def _check_ledger(self, actual: lmdb.Transaction) -> None:
+    def _check_ledger(self, stored: lmdb.Transaction) -> None:
         """Compare the cleaner's totals with the rows of batches."""
-        rows = {key: value for table in ledger.TABLES for key, value in index.rows(actual, table)}
-        by_log = groupby(index.rows(actual, index.BATCHES), lambda row: int.from_bytes(row[0][1:5]))
-        batches = ((log_id, (index.batch_row(*row) for row in some)) for log_id, some in by_log)
-        self._report.problems += islice(ledger.problems(batches, rows), MAX_PROBLEMS)
+        ledger_rows: dict[bytes, bytes] = {}
+        for table in ledger.TABLES:
+            ledger_rows.update(index.rows(stored, table))
 
-    def _is_segment(self, row: Row) -> bool:
-        """Return whether a segment still exists: a killed cleaner may have left the row of a freed one."""
-        number, headers = int.from_bytes(row[0][1:], "big"), self._reading.headers
-        following = bisect_right(headers, number, key=lambda header: header.number)
-        return not any(header.skips(number) for header in headers[following : following + 1])
+        rows_by_log = groupby(index.rows(stored, index.BATCHES), lambda row: _log_id_of(row[0]))
+        batches_by_log = ((log_id, starmap(index.batch_row, rows)) for log_id, rows in rows_by_log)
+        self._report.problems += islice(ledger.problems(batches_by_log, ledger_rows), MAX_PROBLEMS)
+
+    def _segment_exists(self, row: Row) -> bool:
+        """Return whether a row's segment still exists: a killed cleaner may have left the row of a freed one."""
+        key, _ = row
+        number = int.from_bytes(key.removeprefix(index.SEGMENTS))
+        headers = self._replay.headers
+        next_index = bisect_right(headers, number, key=lambda header: header.number)
+        is_freed = next_index < len(headers) and headers[next_index].skips(number)
+        return not is_freed
 
     def _histories(self, transaction: lmdb.Transaction, starts: Mapping[int, int]) -> Iterator[Row]:
-        """Yield each key with all its entries."""
-        ends = self._reading.derivation.ends
+        """Yield each key of the key index, with all its entries between its log's start and end offsets."""
+        ends = self._replay.derivation.ends
         for key, _ in index.rows(transaction, index.KEYS):
-            log_id = int.from_bytes(key[1:5], "big")
-            if found := key_index.entries(transaction, key, starts.get(log_id, 0), ends.get(log_id, 0)):
-                yield key, found
+            log_id = _log_id_of(key)
+            entries = key_index.entries(transaction, key, starts.get(log_id, 0), ends.get(log_id, 0))
+            if entries:
+                yield key, entries
 
     def _with_derived_timestamp(self, derived: lmdb.Transaction, key: bytes, value: bytes) -> Row:
-        """Return a batch's row for the comparison. After a removal, two indexes may have different valid bounds."""
-        if (other := index.get(derived, key)) is None or other == value or len(other) != len(value):
+        """Return a batch's stored row, or the derived one if they differ only in a timestamp that is valid too.
+
+        A row has the maximum timestamp of its log so far. After a removal of records, that is only an upper bound, so
+        two correct indexes may disagree.
+        """
+        derived_value = index.get(derived, key)
+        if derived_value is None or derived_value == value or len(derived_value) != len(value):
             return key, value
-        log_id, row = int.from_bytes(key[1:5]), index.batch_row(key, other)
-        actual = index.batch_row(key, value)
-        has_removals = log_id in self._reading.derivation.copied or index.log_bounds(derived, log_id)[0]
-        if actual._replace(max_timestamp=row.max_timestamp) != row or (actual > row and not has_removals):
+
+        log_id = _log_id_of(key)
+        derived_row = index.batch_row(key, derived_value)
+        stored_row = index.batch_row(key, value)
+        has_removals = self._has_removals(derived, log_id)
+        if stored_row._replace(max_timestamp=derived_row.max_timestamp) != derived_row:
             return key, value
-        is_valid = self._environment.read(timestamps.is_valid, self._journal, log_id, row.last_offset)
-        return key, other if is_valid else value
+        if stored_row.max_timestamp > derived_row.max_timestamp and not has_removals:
+            return key, value
+
+        if self._environment.read(timestamps.is_valid, self._journal, log_id, derived_row.last_offset):
+            return key, derived_value
+        return key, value
+
+    def _has_removals(self, derived: lmdb.Transaction, log_id: int) -> bool:
+        """Return whether records may have been removed from a log: it has rewritten batches, or its start has moved."""
+        if log_id in self._replay.derivation.copied:
+            return True
+        start_offset, _ = index.log_bounds(derived, log_id)
+        return start_offset != 0
 
     def _compare(self, table: bytes, stored: lmdb.Transaction) -> None:
-        """Compare the rows that have an effect: the cleaner deletes those of removed batches later."""
+        """Compare a table's rows that have an effect. The cleaner deletes those of removed batches only later."""
         if table == index.KEYS:
             key_index.derive(self._derived, self._journal, {})
+
         with self._derived.begin() as derived:
-            removed = StaleRows(derived)
-            actual, expected = index.rows(stored, table), _effective(index.rows(derived, table), removed)
+            stale_rows = StaleRows(derived)
+            actual = index.rows(stored, table)
+            expected = _effective(index.rows(derived, table), stale_rows)
             if table == index.KEYS:
-                actual, expected = self._histories(stored, removed.starts), self._histories(derived, removed.starts)
+                actual = self._histories(stored, stale_rows.starts)
+                expected = self._histories(derived, stale_rows.starts)
             elif table == index.SEGMENTS:
-                actual = filter(self._is_segment, actual)
+                actual = filter(self._segment_exists, actual)
             elif table == index.BATCHES:
-                actual = (self._with_derived_timestamp(derived, *row) for row in actual)
-            differences = _differences(TABLE_NAMES[table], _effective(actual, removed), expected, self._report)
-            self._report.problems += islice(differences, max(0, MAX_PROBLEMS - len(self._report.problems)))
+                actual = (self._with_derived_timestamp(derived, key, value) for key, value in actual)
+
+            differences = _differences(TABLE_NAMES[table], _effective(actual, stale_rows), expected, self._report)
+            max_differences = max(0, MAX_PROBLEMS - len(self._report.problems))
+            self._report.problems += islice(differences, max_differences)
 
 
-def _effective(rows: Iterator[Row], removed: StaleRows) -> Iterator[Row]:
-    """Yield the rows that have an effect."""
+def _log_id_of(key: bytes) -> int:
+    """Return the log id in a row's key: the four bytes after the one that names the table."""
+    return int.from_bytes(key[1:5])
+
+
+def _effective(rows: Iterator[Row], stale_rows: StaleRows) -> Iterator[Row]:
+    """Yield the rows without what refers to removed records or deleted topics."""
     for key, value in rows:
-        effect = removed.effect(key, value)
+        effect = stale_rows.effect(key, value)
         if effect is not None:
             yield key, effect
 
 
-def _locate(place: Place, end: JournalEnd, report: CheckReport) -> None:
+def _locate_damage(place: Place, end: JournalEnd, report: CheckReport) -> None:
     """Report what can still be read of a damaged journal, and what cannot, by topic and offset."""
-    found = Salvage(place, end).survey()
-    report.segments, report.frames, report.records = len(found.path), found.batches, found.records
-    report.bytes = found.bytes
-    report.problems += [f"damaged: {one}" for one in found.damages]
-    report.problems += [f"unreadable: {one}" for one in found.lost]
+    survey = Salvage(place, end).survey()
+    report.segments = len(survey.path)
+    report.frames = survey.batches
+    report.records = survey.records
+    report.bytes = survey.bytes
+
+    report.problems += [f"damaged: {damage}" for damage in survey.damages]
+    report.problems += [f"unreadable: {offsets}" for offsets in survey.lost]
     report.problems.append(
         "the undamaged records remain readable; close the store and run `kafkalite repair` to discard the unreadable "
         "ones"
@@ -360,29 +442,35 @@ def _locate(place: Place, end: JournalEnd, report: CheckReport) -> None:
 
 
 def _differences(name: str, actual: Iterator[Row], expected: Iterator[Row], report: CheckReport) -> Iterator[str]:
-    """Compare two sorted sequences of rows."""
-    have, want = next(actual, None), next(expected, None)
-    while have or want:
+    """Yield a message for each difference between two sorted sequences of rows, and count the rows in the report."""
+    # No real row has an empty key, so this one marks the end of a sequence.
+    no_row = (b"", b"")
+    actual_key, actual_value = next(actual, no_row)
+    expected_key, expected_value = next(expected, no_row)
+
+    while actual_key or expected_key:
         report.rows += 1
-        if have == want:
-            have, want = next(actual, None), next(expected, None)
-        elif want is None or (have is not None and have[0] < want[0]):
-            assert have is not None
-            yield f"index, {name}: the row {have[0].hex()} is not in the journal"
-            have = next(actual, None)
-        elif have is None or want[0] < have[0]:
-            yield f"index, {name}: the row {want[0].hex()} is missing"
-            want = next(expected, None)
+        if actual_key == expected_key:
+            if actual_value != expected_value:
+                yield (
+                    f"index, {name}: the row {actual_key.hex()} is {actual_value.hex()}, "
+                    f"the journal says {expected_value.hex()}"
+                )
+            actual_key, actual_value = next(actual, no_row)
+            expected_key, expected_value = next(expected, no_row)
+        elif not expected_key or (actual_key and actual_key < expected_key):
+            yield f"index, {name}: the row {actual_key.hex()} is not in the journal"
+            actual_key, actual_value = next(actual, no_row)
         else:
-            yield f"index, {name}: the row {have[0].hex()} is {have[1].hex()}, the journal says {want[1].hex()}"
-            have, want = next(actual, None), next(expected, None)
+            yield f"index, {name}: the row {expected_key.hex()} is missing"
+            expected_key, expected_value = next(expected, no_row)
 
 
 # The files around the journal
 
 
 def slot_problems(place: Place) -> list[str]:
-    """Return damage to one slot of the superblock; the other is still readable."""
+    """Return a message for a damaged slot of the superblock, in a store whose other slot is readable."""
     return [
         f"slot {number} of the superblock is damaged; the other one is used, and the next open rewrites it"
         for number in damaged_files.damaged_slots(place)
@@ -392,22 +480,24 @@ def slot_problems(place: Place) -> list[str]:
 def _check_files(place: Place, journal: Journal, report: CheckReport) -> None:
     """Check the superblock's slots, prepared segments, and files that do not belong to the store."""
     report.problems += slot_problems(place)
+
     try:
         extents = journal.segments.extents()
     except (KafkaliteError, OSError) as error:
         report.problems.append(str(error))
         return
+
     for extent in extents:
         if extent.number == segment.UNKNOWN:
             report.notes.append(f"the {extent.size} bytes from byte {extent.start} of the file belong to no segment")
         elif extent.header is None:
             report.notes.append(f"segment {extent.number} is prepared and still empty ({extent.size} bytes)")
+
     if place.is_directory:
-        ours = {one.name for one in (place.file, *place.index_files, place.run)}
-        strays = [name for name in place.entries() if name not in ours]
-        report.notes += [
-            f"the file {name} does not belong to the store" for name in strays if not name.endswith(".segment")
-        ]
+        own_names = {path.name for path in (place.file, *place.index_files, place.run)}
+        for name in place.entries():
+            if name not in own_names and not name.endswith(".segment"):
+                report.notes.append(f"the file {name} does not belong to the store")
 
 
 if __name__ == "__main__":

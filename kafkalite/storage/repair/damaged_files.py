@@ -1,12 +1,13 @@
 """The files of a damaged store: where its segments are, and which of them form its path.
 
-Any file may be damaged: a superblock may be missing, a header broken, a file truncated. A segment with a damaged header
-is still found. In a directory its file's name has the number. In a single file the frames reveal it, since their chains
-cover their positions: the search tries all positions at which the segment may start, and the likely numbers, until a
-chain matches.
+Any file may be damaged: a superblock may be missing, a header broken, a file truncated. A *headless* segment, one with
+a damaged header, is still found. In a directory its file's name has the number. In a single file the frames reveal it,
+since a frame's checksum, its *chain*, covers its position: the search tries all bytes at which the segment may start,
+and the likely numbers, until a chain matches.
 
-The path leads from the newest segment to the predecessor that each header names. If a header is damaged or the
-predecessor is missing, the path continues with the next older segment.
+The *path* is the sequence of the segments that count. It leads from the newest segment to the predecessor that each
+header names. If a header is damaged or the predecessor is missing, the path continues with the next older segment. In
+a *sealed* store, one that was closed cleanly, the superblock says where the journal ends.
 """
 
 from collections import Counter
@@ -27,162 +28,233 @@ from kafkalite.system import disk
 
 FIRST_GENERATION: Final = 2
 """The generation of a new superblock, once its creation has written both slots."""
-ANCHOR_TRIES: Final = 64
-ANCHOR_NUMBERS: Final = 8
+MAX_FAILED_SEARCHES: Final = 64
+"""After this many frames that match no segment, the rest of a range without headers is not searched."""
+NEARBY_NUMBERS: Final = 8
+"""How many consecutive segment numbers are tried, from each of the two likeliest on."""
+_NUMBER_MASK: Final = 0xFFFF_FFFF
 
 
 class FoundSegment(NamedTuple):
-    """A segment, perhaps incomplete: bytes [start, start + size) of a file; `wanted` is the size in its header."""
+    """The extent of a segment, which may be incomplete: bytes [start, start + size) of a file."""
 
     number: int
     file: Path
     start: int
     size: int
-    wanted: int
+    declared_size: int
+    """The size in its header, which exceeds `size` if the file was truncated. Without a header, the two are equal."""
     header: Header | None
 
 
 class PathSegment(NamedTuple):
     """A segment of the path, and where its frames end, if that is known."""
 
-    piece: FoundSegment
-    bound: JournalEnd | None
+    extent: FoundSegment
+    end: JournalEnd | None
+
+
+class _Anchor(NamedTuple):
+    """The number of a headless segment, and the byte at which it starts within the range that is searched."""
+
+    number: int
+    start: int
 
 
 # The files
 
 
 def read_superblock(place: Place) -> tuple[Superblock | None, str]:
-    """Return the superblock, or None and the reason; raises `StoreVersionError`."""
+    """Return the superblock and "", or None and the reason why there is none. Raises `StoreVersionError`."""
     if not place.file.exists():
         return None, f"{place.file.name} is missing"
+
     try:
         with disk.opened(place.file, write=False) as fd:
-            found = superblock.read(fd, str(place.path))
+            stored_superblock = superblock.read(fd, str(place.path))
     except (CorruptRecordError, NotAStoreError) as error:
         return None, str(error)
-    return found, "" if found else f"{place.file.name} has no superblock: zeros are in its place"
+
+    if stored_superblock is None:
+        return None, f"{place.file.name} has no superblock: zeros are in its place"
+    return stored_superblock, ""
 
 
 def damaged_slots(place: Place) -> list[int]:
-    """Return the superblock's slots that fail their check. A slot of zeros is damaged too, unless it is the second one
-    of an unfinished creation, which writes both.
-    """
+    """Return the numbers of the superblock's slots that fail their check."""
     data = disk.read_file(place.file, superblock.SIZE) if place.file.exists() else b""
     slots = [data[: superblock.SLOT_SIZE], data[superblock.SLOT_SIZE :]]
-    found = [superblock.decode(slot) for slot in slots]
-    generation = max((slot.generation for slot in found if slot), default=0)
-    unreadable = (number for number in range(len(slots)) if found[number] is None)
-    return [number for number in unreadable if slots[number].strip(b"\0") or generation > FIRST_GENERATION]
+    decoded_slots = [superblock.decode(slot) for slot in slots]
+    invalid_numbers = [number for number, decoded_slot in enumerate(decoded_slots) if decoded_slot is None]
+
+    generation = max((slot.generation for slot in decoded_slots if slot), default=0)
+    if generation > FIRST_GENERATION:
+        return invalid_numbers
+    # The store's creation may have been interrupted before it wrote both slots, so zeros are not damage.
+    return [number for number in invalid_numbers if slots[number].strip(b"\0")]
 
 
 def _segment_files(place: Place) -> list[Path]:
     return sorted(path for path in place.path.iterdir() if segment.FILE_NAME.fullmatch(path.name))
 
 
-def data_of(piece: FoundSegment) -> memoryview | bytes:
-    """Return the bytes of a piece."""
-    if not piece.size:
+def _headless(number: int, file: Path, start: int, size: int) -> FoundSegment:
+    return FoundSegment(number, file, start, size, declared_size=size, header=None)
+
+
+def data_of(extent: FoundSegment) -> memoryview | bytes:
+    """Return a read-only map of a segment's bytes."""
+    if not extent.size:
         return b""
-    with disk.opened(piece.file, write=False) as fd:
-        return disk.map_read_only(fd, piece.start, piece.size)
+    with disk.opened(extent.file, write=False) as fd:
+        return disk.map_read_only(fd, extent.start, extent.size)
 
 
 def find_store_id(place: Place) -> bytes | None:
-    """Return the store's id without its superblock: the one that most segment headers have."""
-    found: Counter[bytes] = Counter()
+    """Return the store's id without its superblock: the one that most segment headers have. None without a header."""
     if place.is_directory:
-        starts = [(file, 0) for file in _segment_files(place)]
+        locations = [(file, 0) for file in _segment_files(place)]
     else:
-        starts = [(place.file, at) for at in range(superblock.SIZE, disk.path_size(place.file), segment.UNIT)]
-    for file, at in starts:
-        header = segment.decode_header(disk.read_file(file, segment.HEADER_SIZE, at))
+        starts = range(superblock.SIZE, disk.path_size(place.file), segment.UNIT)
+        locations = [(place.file, start) for start in starts]
+
+    header_counts: Counter[bytes] = Counter()
+    for file, start in locations:
+        header = segment.decode_header(disk.read_file(file, segment.HEADER_SIZE, start))
         if header:
-            found[header.store_id] += 1
-    return found.most_common(1)[0][0] if found else None
+            header_counts[header.store_id] += 1
+
+    if not header_counts:
+        return None
+    store_id, _ = header_counts.most_common(1)[0]
+    return store_id
 
 
 def find_segments(place: Place, store_id: bytes, hints: Sequence[int] = ()) -> list[FoundSegment]:
     """Return all segments of a store, complete or not, by number; `hints` are possible numbers of headless segments."""
-    found = _files(place, store_id) if place.is_directory else _ranges(place.file, store_id, hints)
-    return sorted(found)
+    if place.is_directory:
+        return sorted(_segments_in_directory(place, store_id))
+    return sorted(_segments_in_file(place.file, store_id, hints))
 
 
-def _files(place: Place, store_id: bytes) -> Iterator[FoundSegment]:
+def _segments_in_directory(place: Place, store_id: bytes) -> Iterator[FoundSegment]:
     for file in _segment_files(place):
         try:
             header = segment.decode_header(disk.read_file(file, segment.HEADER_SIZE), store_id)
-        except FileNotFoundError:  # the cleaner has freed it during a check
-            continue
-        number, size = int(file.name.partition(".")[0]), disk.path_size(file)
+        except FileNotFoundError:
+            continue  # During a check, the store is in use, and its cleaner may free segments.
+
+        number = int(file.stem)
+        size = disk.path_size(file)
         if header and header.number == number:
             yield FoundSegment(number, file, 0, min(size, header.size), header.size, header)
         else:
-            yield FoundSegment(number, file, 0, size, size, None)
+            yield _headless(number, file, 0, size)
 
 
-def _ranges(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[FoundSegment]:
-    """Yield the segments of a single file, and those in ranges without a valid header."""
-    opened = disk.OpenFile(disk.open_file(file, write=False))
-    end, ranges = disk.file_size(opened.fd), list(segment.walk(opened.fd, store_id))
-    headers = [one.header for one in ranges if one.header]
-    numbers = {header.number for header in headers}
-    missing = {segment.number_of(header.previous.position) for header in headers} - numbers - {0}
-    likely = [*sorted(missing), max(numbers, default=0) + 1, *hints]
+def _segments_in_file(file: Path, store_id: bytes, hints: Sequence[int]) -> Iterator[FoundSegment]:
+    """Yield the segments of a single file, including those in ranges without a valid header."""
+    open_file = disk.OpenFile(disk.open_file(file, write=False))
+    file_size = disk.file_size(open_file.fd)
+    ranges = list(segment.walk(open_file.fd, store_id))
+
+    # A headless segment is most likely one that a header names as its predecessor, or else the newest one.
+    headers = [extent.header for extent in ranges if extent.header]
+    intact_numbers = {header.number for header in headers}
+    predecessors = {segment.number_of(header.previous.position) for header in headers} - {0}
+    likely_numbers = [*sorted(predecessors - intact_numbers), max(intact_numbers, default=0) + 1, *hints]
+
     for number, start, size, header in ranges:
         if header:
-            yield FoundSegment(number, file, start, min(size, end - start), size, header)
-        elif number > segment.FREE and number not in numbers:
-            yield FoundSegment(number, file, start, size, size, None)
+            yield FoundSegment(number, file, start, min(size, file_size - start), size, header)
+        elif number > segment.FREE and number not in intact_numbers:
+            # The range still has the placeholder of a prepared segment, which states the number.
+            yield _headless(number, file, start, size)
         elif number == segment.UNKNOWN:
-            found = list(_headless(file, start, start + size, likely))
-            likely.sort(key=lambda one: one in {piece.number for piece in found})
-            yield from (piece for piece in found if piece.number not in numbers)
+            extents = list(_search_range(file, start, size, likely_numbers))
+            # The numbers that this range has taken become the least likely ones for the next range.
+            used_numbers = {extent.number for extent in extents}
+            likely_numbers.sort(key=lambda likely_number: likely_number in used_numbers)
+            yield from (extent for extent in extents if extent.number not in intact_numbers)
 
 
-def _headless(file: Path, start: int, end: int, hints: Sequence[int]) -> Iterator[FoundSegment]:
-    """Yield the segments in a range without valid headers. The frames' chains reveal their starts and numbers."""
-    data = data_of(FoundSegment(0, file, start, end - start, end - start, None))
-    anchors: list[tuple[int, int]] = []
-    at, tries = -1, ANCHOR_TRIES
-    while tries and (at := disk.find(data, frame.MAGIC, at + 1)) >= 0:
-        if at % frame.ALIGNMENT:
+def _search_range(file: Path, start: int, size: int, hints: Sequence[int]) -> Iterator[FoundSegment]:
+    """Yield the segments in a range without valid headers. Without a valid frame, it counts as segment `hints[0]`."""
+    data = data_of(_headless(0, file, start, size))
+    anchors = _find_anchors(data, hints)
+    if not anchors:
+        anchors = [_Anchor(hints[0], 0)]
+
+    ends = [anchor.start for anchor in anchors[1:]]
+    ends.append(size)
+    for anchor, end in zip(anchors, ends, strict=True):
+        yield _headless(anchor.number, file, start + anchor.start, end - anchor.start)
+
+
+def _find_anchors(data: memoryview | bytes, hints: Sequence[int]) -> list[_Anchor]:
+    """Return the numbers and starts of the segments that have valid frames in `data`, in the order of their starts."""
+    anchors: list[_Anchor] = []
+    search_start = 0
+    failed_searches = 0
+    while failed_searches < MAX_FAILED_SEARCHES:
+        byte = disk.find(data, frame.MAGIC, search_start)
+        if byte < 0:
+            break
+        search_start = byte + 1
+        if byte % frame.ALIGNMENT:
             continue
-        found = frame.decode(data, at, segment.position_of(anchors[-1][0], at - anchors[-1][1])) if anchors else None
-        if found is None:
-            low = anchors[-1][1] + segment.UNIT if anchors else 0
-            anchor = _anchor(data, at, low, hints)
-            tries -= anchor is None
-            if anchor and anchor[0] not in dict(anchors):
-                anchors.append(anchor)
-                at -= 1  # read it again, and skip its value
-        else:
-            at = at + frame.padded_size(found.length) - 1
-    anchors = anchors or [(hints[0], 0)]
-    ends = [*(at for _, at in anchors[1:]), end - start]
-    for (number, first), last in zip(anchors, ends, strict=True):
-        yield FoundSegment(number, file, start + first, last - first, last - first, None)
+
+        # A frame usually belongs to the segment that was found last. Then skip its values, which could imitate frames.
+        min_start = 0
+        if anchors:
+            last_anchor = anchors[-1]
+            valid_frame = frame.decode(data, byte, segment.position_of(last_anchor.number, byte - last_anchor.start))
+            if valid_frame is not None:
+                search_start = byte + frame.padded_size(valid_frame.length)
+                continue
+            min_start = last_anchor.start + segment.UNIT
+
+        new_anchor = _anchor_of_frame(data, byte, min_start, hints)
+        if new_anchor is None:
+            failed_searches += 1
+        elif all(anchor.number != new_anchor.number for anchor in anchors):
+            anchors.append(new_anchor)
+            search_start = byte  # Read the frame again, as one of the new segment, to skip its values.
+    return anchors
 
 
-def _anchor(data: memoryview | bytes, at: int, low: int, hints: Sequence[int]) -> tuple[int, int] | None:
-    """Return the segment (its number, and where it starts) in which the bytes at `at` are a valid frame."""
-    head = bytes(data[at : at + frame.HEADER_SIZE])
+def _anchor_of_frame(data: memoryview | bytes, byte: int, min_start: int, hints: Sequence[int]) -> _Anchor | None:
+    """Return the segment in which the data at `byte` would be a valid frame, or None if no likely one fits."""
+    batch_start = byte + frame.HEADER_SIZE
+    head = bytes(data[byte:batch_start])
     if len(head) < frame.HEADER_SIZE:
         return None
-    _, _, _, _, _, length, durable, _ = frame.HEAD.unpack_from(head)
-    body = bytes(data[at + frame.HEADER_SIZE : at + frame.HEADER_SIZE + length])
-    if len(body) != length or 0 < length < BATCH_HEADER_SIZE:
-        return None
-    digest = batch_digest(body[PREFIX_SIZE:BATCH_HEADER_SIZE], memoryview(body)[BATCH_HEADER_SIZE:]) if length else 0
-    covered = head[: frame.HEAD.size] + (body[:PREFIX_SIZE] if length else frame.NO_PREFIX)
+    *_, length, durable, _previous = frame.HEAD.unpack_from(head)
     (chain,) = frame.CHAIN.unpack_from(head, frame.HEAD.size)
-    durable_segment = segment.number_of(durable)
-    near = [number + more for number in (*hints[:1], durable_segment) for more in range(ANCHOR_NUMBERS)]
-    for number in dict.fromkeys([hints[0], durable_segment, *hints, *near]):
-        for start in range(low, at - segment.HEADER_SIZE + 1, segment.UNIT):
-            position = segment.position_of(number & 0xFFFF_FFFF, at - start)
+    batch = bytes(data[batch_start : batch_start + length])
+    if len(batch) != length or 0 < length < BATCH_HEADER_SIZE:
+        return None
+
+    # This is the check of `frame.decode`, except that the batch is hashed only once for all positions.
+    if length:
+        digest = batch_digest(batch[PREFIX_SIZE:BATCH_HEADER_SIZE], memoryview(batch)[BATCH_HEADER_SIZE:])
+        prefix = batch[:PREFIX_SIZE]
+    else:
+        digest = 0
+        prefix = frame.NO_PREFIX
+    covered = head[: frame.HEAD.size] + prefix
+
+    # The position that a frame states as durable is usually in its own segment, or shortly before it.
+    likeliest_numbers = [hints[0], segment.number_of(durable)]
+    numbers = [*likeliest_numbers, *hints]
+    for number in likeliest_numbers:
+        numbers += range(number, number + NEARBY_NUMBERS)
+
+    for number in dict.fromkeys(numbers):
+        for start in range(min_start, byte - segment.HEADER_SIZE + 1, segment.UNIT):
+            position = segment.position_of(number & _NUMBER_MASK, byte - start)
             if hash64(covered + frame.TRAILER.pack(digest, position)) == chain:
-                return number, start
+                return _Anchor(number, start)
     return None
 
 
@@ -190,54 +262,71 @@ def _anchor(data: memoryview | bytes, at: int, low: int, hints: Sequence[int]) -
 
 
 def find_segment_path(
-    known: dict[int, FoundSegment], sealed_at: JournalEnd | None
+    segments: dict[int, FoundSegment], sealed_at: JournalEnd | None
 ) -> tuple[list[PathSegment], list[int]]:
     """Return the path, oldest first, and the numbers of its missing segments."""
-    numbers, missing = _candidates(known, sealed_at)
+    numbers, missing_numbers = _candidates(segments, sealed_at)
     path: list[PathSegment] = []
-    bound = sealed_at
+    end = sealed_at
     while numbers:
         number = numbers.pop()
-        piece = known[number]
-        path.append(PathSegment(piece, bound if bound and segment.number_of(bound.position) == number else None))
-        bound = piece.header and piece.header.previous
-        if bound is not None:
-            if not bound.position:
-                break
-            _skip_to(numbers, bound, known, missing)
-    return path[::-1], missing
+        extent = segments[number]
+        if end and segment.number_of(end.position) != number:
+            end = None  # That is the end of a missing segment.
+        path.append(PathSegment(extent, end))
+
+        if extent.header is None:
+            end = None
+            continue
+        end = extent.header.previous
+        if not end.position:
+            break  # The journal begins with this segment.
+
+        # Continue with the segment that the header names, or with an older one if that is missing.
+        previous_number = segment.number_of(end.position)
+        while numbers and numbers[-1] > previous_number:
+            numbers.pop()
+        if previous_number not in segments:
+            missing_numbers.append(previous_number)
+
+    return path[::-1], missing_numbers
 
 
-def _skip_to(numbers: list[int], bound: JournalEnd, known: dict[int, FoundSegment], missing: list[int]) -> None:
-    """Advance to the segment in which `bound` lies, or to an older one if that is missing."""
-    wanted = segment.number_of(bound.position)
-    while numbers and numbers[-1] > wanted:
-        numbers.pop()
-    if wanted not in known:
-        missing.append(wanted)
-
-
-def _candidates(known: dict[int, FoundSegment], sealed_at: JournalEnd | None) -> tuple[list[int], list[int]]:
-    numbers = sorted(known)
+def _candidates(segments: dict[int, FoundSegment], sealed_at: JournalEnd | None) -> tuple[list[int], list[int]]:
+    """Return the sorted numbers of the segments that may be on the path, and that of the seal's if it is missing."""
+    numbers = sorted(segments)
     if sealed_at is not None:
-        last = segment.number_of(sealed_at.position)
-        return [number for number in numbers if number <= last], [] if last in known else [last]
-    while numbers and (is_empty(known[numbers[-1]]) or _is_orphan(known, known[numbers[-1]])):
+        last_number = segment.number_of(sealed_at.position)
+        missing_numbers = [] if last_number in segments else [last_number]
+        return [number for number in numbers if number <= last_number], missing_numbers
+
+    while numbers:
+        newest = segments[numbers[-1]]
+        if not is_empty(newest) and not _is_orphan(segments, newest):
+            break
         numbers.pop()
     return numbers, []
 
 
-def is_empty(piece: FoundSegment) -> bool:
-    return piece.header is None and next(valid_frames(data_of(piece), piece.number), None) is None
+def is_empty(extent: FoundSegment) -> bool:
+    """Return whether a segment has neither a header nor a valid frame, like one that was only prepared."""
+    if extent.header is not None:
+        return False
+    first_frame = next(valid_frames(data_of(extent), extent.number), None)
+    return first_frame is None
 
 
-def _is_orphan(known: dict[int, FoundSegment], newest: FoundSegment) -> bool:
-    """Return whether the end that a header names was overwritten: then its roll was never committed."""
+def _is_orphan(segments: dict[int, FoundSegment], newest: FoundSegment) -> bool:
+    """Return whether a segment was begun, but never committed: the end that its header names was overwritten since."""
     if newest.header is None or newest.header.link or not newest.header.predecessor:
         return False
-    end, chain = newest.header.predecessor, newest.header.predecessor_chain
-    before = known.get(segment.number_of(end))
-    return before is not None and any(
-        found.position < end <= found.end and (found.end, found.chain) != (end, chain)
-        for found in valid_frames(data_of(before), before.number)
-    )
+    end = JournalEnd(newest.header.predecessor, newest.header.predecessor_chain)
+    predecessor = segments.get(segment.number_of(end.position))
+    if predecessor is None:
+        return False
+
+    for valid_frame in valid_frames(data_of(predecessor), predecessor.number):
+        covers_end = valid_frame.position < end.position <= valid_frame.end
+        if covers_end and (valid_frame.end, valid_frame.chain) != end:
+            return True
+    return False

@@ -13,6 +13,9 @@ order     This reads all commits in order, and numbers each producer's transacti
           two states are missing, they may have been an end and a beginning, so the number proves nothing.
 
 Without evidence, a transaction is aborted. One that is still open stays open: its client, or its timeout, ends it.
+
+A *log* is the batches of one partition. A *filler* is an empty batch that a repair puts in place of lost offsets. A
+*copy* is a batch that the cleaner has appended again, with its original offsets.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -26,9 +29,12 @@ from kafkalite.formats.records.envelope import CONTROL, NEXT_EPOCH, TRANSACTIONA
 from kafkalite.storage.internal_logs import TRANSACTION_LOG
 from kafkalite.storage.journal import frame
 
+# These are values of `TransactionLog.status`.
 COMPLETE_COMMIT: Final = 4
 COMPLETE_ABORT: Final = 5
 
+Owner = tuple[str | None, int | None]
+"""The topic and the partition of a log. Both are None if they are not known."""
 Outcomes = Mapping[tuple[int, int], bool | None]
 """Whether a batch was committed, by its log and base offset. None, or no entry, if its own marker decides."""
 
@@ -43,6 +49,14 @@ class SalvagedBatch(NamedTuple):
     flags: int = 0
     """`frame.RELOCATED` if it is the cleaner's copy."""
 
+    @property
+    def last_offset(self) -> int:
+        return self.base_offset + self.batch.last_offset_delta
+
+    @property
+    def is_copy(self) -> bool:
+        return bool(self.flags & frame.RELOCATED)
+
 
 class Remnant(NamedTuple):
     """What a damaged batch is known to have been: its end offset and, for a marker, its producer and type."""
@@ -53,23 +67,39 @@ class Remnant(NamedTuple):
 
 
 Remnants = dict[tuple[int, int], set[Remnant | None]]
-"""By log and base offset. Several damaged frames may claim the same offset."""
+"""The remnants of damaged batches, by log and base offset. Several damaged frames may claim the same offset."""
 
 
 def remnant_of(header: Envelope, size: int) -> Remnant | None:
     """Identify a damaged batch by its header. Return None if it may have been any marker, or have replaced one."""
-    end = header.last_offset + 1
-    if size != control.MARKER_SIZE or (not header.is_control and (header.producer_id < 0 or header.base_sequence >= 0)):
-        return Remnant(end) if 0 < header.count == end - header.base_offset else None
+    # The control bit may itself be damaged. A marker also differs from data by having a producer, but no sequence.
+    looks_like_marker = header.is_control or (header.producer_id >= 0 and header.base_sequence < 0)
+    if size != control.MARKER_SIZE or not looks_like_marker:
+        end = header.last_offset + 1
+        has_record_at_every_offset = 0 < header.count == end - header.base_offset
+        return Remnant(end) if has_record_at_every_offset else None
+
+    # Of all that a marker's checksum covers, the header lacks only the type. So try both types.
     fences = bool(header.attributes & NEXT_EPOCH)
-    for kind in (control.ABORT, control.COMMIT):  # the type is all that the checksum covers and the header lacks
+    for kind in (control.ABORT, control.COMMIT):
         marker = control.encode(
-            kind, producer_id=header.producer_id, producer_epoch=header.producer_epoch - fences,
-            coordinator_epoch=0, timestamp_ms=header.base_timestamp, fences=fences,
-        )  # fmt: skip
+            kind,
+            producer_id=header.producer_id,
+            producer_epoch=_transaction_epoch(header),
+            coordinator_epoch=0,
+            timestamp_ms=header.base_timestamp,
+            fences=fences,
+        )
         if marker.checksum == header.checksum:
             return Remnant(header.base_offset + 1, header.producer_id, kind == control.COMMIT)
     return None
+
+
+def _transaction_epoch(marker: Envelope) -> int:
+    """Return the producer epoch of the transaction that a marker ends. A marker that bumps it has the next one."""
+    if marker.attributes & NEXT_EPOCH:
+        return marker.producer_epoch - 1
+    return marker.producer_epoch
 
 
 @dataclass(slots=True)
@@ -78,18 +108,17 @@ class _Producer:
 
     number: int = 0
     has_ended: bool = True
-    begun: tuple[int, int] | None = None
-    """Epoch and start time of the transaction, if the state of its id is known."""
-    begins: Mapping[tuple[str | None, int | None], int] = field(default_factory=dict)
-    """The open transaction's partitions, if the state of its id is known. None of its batches lies before the offset.
-    """
-    unconfirmed: int = 0
-    """The first transaction that had not ended at the last state of its id."""
-    missed: int = 0
-    """How many states, of any id, are missing since then."""
+    epoch_and_start: tuple[int, int] | None = None
+    """The epoch and the start time of the transaction, if the state of its id is known."""
+    begins: Mapping[Owner, int] = field(default_factory=dict)
+    """For each partition of the open transaction, an offset before which it has no batch, if its state is known."""
+    first_unconfirmed: int = 0
+    """The number of the first transaction that had not ended at the last state of its id."""
+    missing_states: int = 0
+    """How many states, of any id, are missing since the last state of its id."""
 
 
-class _Seen(NamedTuple):
+class _TransactionBatch(NamedTuple):
     """A batch or a marker, with the number and epoch of its transaction. A copy has no number."""
 
     offset: int
@@ -97,133 +126,200 @@ class _Seen(NamedTuple):
     epoch: int
 
 
+class _Doubt(NamedTuple):
+    """A batch whose own marker may be lost, and its producer's next surviving marker in that log, if there is one."""
+
+    log_id: int
+    producer_id: int
+    batch: _TransactionBatch
+    marker: _TransactionBatch | None
+
+
 class LostOutcomes:
-    """Follows the transactions through all commits."""
+    """Follows the transactions through all commits. Call `add` with each commit, and then `decide`."""
 
     def __init__(self) -> None:
         self._producers: dict[int, _Producer] = {}
         self._was_committed: dict[tuple[int, int | None], bool] = {}
-        """By producer id and number of the transaction."""
+        """The known outcomes, by producer id and number of the transaction."""
         self._ambiguous: set[tuple[int, int | None]] = set()
         """The producer ids and numbers that may stand for several transactions."""
         self._epoch_outcomes: dict[tuple[int, int], set[bool]] = {}
         """By producer id and epoch, whether each known end was a commit that bumped the epoch."""
-        self._undecided: dict[tuple[int, int], list[_Seen]] = {}
+
+        self._undecided: dict[tuple[int, int], list[_TransactionBatch]] = {}
         """By log and producer id, the batches without a marker after them so far."""
         self._last_empty: dict[int, int] = {}
         """By log, the offset of the last batch that may be a filler."""
-        self._doubted: list[tuple[int, int, _Seen, _Seen | None]] = []
-        """Log, producer id, batch and next marker, where a filler may lie between the two."""
+        self._doubts: list[_Doubt] = []
 
     def add(self, commit: Sequence[SalvagedBatch]) -> None:
         """Process the next commit."""
-        for one in commit:
-            if one.log_id == TRANSACTION_LOG and one.batch.count and not one.flags & frame.RELOCATED:
-                _, columns = opened(one.batch)
-                for key, value in zip(columns.keys, columns.values, strict=True):
-                    state = decode(TRANSACTION_LOG, key, value) if key and value else None
-                    if isinstance(state, TransactionLog):
-                        self._take_state(state)
-                        if producer := self._producers.get(state.producer_id):
-                            producer.unconfirmed, producer.missed = producer.number + producer.has_ended, 0
-            elif one.log_id == TRANSACTION_LOG:
-                self.miss_states(one.batch.last_offset_delta + 1)
-        for one in commit:
-            attributes = one.batch.fields[1]
+        # The states are applied first, so the commit's batches and markers are numbered according to them.
+        for entry in commit:
+            if entry.log_id != TRANSACTION_LOG:
+                continue
+            if entry.batch.count and not entry.is_copy:
+                self._add_states(entry.batch)
+            else:
+                self.add_missing_states(entry.batch.last_offset_delta + 1)
+
+        for entry in commit:
+            attributes = entry.batch.fields[1]  # This is the low byte of the attributes, which has both flags.
             if attributes & CONTROL:
-                self._take_marker(one)
+                self._add_marker(entry)
             elif attributes & TRANSACTIONAL:
-                self._take_batch(one)
-            elif not one.batch.count:
-                self._last_empty[one.log_id] = one.base_offset
+                self._add_batch(entry)
+            elif not entry.batch.count:
+                self._last_empty[entry.log_id] = entry.base_offset
 
-    def miss_states(self, count: int) -> None:
-        """Record that states of transactional ids are missing here."""
+    def add_missing_states(self, count: int) -> None:
+        """Record that `count` states of unknown transactional ids are missing at this point of the journal."""
         for producer_id, producer in self._producers.items():
-            producer.missed += count
-            if producer.missed > 1:
-                self._ambiguous.update((producer_id, one) for one in range(producer.unconfirmed, producer.number + 1))
+            producer.missing_states += count
+            if producer.missing_states > 1:
+                # They may have been the end of one transaction and the beginning of the next.
+                numbers = range(producer.first_unconfirmed, producer.number + 1)
+                self._ambiguous.update((producer_id, number) for number in numbers)
 
-    def _take_state(self, state: TransactionLog) -> None:
-        if state.start_timestamp_ms == NO_TIMESTAMP:  # no transaction is open
-            if state.status in (COMPLETE_COMMIT, COMPLETE_ABORT):
-                ended = state.producer_id, state.producer_epoch - state.is_renewed
-                self._epoch_outcomes.setdefault(ended, set()).add(state.status == COMPLETE_COMMIT and state.is_renewed)
-            for producer_id in (state.producer_id, state.previous_producer_id):
-                self._end(producer_id, is_commit=state.status == COMPLETE_COMMIT)
-            return
+    def _add_states(self, batch: SealedBatch) -> None:
+        """Process a batch of the internal log that has the states of transactional ids."""
+        _, columns = opened(batch)
+        for key, value in zip(columns.keys, columns.values, strict=True):
+            if not key or not value:
+                continue
+            state = decode(TRANSACTION_LOG, key, value)
+            if not isinstance(state, TransactionLog):
+                continue
+
+            if state.start_timestamp_ms == NO_TIMESTAMP:
+                self._add_idle_state(state)
+            else:
+                self._add_open_state(state)
+
+            producer = self._producers.get(state.producer_id)
+            if producer:
+                producer.first_unconfirmed = producer.number + 1 if producer.has_ended else producer.number
+                producer.missing_states = 0
+
+    def _add_idle_state(self, state: TransactionLog) -> None:
+        """Process a state in which no transaction is open. With `is_renewed`, the last one has bumped the epoch."""
+        is_commit = state.status == COMPLETE_COMMIT
+        if state.status in (COMPLETE_COMMIT, COMPLETE_ABORT):
+            epoch = state.producer_epoch - 1 if state.is_renewed else state.producer_epoch
+            self._epoch_outcomes.setdefault((state.producer_id, epoch), set()).add(is_commit and state.is_renewed)
+        for producer_id in (state.producer_id, state.previous_producer_id):
+            self._end_transaction(producer_id, is_commit=is_commit)
+
+    def _add_open_state(self, state: TransactionLog) -> None:
+        """Process a state with an open transaction, which gets the next number unless it is the current one."""
         producer = self._producers.setdefault(state.producer_id, _Producer())
-        begun = state.producer_epoch, state.start_timestamp_ms
-        places = ((name, one) for name, some in (state.partitions or {}).items() for one in some)
-        begins: dict[tuple[str | None, int | None], int] = dict(zip(places, state.begins, strict=True))
-        # Two transactions may start in the same millisecond. Within one, partitions are only added, and begun once.
-        is_same = all(one in begins and begin in (begins[one], NO_BATCH) for one, begin in producer.begins.items())
-        if producer.has_ended or producer.begun not in (None, begun) or not is_same:
-            producer.number += 1
-        producer.has_ended, producer.begun, producer.begins = False, begun, begins
+        epoch_and_start = state.producer_epoch, state.start_timestamp_ms
+        owners: list[Owner] = []
+        for topic, partitions in (state.partitions or {}).items():
+            owners += [(topic, partition) for partition in partitions]
+        begins = dict(zip(owners, state.begins, strict=True))
 
-    def _end(self, producer_id: int, *, is_commit: bool) -> None:
+        # Two transactions may start in the same millisecond. Within one, partitions are only added, and begun once.
+        has_same_start = producer.epoch_and_start in (None, epoch_and_start)
+        keeps_partitions = all(
+            owner in begins and begin in (begins[owner], NO_BATCH) for owner, begin in producer.begins.items()
+        )
+        if producer.has_ended or not has_same_start or not keeps_partitions:
+            producer.number += 1
+
+        producer.has_ended = False
+        producer.epoch_and_start = epoch_and_start
+        producer.begins = begins
+
+    def _end_transaction(self, producer_id: int, *, is_commit: bool) -> None:
         """Record how the producer's transaction ended, unless that is known."""
         producer = self._producers.get(producer_id)
         if producer is not None and not producer.has_ended:
             self._was_committed[producer_id, producer.number] = is_commit
             producer.has_ended = True
 
-    def _take_batch(self, one: SalvagedBatch) -> None:
-        producer_id, is_copy = one.batch.producer_id, bool(one.flags & frame.RELOCATED)
+    def _add_batch(self, entry: SalvagedBatch) -> None:
+        """Process a batch with the records of a transaction, which then waits for its marker."""
+        producer_id = entry.batch.producer_id
         producer = self._producers.setdefault(producer_id, _Producer())
-        if producer.has_ended and not is_copy:  # the state of its id is lost
-            producer.number, producer.has_ended, producer.begun = producer.number + 1, False, None
+        if producer.has_ended and not entry.is_copy:
+            # The batch belongs to a new transaction, and the state that began it is lost.
+            producer.number += 1
+            producer.has_ended = False
+            producer.epoch_and_start = None
             producer.begins = {}
-        undecided = self._undecided.setdefault((one.log_id, producer_id), [])
-        undecided.append(_Seen(one.base_offset, None if is_copy else producer.number, one.batch.producer_epoch))
 
-    def _take_marker(self, one: SalvagedBatch) -> None:
-        """Record where readers might attribute this marker to the wrong batch.
+        number = None if entry.is_copy else producer.number
+        undecided_batches = self._undecided.setdefault((entry.log_id, producer_id), [])
+        undecided_batches.append(_TransactionBatch(entry.base_offset, number, entry.batch.producer_epoch))
 
-        Readers assume that the producer's first marker after a batch is the batch's own.
-        """
-        envelope, _ = opened(one.batch)
-        kind, producer_id = control.decode(envelope, one.batch.payload).type, one.batch.producer_id
+    def _add_marker(self, entry: SalvagedBatch) -> None:
+        """Process a marker, and record the batches to which readers might attribute it wrongly."""
+        envelope, _ = opened(entry.batch)
+        kind = control.decode(envelope, entry.batch.payload).type
         if kind not in (control.COMMIT, control.ABORT):
             return
-        is_commit, is_copy = kind == control.COMMIT, bool(one.flags & frame.RELOCATED)
-        epoch = envelope.producer_epoch - bool(envelope.attributes & NEXT_EPOCH)
-        self._epoch_outcomes.setdefault((producer_id, epoch), set()).add(is_commit and epoch != envelope.producer_epoch)
-        if not is_copy:
-            self._end(producer_id, is_commit=is_commit)
-        marker = _Seen(
-            one.base_offset, None if is_copy else self._producers.get(producer_id, _Producer()).number, epoch
-        )
-        for batch in self._undecided.pop((one.log_id, producer_id), ()):
-            if batch.offset < self._last_empty.get(one.log_id, 0):
-                self._doubted.append((one.log_id, producer_id, batch, marker))
 
-    def found(
+        producer_id = entry.batch.producer_id
+        is_commit = kind == control.COMMIT
+        epoch = _transaction_epoch(envelope)
+        bumps_epoch = epoch != envelope.producer_epoch
+        self._epoch_outcomes.setdefault((producer_id, epoch), set()).add(is_commit and bumps_epoch)
+
+        number = None
+        if not entry.is_copy:
+            self._end_transaction(producer_id, is_commit=is_commit)
+            number = self._producers.get(producer_id, _Producer()).number
+        marker = _TransactionBatch(entry.base_offset, number, epoch)
+
+        # Readers take the producer's first marker after a batch for the batch's own. But a filler between the two
+        # may have replaced the real one.
+        for batch in self._undecided.pop((entry.log_id, producer_id), ()):
+            if batch.offset < self._last_empty.get(entry.log_id, 0):
+                self._doubts.append(_Doubt(entry.log_id, producer_id, batch, marker))
+
+    def decide(
         self,
-        owner_of: Callable[[int], tuple[str | None, int | None]],
+        owner_of: Callable[[int], Owner],
         lost_after: Callable[[int, int, int | None], Iterator[Remnant | None]],
     ) -> Outcomes:
-        """Return all outcomes, after the last commit. The arguments are methods of the salvage."""
+        """Return the outcomes of the batches in doubt, after the last commit.
+
+        `lost_after(log_id, offset, end)` yields the lost batches between two offsets, and None for an unknown one.
+        """
+        # A batch without any marker after it is in doubt too, unless it belongs to a transaction that is still open.
         for (log_id, producer_id), batches in self._undecided.items():
             producer = self._producers[producer_id]
-            begin = None if producer.has_ended else producer.begins.get(owner_of(log_id))
-            self._doubted += [
-                (log_id, producer_id, one, None) for one in batches if begin is None or one.offset < begin
-            ]
-        found = {}
-        for log_id, producer_id, batch, marker in self._doubted:
-            for lost in lost_after(log_id, batch.offset, marker.offset if marker else None):
-                if lost is None or lost.producer_id == producer_id:
-                    found[log_id, batch.offset] = lost.is_commit if lost else self._infer(producer_id, batch, marker)
-                    break
-        return found
+            open_offset = None if producer.has_ended else producer.begins.get(owner_of(log_id))
+            for batch in batches:
+                if open_offset is None or batch.offset < open_offset:
+                    self._doubts.append(_Doubt(log_id, producer_id, batch, marker=None))
 
-    def _infer(self, producer_id: int, batch: _Seen, marker: _Seen | None) -> bool | None:
+        # The first lost batch that was the producer's marker, or may have been, decides.
+        outcomes = {}
+        for log_id, producer_id, batch, marker in self._doubts:
+            marker_offset = marker.offset if marker else None
+            for remnant in lost_after(log_id, batch.offset, marker_offset):
+                if remnant is None:
+                    outcomes[log_id, batch.offset] = self._infer(producer_id, batch, marker)
+                    break
+                if remnant.producer_id == producer_id:
+                    outcomes[log_id, batch.offset] = remnant.is_commit
+                    break
+        return outcomes
+
+    def _infer(self, producer_id: int, batch: _TransactionBatch, marker: _TransactionBatch | None) -> bool | None:
         """Return whether a batch is known to be committed, or None if the next marker is known to be its own."""
+        # An epoch that was ended by a commit that bumped it had only that one transaction.
         if self._epoch_outcomes.get((producer_id, batch.epoch)) == {True}:
-            return None if marker and marker.epoch == batch.epoch else True
+            if marker and marker.epoch == batch.epoch:
+                return None
+            return True
+
+        # Otherwise, the only evidence is the transaction's number.
         if batch.number is None or (producer_id, batch.number) in self._ambiguous:
             return False
-        is_its_own = marker and marker.number == batch.number
-        return None if is_its_own else self._was_committed.get((producer_id, batch.number), False)
+        if marker and marker.number == batch.number:
+            return None
+        return self._was_committed.get((producer_id, batch.number), False)

@@ -1,5 +1,9 @@
 """Salvage: find the intact and the lost records of a damaged journal, without changing any file.
 
+A *frame* holds one batch of a *log*, which is a partition. Its *chain* is a checksum that also covers the chain of the
+frame before. Log 0 is the catalog, whose records are called *facts*. A store that was closed cleanly is *sealed*: its
+superblock says where the journal ends. An *era* is the time between two rebuilds, and its number is the leader epoch.
+
 Every frame can be checked alone, so damage to one hides no other: the search continues at the next multiple of 8. The
 rules for what counts are those of a recovery, but damage does not stop it:
 
@@ -32,18 +36,20 @@ batches. If they were committed, they become plain ones. If not, they lose their
 import contextlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Container, Iterable, Iterator, Sequence
-from operator import itemgetter
-from typing import Any, Final
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
 from kafkalite import config
 from kafkalite.errors import CorruptRecordError, RecordTooLargeError, UnsupportedError
+from kafkalite.formats.codec.internal_records import NO_TIMESTAMP
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import control, native
 from kafkalite.formats.records.envelope import (
     DELETE_HORIZON,
     FIELDS,
+    LENGTH_FIELD_END,
     MAGICS,
     PREFIX,
     PREFIX_SIZE,
@@ -76,229 +82,347 @@ from kafkalite.storage.repair.damaged_files import (
     is_empty,
     read_superblock,
 )
-from kafkalite.storage.repair.lost_outcomes import LostOutcomes, Outcomes, Remnant, Remnants, SalvagedBatch, remnant_of
+from kafkalite.storage.repair.lost_outcomes import (
+    LostOutcomes,
+    Outcomes,
+    Owner,
+    Remnant,
+    Remnants,
+    SalvagedBatch,
+    remnant_of,
+)
 from kafkalite.system import disk
 
 NO_LIMIT: Final = 1 << 64
-"""Greater than every position."""
+"""Greater than every position and every offset."""
 NEW_EPOCH: Final = -1
-"""The leader epoch of the repair's own batches: the repaired store's era."""
+"""In place of the leader epoch of the repair's own batches, which will be the repaired store's era."""
 MAX_OFFSETS: Final = 2**31 - 1
 """The maximum number of offsets that an empty batch can span."""
 MAX_FILLED: Final = 2**48
 """The offsets that all fillers together may span. No real store has assigned as many."""
 FACTS_PER_BATCH: Final = 10_000
+_STORE_ID_BYTES: Final = 16
+_ATTRIBUTES: Final = slice(PREFIX_SIZE, PREFIX_SIZE + 2)
+"""The bytes of a batch that have its attributes."""
 
 
-def batch_problem(found: Frame) -> str:
+def batch_problem(valid_frame: Frame) -> str:
     """Describe what is wrong with a batch whose frame is valid; return "" if nothing is."""
     try:
-        header = validation.check_batch(found.log_id, found.batch)
-        batches.decode(found.batch)
+        header = validation.check_batch(valid_frame.log_id, valid_frame.batch)
+        batches.decode(valid_frame.batch)
         if header.is_control and header.count:
-            control.decode(header, found.batch[BATCH_HEADER_SIZE:])
+            control.decode(header, valid_frame.batch[BATCH_HEADER_SIZE:])
     except UnsupportedError:
-        return ""  # an unknown codec: Kafka clients can read it
+        return ""  # This process lacks the batch's codec, but Kafka clients can read it.
     except (CorruptRecordError, RecordTooLargeError) as error:
         return str(error)
     return ""
 
 
+class _TopicLogs(NamedTuple):
+    """Consecutive partitions of a topic that have consecutive log ids."""
+
+    topic: str
+    first_partition: int
+    log_count: int
+
+
 class Owners:
-    """Which topic each log belongs to: ranges of log ids, which are never used again."""
+    """Which topic each log belongs to. A topic has ranges of log ids, which are never used again."""
 
     def __init__(self) -> None:
-        self._ranges: dict[int, tuple[int, str, int]] = {}
-        self._firsts: list[int] = []
+        self._ranges: dict[int, _TopicLogs] = {}
+        """The ranges, by their first log id."""
+        self._first_ids: list[int] = []
+        """The sorted keys of `_ranges`. They are sorted again on use, if the two differ in length."""
 
     def add(self, name: str, extents: Iterable[Sequence[int]]) -> None:
         """Add the logs of a topic, as in its fact: [first log id, count] each."""
         partition = 0
-        for first, count in extents:
-            self._ranges[first] = (count, name, partition)
+        for first_id, count in extents:
+            self._ranges[first_id] = _TopicLogs(name, partition, count)
             partition += count
 
     def remove(self, names: Container[str]) -> None:
         """Forget the logs of these topics."""
-        self._ranges, self._firsts = {first: one for first, one in self._ranges.items() if one[1] not in names}, []
+        self._ranges = {first_id: logs for first_id, logs in self._ranges.items() if logs.topic not in names}
+        self._first_ids = []
 
-    def of(self, log_id: int) -> tuple[str | None, int | None]:
-        """Return the topic and partition of a log, even of a deleted topic, if known."""
-        if len(self._firsts) != len(self._ranges):
-            self._firsts = sorted(self._ranges)
-        at = bisect_right(self._firsts, log_id) - 1
-        if at >= 0:
-            count, name, partition = self._ranges[self._firsts[at]]
-            if log_id < self._firsts[at] + count:
-                return name, partition + log_id - self._firsts[at]
+    def of(self, log_id: int) -> Owner:
+        """Return the topic and partition of a log, even of a deleted topic. Both are None if they are not known."""
+        if len(self._first_ids) != len(self._ranges):
+            self._first_ids = sorted(self._ranges)
+
+        range_index = bisect_right(self._first_ids, log_id) - 1
+        if range_index >= 0:
+            first_id = self._first_ids[range_index]
+            logs = self._ranges[first_id]
+            if log_id < first_id + logs.log_count:
+                return logs.topic, logs.first_partition + log_id - first_id
         return None, None
 
     def end(self) -> int:
-        """Return the first log id after all of them."""
-        return max((first + count for first, (count, *_) in self._ranges.items()), default=FIRST_USER_LOG)
+        """Return the first log id after those of all topics."""
+        return max((first_id + logs.log_count for first_id, logs in self._ranges.items()), default=FIRST_USER_LOG)
 
-    def named(self, offsets: "LogRange") -> "LogRange":
+    def named(self, offsets: LogRange) -> LogRange:
         """Return the same offsets, with topic and partition."""
         topic, partition = self.of(offsets.log_id)
         return offsets._replace(topic=topic, partition=partition)
 
 
+class _Copy(NamedTuple):
+    """The location of a batch that the cleaner has appended again."""
+
+    base_offset: int
+    position: int
+    path_segment: PathSegment
+
+
 class Salvage:
-    """One pass over a damaged store. Iterate `commits()`, then `closing()`; the lists have the findings."""
+    """One pass over a damaged store. Iterate `commits()`, then call `final_commits()`.
+
+    After that, the public attributes have the findings. For a store that is in use, `end` is where its journal ends.
+    """
 
     def __init__(self, place: Place, end: JournalEnd | None = None, progress: Progress | None = None) -> None:
         self.place = place
-        self.superblock, why = read_superblock(place)
-        found = self.superblock
-        self.store_id = found.store_id if found else find_store_id(place) or disk.random_bytes(16)
-        sealed_at = JournalEnd(found.tail, found.tail_chain) if found and found.state is SuperblockState.SEALED else end
-        hints = [found.era_segment, segment.number_of(found.tail)] if found else []
-        self.known = {piece.number: piece for piece in reversed(find_segments(place, self.store_id, hints))}
-        self.path, self.missing = find_segment_path(self.known, sealed_at)
-        self._slots = damaged_slots(place)
-        self.problems: list[str] = [why] if why else []
-        if found and not any(
-            piece.number == found.era_segment or (piece.header and piece.header.skips(found.era_segment))
-            for piece, _ in self.path
-        ):
-            self.problems.append(f"segment {found.era_segment}, with which the journal's era began, is missing")
-        self.damages: list[DamagedRange] = [
-            DamagedRange(number, 0, 0, "the segment is missing") for number in self.missing
-        ]
+        self._progress = progress
+        self._read_bytes = 0
+
+        # The findings
+        self.problems: list[str] = []
+        self.damages: list[DamagedRange] = []
         self.lost: list[LogRange] = []
         self.torn: list[TornCommit] = []
-        self.batches = self.records = self.bytes = 0
-        is_end_known = sealed_at is not None or (found is not None and not self._slots)
-        first = self.path[0].piece if self.path else None
-        is_first_known = first is not None and (first.header is not None or first.number == 1)
-        self.has_unknown_losses = bool(self.missing) or not is_end_known or not is_first_known
-        self.ends: dict[int, int] = {}
-        self.facts: dict[tuple[Any, ...], bytes | None] = {}
-        self._fact_offsets: dict[tuple[Any, ...], int] = {}
-        """The offset of each fact's last record in log 0."""
         self.recovered: list[str] = []
-        self._owners = Owners()
-        self.owner_of = self._owners.of
-        self._pending_facts: list[tuple[Envelope, bytes]] = []
-        self._latest: dict[int, int] = {}
-        self._claimed: dict[int, int] = {}
-        self._remnants: Remnants = {}
-        self._epochs = self._firsts_of_eras()
-        self._limit = self._known_durable_end(sealed_at)
+        """The names of the topics that were created for logs without one."""
+        self.batches = 0
+        self.records = 0
+        self.bytes = 0
+        self.has_unknown_losses = False
+        """Whether more may be lost than `lost` says."""
         self.has_lost_deletions = False
         """Whether a damaged copy lacked records, which the batches that it replaced may still have."""
-        self.has_transactions = False
-        """Whether there are transactions of Kafka clients."""
-        self.outcomes: Outcomes = {}
-        self._decided: dict[bool, list[LogRange]] = {True: [], False: []}
+
+        # The logs, by id
+        self._end_offsets: dict[int, int] = {}
+        self._claimed_ends: dict[int, int] = {}
+        """The end offsets according to the trusted headers of damaged batches."""
+        self._max_timestamps: dict[int, int] = {}
+        self._filled_offset_count = 0
+
+        # The catalog
         self.settings = config.defaults("store")
-        """The store's last settings."""
-        self._copies = self._find_copies()
-        self._progress = progress
-        self._done = self._filled_count = 0
+        self._facts: dict[tuple[Any, ...], bytes | None] = {}
+        """The last value of each fact, by its key, which begins with its kind. None if it was deleted."""
+        self._fact_offsets: dict[tuple[Any, ...], int] = {}
+        """The offset of each fact's last record in log 0."""
+        self._pending_facts: list[tuple[Envelope, bytes]] = []
+        """The batches of log 0 in the current commit, which take effect only if it is kept."""
+        self.owners = Owners()
+
+        # The transactions of Kafka clients
+        self.has_transactions = False
+        self.outcomes: Outcomes = {}
+        self._remnants: Remnants = {}
+        self._decided_ranges: dict[bool, list[LogRange]] = {True: [], False: []}
+        """The batches whose markers are lost, by whether they were committed."""
+
+        journal_end = self._find_path(end)
+        self._era_starts = self._find_era_starts()
+        self._durable_end = self._find_durable_end(journal_end)
+        self._copies = self._scan_ahead()
 
     def has_segments(self) -> bool:
         """Return whether there is any segment, even one without a header."""
-        return any(piece.header or not is_empty(piece) for piece in self.known.values())
+        return not all(is_empty(extent) for extent in self.segments.values())
 
     # Which frames count
 
-    def _known_durable_end(self, sealed_at: JournalEnd | None) -> int:
-        """Return the last position in the last segment up to which the journal is known to have been on disk."""
-        if sealed_at is not None or self.superblock is None or self._slots or not self.path:
-            return NO_LIMIT
-        last = self.path[-1].piece
-        return max((found.durable for found in valid_frames(data_of(last), last.number)), default=0)
+    def _find_path(self, end: JournalEnd | None) -> JournalEnd | None:
+        """Find the superblock, the segments and the path. Return the journal's end: the seal, or else `end`."""
+        superblock, superblock_problem = read_superblock(self.place)
+        self.superblock = superblock
+        if superblock_problem:
+            self.problems.append(superblock_problem)
 
-    def _firsts_of_eras(self) -> dict[int, dict[int, int]]:
-        """Return each leader epoch's first offset, by log; needed only where a segment's end is unknown."""
-        firsts: dict[int, dict[int, int]] = {}
-        if all(stretch.bound for stretch in self.path[:-1]):
-            return firsts
-        for stretch in self.path:
-            for found in valid_frames(data_of(stretch.piece), stretch.piece.number):
-                with contextlib.suppress(CorruptRecordError):
-                    envelope = parse(found.batch)
-                    epochs = firsts.setdefault(found.log_id, {})
-                    first = epochs.get(envelope.leader_epoch, envelope.base_offset)
-                    epochs[envelope.leader_epoch] = min(first, envelope.base_offset)
-        return firsts
+        if superblock:
+            self.store_id = superblock.store_id
+            hints = [superblock.era_segment, segment.number_of(superblock.tail)]
+            if superblock.state is SuperblockState.SEALED:
+                end = JournalEnd(superblock.tail, superblock.tail_chain)
+        else:
+            self.store_id = find_store_id(self.place) or disk.random_bytes(_STORE_ID_BYTES)
+            hints = []
 
-    def _find_copies(self) -> dict[int, list[tuple[int, int, PathSegment]]]:
-        """Return, for each log, the cleaner's copies: base offset and position, with the newest copy of an offset
-        first. This first pass also sets `has_transactions` and `settings`.
+        # Of two segments with the same number, the first in the file counts.
+        extents = find_segments(self.place, self.store_id, hints)
+        self.segments = {extent.number: extent for extent in reversed(extents)}
+        self.path, missing_numbers = find_segment_path(self.segments, end)
+        self._damaged_slots = damaged_slots(self.place)
+
+        if superblock and not self._is_on_path_or_freed(superblock.era_segment):
+            self.problems.append(f"segment {superblock.era_segment}, with which the journal's era began, is missing")
+        self.damages += [DamagedRange(number, 0, 0, "the segment is missing") for number in missing_numbers]
+
+        is_end_known = end is not None or (superblock is not None and not self._damaged_slots)
+        if missing_numbers or not is_end_known or not self._is_beginning_known():
+            self.has_unknown_losses = True
+        return end
+
+    def _is_on_path_or_freed(self, number: int) -> bool:
+        for extent, _ in self.path:
+            is_freed = extent.header is not None and extent.header.skips(number)
+            if extent.number == number or is_freed:
+                return True
+        return False
+
+    def _is_beginning_known(self) -> bool:
+        """Return whether it is known what precedes the path's first segment: it has a header, or is number 1."""
+        if not self.path:
+            return False
+        first_extent = self.path[0].extent
+        return first_extent.header is not None or first_extent.number == 1
+
+    def _find_durable_end(self, journal_end: JournalEnd | None) -> int:
+        """Return the position from which on a gap in the last segment is a torn tail, and not damage.
+
+        That is the last position that any of its frames states as durable. It is `NO_LIMIT` if the journal's end is
+        known, or if the store may have been sealed.
         """
-        copies: dict[int, list[tuple[int, int, PathSegment]]] = {}
-        for stretch in self.path:
-            for found in valid_frames(data_of(stretch.piece), stretch.piece.number):
-                if stretch.bound and found.end > stretch.bound.position:
+        if journal_end is not None or self.superblock is None or self._damaged_slots or not self.path:
+            return NO_LIMIT
+        return max((valid_frame.durable for valid_frame in _frames_of(self.path[-1])), default=0)
+
+    def _find_era_starts(self) -> dict[int, dict[int, int]]:
+        """Return the first offset of each leader epoch, by log id and epoch.
+
+        These reveal the frames that a recovery has truncated. They are not needed if the segments' ends are known.
+        """
+        era_starts: dict[int, dict[int, int]] = {}
+        if all(path_segment.end for path_segment in self.path[:-1]):
+            return era_starts
+
+        for path_segment in self.path:
+            for valid_frame in _frames_of(path_segment):
+                with contextlib.suppress(CorruptRecordError):
+                    envelope = parse(valid_frame.batch)
+                    starts = era_starts.setdefault(valid_frame.log_id, {})
+                    start = starts.get(envelope.leader_epoch, envelope.base_offset)
+                    starts[envelope.leader_epoch] = min(start, envelope.base_offset)
+        return era_starts
+
+    def _scan_ahead(self) -> dict[int, list[_Copy]]:
+        """Read the journal in advance, to set `has_transactions` and `settings`, and to return the cleaner's copies.
+
+        The copies of each log are sorted by offset, with the newest copy of an offset first.
+        """
+        copies_by_log: dict[int, list[_Copy]] = {}
+        for path_segment in self.path:
+            for valid_frame in _frames_of(path_segment):
+                if path_segment.end and valid_frame.end > path_segment.end.position:
                     break
-                if (
-                    found.kind == frame.BATCH
-                    and int.from_bytes(found.batch[PREFIX_SIZE : PREFIX_SIZE + 2]) & TRANSACTIONAL
-                ):
-                    self.has_transactions = True
-                if found.kind == frame.BATCH and found.log_id == CATALOG_LOG and not batch_problem(found):
-                    facts = native.decode(parse(found.batch), memoryview(found.batch)[BATCH_HEADER_SIZE:])
-                    if stored := dict(zip(facts.keys, facts.values, strict=True)).get(msgpack.packb(["store"])):
-                        self.settings = config.defaults("store") | msgpack.unpackb(stored)
-                if found.flags & frame.RELOCATED and not batch_problem(found):
-                    place = parse(found.batch).base_offset, -found.position, stretch
-                    copies.setdefault(found.log_id, []).append(place)
-        for some in copies.values():
-            some.sort(key=itemgetter(0, 1))
-        return copies
 
-    def _events(self, stretch: PathSegment) -> Iterator[Frame | DamagedRange]:
-        """Yield the frames of a segment that count, and the damage between them."""
-        piece, bound = stretch
-        limit = self._limit if stretch is self.path[-1] else NO_LIMIT
-        at = segment.position_of(piece.number, segment.HEADER_SIZE)
-        chain = piece.header.checksum if piece.header else None
-        rejected: int | None = None
-        ended = False
-        data = data_of(piece)
-        for found in valid_frames(data, piece.number):
-            if bound and found.end > bound.position:
+                if valid_frame.kind == frame.BATCH:
+                    if int.from_bytes(valid_frame.batch[_ATTRIBUTES]) & TRANSACTIONAL:
+                        self.has_transactions = True
+                    if valid_frame.log_id == CATALOG_LOG and not batch_problem(valid_frame):
+                        self._read_settings(valid_frame.batch)
+
+                if valid_frame.flags & frame.RELOCATED and not batch_problem(valid_frame):
+                    copy = _Copy(parse(valid_frame.batch).base_offset, valid_frame.position, path_segment)
+                    copies_by_log.setdefault(valid_frame.log_id, []).append(copy)
+
+        for copies in copies_by_log.values():
+            copies.sort(key=lambda copy: (copy.base_offset, -copy.position))
+        return copies_by_log
+
+    def _read_settings(self, data: bytes) -> None:
+        """Take the store's settings from a batch of log 0, if it has them."""
+        columns = native.decode(parse(data), memoryview(data)[BATCH_HEADER_SIZE:])
+        facts = dict(zip(columns.keys, columns.values, strict=True))
+        packed_settings = facts.get(msgpack.packb(["store"]))
+        if packed_settings:
+            self.settings = config.defaults("store") | msgpack.unpackb(packed_settings)
+
+    def _frames_and_damage(self, path_segment: PathSegment) -> Iterator[Frame | DamagedRange]:
+        """Yield the frames of a segment that count, and the damage between and after them."""
+        extent, known_end = path_segment
+        data = data_of(extent)
+        durable_end = self._durable_end if path_segment is self.path[-1] else NO_LIMIT
+
+        # The next frame is expected at this position, and to name this chain. None accepts any chain.
+        position = segment.position_of(extent.number, segment.HEADER_SIZE)
+        chain = extent.header.checksum if extent.header else None
+        stale_chain: int | None = None
+        has_end_frame = False
+
+        for candidate in valid_frames(data, extent.number):
+            if known_end and candidate.end > known_end.position:
                 break
-            follows = found.position == at and found.previous == chain
-            if found.position >= limit and not follows:
-                break
-            if (found.position == at and chain not in (None, found.previous)) or found.previous == rejected:
-                rejected = found.chain
+            is_adjacent = candidate.position == position
+            continues_chain = is_adjacent and candidate.previous == chain
+            if candidate.position >= durable_end and not continues_chain:
+                break  # The rest is a torn tail.
+
+            names_other_predecessor = is_adjacent and chain not in (None, candidate.previous)
+            if names_other_predecessor or candidate.previous == stale_chain:
+                # The frame is left from an earlier use of the space, and so is any frame that is chained to it.
+                stale_chain = candidate.chain
                 continue
-            if found.position > at:
-                yield self._damage(data, at, found.position)
-            yield found
-            at, chain, rejected = found.end, found.chain, None
-            ended = found.kind == frame.END
-            if ended:
-                break
-        if bound and at < bound.position:
-            yield self._damage(data, at, bound.position)
-        elif not bound and not ended and piece.size < piece.wanted:
-            yield self._damage(data, at, segment.position_of(piece.number, piece.wanted))
-            self.has_unknown_losses = True
-        elif not bound and not ended:
-            yield from self._cut(stretch, data, at)
 
-    def _cut(self, stretch: PathSegment, data: memoryview | bytes, end: int) -> Iterator[DamagedRange]:
-        """Report what follows the last frame if no end is known: a torn commit, or damage that left no trace."""
-        is_open_end = stretch is self.path[-1] and self._limit < NO_LIMIT
-        self.has_unknown_losses |= not is_open_end
-        rest = len(bytes(data[segment.byte_of(end) :]).rstrip(b"\0"))
-        if rest:
+            if candidate.position > position:
+                yield self._record_damage(data, position, candidate.position)
+            yield candidate
+
+            position = candidate.end
+            chain = candidate.chain
+            stale_chain = None
+            if candidate.kind == frame.END:
+                has_end_frame = True
+                break
+
+        if known_end:
+            if position < known_end.position:
+                yield self._record_damage(data, position, known_end.position)
+        elif not has_end_frame:
+            yield from self._damage_at_unknown_end(path_segment, data, position)
+
+    def _damage_at_unknown_end(
+        self, path_segment: PathSegment, data: memoryview | bytes, position: int
+    ) -> Iterator[DamagedRange]:
+        """Record what follows a segment's last valid frame, which ends at `position`, and yield it if it is damage."""
+        extent = path_segment.extent
+        if extent.size < extent.declared_size:
+            yield self._record_damage(data, position, segment.position_of(extent.number, extent.declared_size))
             self.has_unknown_losses = True
-            what = "a torn tail, or damage to the last write: truncated"
-            damage = DamagedRange(segment.number_of(end), segment.byte_of(end), rest, what)
+            return
+
+        # Only the last segment of a store that was left open is expected to end like this.
+        was_being_written = path_segment is self.path[-1] and self._durable_end < NO_LIMIT
+        if not was_being_written:
+            self.has_unknown_losses = True
+
+        byte = segment.byte_of(position)
+        leftover_size = len(bytes(data[byte:]).rstrip(b"\0"))
+        if leftover_size:
+            self.has_unknown_losses = True
+            description = "a torn tail, or damage to the last write: truncated"
+            damage = DamagedRange(segment.number_of(position), byte, leftover_size, description)
             self.damages.append(damage)
-            if not is_open_end:
+            # A torn tail is not yielded, so that its unfinished commit is dropped instead of kept in part.
+            if not was_being_written:
                 yield damage
 
-    def _damage(self, data: memoryview | bytes, start: int, end: int) -> DamagedRange:
-        number, byte = segment.number_of(start), segment.byte_of(start)
-        what = "no valid frame" if len(data) >= segment.byte_of(end) else f"the segment ends at byte {len(data)}"
-        damage = DamagedRange(number, byte, end - start, what)
+    def _record_damage(self, data: memoryview | bytes, start: int, end: int) -> DamagedRange:
+        """Record that the positions [start, end) of a segment have no valid frame, and return that range."""
+        description = "no valid frame"
+        if len(data) < segment.byte_of(end):
+            description = f"the segment ends at byte {len(data)}"
+        damage = DamagedRange(segment.number_of(start), segment.byte_of(start), end - start, description)
         self.damages.append(damage)
         return damage
 
@@ -307,367 +431,501 @@ class Salvage:
     def commits(self) -> Iterator[list[SalvagedBatch]]:
         """Yield the batches that count, fillers included, commit by commit."""
         self._report_progress(0)
-        for stretch in self.path:
-            if stretch.piece.header is None:
-                self.damages.append(
-                    DamagedRange(stretch.piece.number, 0, segment.HEADER_SIZE, "the segment's header is damaged")
-                )
-            yield from self._commits_of(stretch)
-            self._report_progress(stretch.piece.size)
+        for path_segment in self.path:
+            extent = path_segment.extent
+            if extent.header is None:
+                damage = DamagedRange(extent.number, 0, segment.HEADER_SIZE, "the segment's header is damaged")
+                self.damages.append(damage)
+            yield from self._commits_of(path_segment)
+            self._report_progress(extent.size)
+
+        # A copy is taken when an original batch of its log reaches its offset. These copies come after the last one.
         for log_id in self._copies:
-            for one in self._copies_before(log_id, NO_LIMIT):
-                yield [one]
+            for entry in self._copies_before(log_id, NO_LIMIT):
+                yield [entry]
 
     def survey(self) -> "Salvage":
         """Read everything only for the counts and the losses, and return this object."""
         for _ in self.commits():
             pass
-        self.closing()
+        self.final_commits()
         return self
 
-    def _commits_of(self, stretch: PathSegment) -> Iterator[list[SalvagedBatch]]:
-        group: list[SalvagedBatch] = []
-        position, torn, certain = segment.position_of(stretch.piece.number, segment.HEADER_SIZE), False, False
-        data = data_of(stretch.piece)
-        for event in self._events(stretch):
+    def _commits_of(self, path_segment: PathSegment) -> Iterator[list[SalvagedBatch]]:
+        """Yield the commits of one segment, and record those that damage has torn."""
+        data = data_of(path_segment.extent)
+        position = segment.position_of(path_segment.extent.number, segment.HEADER_SIZE)
+        commit: list[SalvagedBatch] = []
+        may_be_torn = False
+        is_certainly_torn = False
+
+        for event in self._frames_and_damage(path_segment):
             if isinstance(event, DamagedRange):
-                has_commit, ends_commit = self._read_damaged_headers(data, event)
-                if group and has_commit is not False:  # what follows seems to belong to another commit
-                    yield self._finish_commit(group, position, torn=True, certain=True)
-                    group, certain = [], False
-                torn = bool(group) or ends_commit is not True
-                certain = certain or bool(group) or ends_commit is False
+                # Both values are None if the damaged headers do not tell.
+                has_commit_end, ends_with_commit = self._read_damaged_headers(data, event)
+                if commit and has_commit_end is not False:
+                    # The frames after the damage seem to belong to another commit, so this one has lost its end.
+                    yield self._finish_commit(commit, position, may_be_torn=True, is_certain=True)
+                    commit = []
+                    is_certainly_torn = False
+
+                if commit or ends_with_commit is False:
+                    # The commit that continues after the damage has lost frames to it.
+                    may_be_torn = True
+                    is_certainly_torn = True
+                else:
+                    may_be_torn = ends_with_commit is None
                 continue
+
             position = event.end
             if event.kind == frame.BATCH:
-                rescued = self._salvage_frame(event)
-                certain = certain or rescued is None
-                torn = torn or rescued is None
-                group += rescued or []
+                entries = self._salvage_frame(event)
+                if entries is None:
+                    may_be_torn = True
+                    is_certainly_torn = True
+                else:
+                    commit += entries
+
             if event.is_commit:
-                if group:
-                    yield self._finish_commit(group, position, torn, certain)
-                group, torn, certain = [], False, False
-        if group and torn:  # its end is lost; without damage it was never committed
-            yield self._finish_commit(group, position, torn=True, certain=True)
-        elif group:
-            self._drop_uncommitted(group)
+                if commit:
+                    yield self._finish_commit(commit, position, may_be_torn, is_certainly_torn)
+                commit = []
+                may_be_torn = False
+                is_certainly_torn = False
+
+        # The remaining frames have no COMMIT flag. Either damage has destroyed it, or they were never committed.
+        if commit and may_be_torn:
+            yield self._finish_commit(commit, position, may_be_torn=True, is_certain=True)
+        elif commit:
+            self._drop_uncommitted(commit)
 
     def _finish_commit(
-        self, group: list[SalvagedBatch], position: int, torn: bool, certain: bool
+        self, commit: list[SalvagedBatch], position: int, may_be_torn: bool, is_certain: bool
     ) -> list[SalvagedBatch]:
-        for facts in self._pending_facts:
-            self._read_facts(*facts)
+        """Apply the facts of a commit that ends at `position`, record it if it may be torn, and return it."""
+        for envelope, data in self._pending_facts:
+            self._read_facts(envelope, data)
         self._pending_facts.clear()
-        kept = [one for one in group if one.batch.count]
-        if torn and kept:
-            ranges = [
-                LogRange(one.log_id, one.base_offset, one.base_offset + one.batch.last_offset_delta) for one in kept
-            ]
-            self.torn.append(TornCommit(position, tuple(ranges), certain))
-        return group
 
-    def _drop_uncommitted(self, group: list[SalvagedBatch]) -> None:
-        """Drop the last frames if they have no COMMIT: they have no effect."""
+        survivors = [entry for entry in commit if entry.batch.count]
+        if may_be_torn and survivors:
+            ranges = tuple(LogRange(entry.log_id, entry.base_offset, entry.last_offset) for entry in survivors)
+            self.torn.append(TornCommit(position, ranges, is_certain))
+        return commit
+
+    def _drop_uncommitted(self, entries: list[SalvagedBatch]) -> None:
+        """Undo the effect of batches that were never committed on the end offsets and the totals."""
         self._pending_facts.clear()
-        for one in reversed(group):
-            self.ends[one.log_id] = one.base_offset
+        for entry in reversed(entries):
+            self._end_offsets[entry.log_id] = entry.base_offset
             self.batches -= 1
-            self.records -= one.batch.count
-            self.bytes -= one.batch.size
+            self.records -= entry.batch.count
+            self.bytes -= entry.batch.size
 
-    def _salvage_frame(self, found: Frame) -> list[SalvagedBatch] | None:
-        """Return a frame's batch, after a filler if necessary. Empty for a stale frame, None if unreadable."""
-        why = batch_problem(found)
-        if not why and parse(found.batch).base_offset - self._start_of(found.log_id) > MAX_FILLED:
-            why = f"the batch begins more than {MAX_FILLED} offsets after the start of its log"
-        if why:
-            self.damages.append(
-                DamagedRange(segment.number_of(found.position), segment.byte_of(found.position), found.length, why)
-            )
-            with contextlib.suppress(CorruptRecordError):
-                self._trust_header(found.log_id, parse(found.batch))
-                self._keep_remnant(found.log_id, parse(found.batch))
+    def _salvage_frame(self, valid_frame: Frame) -> list[SalvagedBatch] | None:
+        """Return the copies and fillers that belong before a frame's batch, and then the batch if it counts.
+
+        Return None if the batch is unreadable.
+        """
+        log_id = valid_frame.log_id
+        problem = batch_problem(valid_frame)
+        if not problem and parse(valid_frame.batch).base_offset - self._start_of(log_id) > MAX_FILLED:
+            problem = f"the batch begins more than {MAX_FILLED} offsets after the start of its log"
+        if problem:
+            self._record_unreadable(valid_frame, problem)
             return None
-        if found.flags & frame.RELOCATED:
-            return []
-        envelope = parse(found.batch)
-        rescued = list(self._copies_before(found.log_id, envelope.base_offset + 1))
-        if envelope.base_offset < self.ends.get(found.log_id, 0) or self._is_superseded(found.log_id, envelope):
-            return rescued
-        return rescued + self._take(found, envelope)
+
+        if valid_frame.flags & frame.RELOCATED:
+            return []  # `_copies_before` takes a copy at its offsets, not at its place in the journal.
+
+        envelope = parse(valid_frame.batch)
+        entries = list(self._copies_before(log_id, envelope.base_offset + 1))
+        is_offset_taken = envelope.base_offset < self._end_offsets.get(log_id, 0)
+        if is_offset_taken or self._is_superseded(log_id, envelope):
+            return entries
+        return entries + self._accept_batch(valid_frame, envelope)
+
+    def _record_unreadable(self, valid_frame: Frame, problem: str) -> None:
+        """Record an unreadable batch as damage. Its header may still say which offsets are lost."""
+        number = segment.number_of(valid_frame.position)
+        byte = segment.byte_of(valid_frame.position)
+        self.damages.append(DamagedRange(number, byte, valid_frame.length, problem))
+
+        with contextlib.suppress(CorruptRecordError):
+            envelope = parse(valid_frame.batch)
+            self._trust_header(valid_frame.log_id, envelope)
+            self._keep_remnant(valid_frame.log_id, envelope)
 
     def _copies_before(self, log_id: int, end: int) -> Iterator[SalvagedBatch]:
-        """Yield the copies that are next: their offsets begin before `end`, and after the batches taken so far."""
+        """Accept and yield the copies whose offsets begin after the batches accepted so far, and before `end`."""
         copies = self._copies.get(log_id, [])
         while True:
-            at = bisect_left(copies, self.ends.get(log_id, 0), key=itemgetter(0))
-            if at == len(copies) or copies[at][0] >= end:
+            next_index = bisect_left(copies, self._end_offsets.get(log_id, 0), key=attrgetter("base_offset"))
+            if next_index == len(copies) or copies[next_index].base_offset >= end:
                 return
-            _, position, stretch = copies[at]
-            found = frame.decode(data_of(stretch.piece), segment.byte_of(-position), -position)
-            assert found is not None, "it was valid a moment ago"
-            yield from self._take(found, parse(found.batch))
 
-    def _take(self, found: Frame, envelope: Envelope) -> list[SalvagedBatch]:
-        """Return a batch, after a filler if offsets before it are missing."""
-        log_id, epoch = found.log_id, envelope.leader_epoch
-        rescued = self._filled(log_id, self.ends.get(log_id, 0), envelope.base_offset, epoch)
-        flags = found.flags & frame.RELOCATED
-        rescued.append(
-            SalvagedBatch(log_id, envelope.base_offset, epoch, self._sealed(log_id, envelope, found.batch), flags)
-        )
-        self.ends[log_id] = envelope.last_offset + 1
-        self._latest[log_id] = max(self._latest.get(log_id, -1), envelope.max_timestamp)
+            copy = copies[next_index]
+            copy_frame = frame.decode(data_of(copy.path_segment.extent), segment.byte_of(copy.position), copy.position)
+            assert copy_frame is not None, "it was valid a moment ago"
+            yield from self._accept_batch(copy_frame, parse(copy_frame.batch))
+
+    def _accept_batch(self, valid_frame: Frame, envelope: Envelope) -> list[SalvagedBatch]:
+        """Make a batch the next one of its log. Return it, after fillers if offsets before it are missing."""
+        log_id = valid_frame.log_id
+        fillers = self._fill_up_to(log_id, envelope.base_offset, envelope.leader_epoch)
+        batch = self._apply_outcome(log_id, envelope, valid_frame.batch)
+        flags = valid_frame.flags & frame.RELOCATED
+
+        self._end_offsets[log_id] = envelope.last_offset + 1
+        self._max_timestamps[log_id] = max(self._max_timestamps.get(log_id, NO_TIMESTAMP), envelope.max_timestamp)
         self.batches += 1
-        self.records += rescued[-1].batch.count
-        self.bytes += found.length
+        self.records += batch.count
+        self.bytes += valid_frame.length
         if log_id == CATALOG_LOG:
-            self._pending_facts.append((envelope, found.batch))
-        return rescued
+            self._pending_facts.append((envelope, valid_frame.batch))
 
-    def _sealed(self, log_id: int, envelope: Envelope, data: bytes) -> SealedBatch:
-        """Return a batch, with its transaction removed if no marker completes it."""
+        return [*fillers, SalvagedBatch(log_id, envelope.base_offset, envelope.leader_epoch, batch, flags)]
+
+    def _apply_outcome(self, log_id: int, envelope: Envelope, data: bytes) -> SealedBatch:
+        """Return a batch for the new journal. If its transaction's marker is lost, it is changed to need none."""
         was_committed = self.outcomes.get((log_id, envelope.base_offset))
         if was_committed is None:
             return sealed(envelope, data)
-        self._decided[was_committed].append(LogRange(log_id, envelope.base_offset, envelope.last_offset))
-        return _plain(envelope, data) if was_committed else _emptied(envelope)
+
+        self._decided_ranges[was_committed].append(LogRange(log_id, envelope.base_offset, envelope.last_offset))
+        if was_committed:
+            return _without_transaction(envelope, data)
+        return _without_records(envelope)
 
     def _is_superseded(self, log_id: int, envelope: Envelope) -> bool:
-        epochs = self._epochs.get(log_id, {})
-        return any(epoch > envelope.leader_epoch and first <= envelope.last_offset for epoch, first in epochs.items())
+        """Return whether a later era has assigned a batch's offsets again, so that a recovery must have dropped it."""
+        starts = self._era_starts.get(log_id, {})
+        return any(epoch > envelope.leader_epoch and start <= envelope.last_offset for epoch, start in starts.items())
 
-    def _filled(self, log_id: int, first: int, end: int, epoch: int) -> list[SalvagedBatch]:
-        """Return fillers for the lost offsets [first, end)."""
+    def _fill_up_to(self, log_id: int, end: int, epoch: int) -> list[SalvagedBatch]:
+        """Record the offsets from a log's current end up to `end` as lost, and return their fillers."""
+        first = self._end_offsets.get(log_id, 0)
         if first >= end:
             return []
-        self._filled_count += end - first
-        if self._filled_count > MAX_FILLED:
+
+        self._filled_offset_count += end - first
+        if self._filled_offset_count > MAX_FILLED:
             raise CorruptRecordError(f"the logs of {self.place.path} skip over {MAX_FILLED} offsets: restore a backup")
         self.lost.append(LogRange(log_id, first, end - 1))
-        self.ends[log_id] = end
+        self._end_offsets[log_id] = end
+
         fillers = []
-        while first < end:
-            count = min(end - first, MAX_OFFSETS)
-            filler = native.encode([], base_timestamp=self._latest.get(log_id, -1), last_offset_delta=count - 1)
-            fillers.append(SalvagedBatch(log_id, first, epoch, filler))
-            first += count
+        timestamp_ms = self._max_timestamps.get(log_id, NO_TIMESTAMP)
+        for base_offset in range(first, end, MAX_OFFSETS):
+            count = min(end - base_offset, MAX_OFFSETS)
+            filler = native.encode([], base_timestamp=timestamp_ms, last_offset_delta=count - 1)
+            fillers.append(SalvagedBatch(log_id, base_offset, epoch, filler))
         return fillers
 
     # Headers within the damage
 
     def _read_damaged_headers(self, data: memoryview | bytes, damage: DamagedRange) -> tuple[bool | None, bool | None]:
-        """Read the headers within a damaged range. Return whether a commit ended within it, and whether one ended at
-        its end; None where that is not known.
+        """Read the headers within a damaged range, to learn which batches it had.
+
+        Return whether any commit ended within the range, and whether one ended at its end. Both are None unless
+        trusted headers explain the whole range.
         """
-        at, end = damage.byte, damage.byte + damage.size
-        commits: list[bool] = []
+        byte = damage.byte
+        end = damage.byte + damage.size
+        commit_flags: list[bool] = []
         claims: list[tuple[int, Envelope, bool]] = []
-        while at + frame.HEADER_SIZE + BATCH_HEADER_SIZE <= min(end, len(data)):
-            _, _, flags, _, log_id, length, _, _ = frame.HEAD.unpack_from(data, at)
-            head = bytes(data[at + frame.HEADER_SIZE : at + frame.HEADER_SIZE + BATCH_HEADER_SIZE])
-            envelope = Envelope(*PREFIX.unpack_from(head), *FIELDS.unpack_from(head, PREFIX_SIZE))
+        while byte + frame.HEADER_SIZE + BATCH_HEADER_SIZE <= min(end, len(data)):
+            _, _, flags, _, log_id, length, _, _ = frame.HEAD.unpack_from(data, byte)
+            envelope = _unverified_envelope(data, byte + frame.HEADER_SIZE)
             is_copy = bool(flags & frame.RELOCATED)
             if not _is_plausible(envelope, length, is_copy):
                 break
+
             claims.append((log_id, envelope, is_copy))
-            self.has_lost_deletions |= is_copy and envelope.count <= envelope.last_offset_delta
-            commits.append(bool(flags & frame.COMMIT))
-            at += frame.padded_size(length)
-        is_explained = at in (end, end - frame.HEADER_SIZE)  # the segment's END may be in it
-        for log_id, envelope, _ in claims if is_explained else ():
-            self._keep_remnant(log_id, envelope)
-        trusted = [self._trust_header(*claim) for claim in claims]
-        if not (is_explained and all(trusted)):
+            commit_flags.append(bool(flags & frame.COMMIT))
+            lacks_records = envelope.count <= envelope.last_offset_delta
+            if is_copy and lacks_records:
+                self.has_lost_deletions = True
+            byte += frame.padded_size(length)
+
+        # The lengths must add up to the range, except for the segment's END frame, which is only a header.
+        is_explained = byte in (end, end - frame.HEADER_SIZE)
+        are_all_trusted = True
+        for log_id, envelope, is_copy in claims:
+            if is_explained:
+                self._keep_remnant(log_id, envelope)
+            if not self._trust_header(log_id, envelope, is_copy):
+                are_all_trusted = False
+
+        if not is_explained or not are_all_trusted:
             self.has_unknown_losses = True
             return None, None
-        return any(commits) or not commits, not commits or commits[-1]
+        if not commit_flags:
+            return True, True  # The range was an END frame, which has the COMMIT flag.
+        return any(commit_flags), commit_flags[-1]
 
     def _trust_header(self, log_id: int, envelope: Envelope, is_copy: bool = False) -> bool:
-        """Trust a lost batch's header if its offsets are the log's next ones, or it copies earlier ones."""
-        expected = max(self._claimed.get(log_id, 0), self.ends.get(log_id, 0))
-        if is_copy and envelope.last_offset < expected:
+        """Return whether a lost batch's header is credible: it has the log's next offsets, or copies older ones.
+
+        In the first case, record that the log was at least that long.
+        """
+        next_offset = max(self._claimed_ends.get(log_id, 0), self._end_offsets.get(log_id, 0))
+        if is_copy and envelope.last_offset < next_offset:
             return True
-        if envelope.base_offset not in (expected, max(expected, self._start_of(log_id))):
+
+        next_live_offset = max(next_offset, self._start_of(log_id))
+        if envelope.base_offset not in (next_offset, next_live_offset):
             return False
-        self._claimed[log_id] = envelope.last_offset + 1
+        self._claimed_ends[log_id] = envelope.last_offset + 1
         return True
 
     def _keep_remnant(self, log_id: int, header: Envelope) -> None:
-        self._remnants.setdefault((log_id, header.base_offset), set()).add(remnant_of(header, header.batch_length + 12))
+        """Remember what a lost batch's header reveals, in case the batch was a transaction's marker."""
+        remnants = self._remnants.setdefault((log_id, header.base_offset), set())
+        remnants.add(remnant_of(header, LENGTH_FIELD_END + header.batch_length))
 
     def lost_after(self, log_id: int, offset: int, end: int | None) -> Iterator[Remnant | None]:
-        """Yield a log's lost batches between two offsets, after `closing()`; None where they are not known.
+        """Yield a log's lost batches between two offsets. At the first one that is not known, yield None and stop.
 
-        Without `end`, the last one is None: the log may have been longer.
+        Without `end`, the last one is None: the log may have been longer. `final_commits` must have sorted `lost`.
         """
-        lost = self.lost[bisect_left(self.lost, (log_id, offset)) : bisect_left(self.lost, (log_id, end or NO_LIMIT))]
-        for gap in lost if end else [*lost, LogRange(log_id, self.ends[log_id], NO_LIMIT)]:
-            at = gap.first
-            while at <= gap.last:
-                remnant, *others = self._remnants.get((log_id, at), {None})
-                if remnant is None or others or remnant.end > gap.last + 1:
+        first_index = bisect_left(self.lost, (log_id, offset))
+        end_index = bisect_left(self.lost, (log_id, end or NO_LIMIT))
+        gaps = self.lost[first_index:end_index]
+        if not end:
+            gaps.append(LogRange(log_id, self._end_offsets[log_id], NO_LIMIT))
+
+        for gap in gaps:
+            next_offset = gap.first
+            while next_offset <= gap.last:
+                remnant, *conflicting_remnants = self._remnants.get((log_id, next_offset), {None})
+                if remnant is None or conflicting_remnants or remnant.end > gap.last + 1:
                     yield None
                     return
                 yield remnant
-                at = remnant.end
+                next_offset = remnant.end
 
     # The catalog
 
     def _read_facts(self, envelope: Envelope, data: bytes) -> None:
         """Read the facts in a batch of log 0."""
         columns = native.decode(envelope, memoryview(data)[BATCH_HEADER_SIZE:])
-        for offset, key, value in zip(columns.offsets, columns.keys, columns.values, strict=True):
-            if key:
-                fact = msgpack.unpackb(key, use_list=False)
-                self.facts[fact], self._fact_offsets[fact] = value, offset
-                if fact[0] == "topic" and value:
-                    self._owners.add(fact[1], msgpack.unpackb(value)["logs"])
+        for offset, packed_key, value in zip(columns.offsets, columns.keys, columns.values, strict=True):
+            if not packed_key:
+                continue
 
-    def closing(self) -> list[list[SalvagedBatch]]:
-        """Return the last commits: fillers for the lost ends of logs, and the facts about all losses."""
-        self.lost = [one for one in self.lost if not self._is_before_start(one)]
-        restored = self._restored()  # after this, `_is_deleted` is right
-        fillers = [
-            filler
-            for log_id, end in sorted(self._claimed.items())
-            if not self._is_deleted(log_id)
-            for filler in self._filled(log_id, self.ends.get(log_id, 0), end, NEW_EPOCH)
-        ]
-        self.lost = [one for one in self.lost if not (self._is_before_start(one) or self._is_deleted(one.log_id))]
-        facts = [*restored, *self._conflicting(), *self._orphans(), *self._lost_facts(), *self._restriction()]
-        self.lost = [
-            self._owners.named(one._replace(first=max(one.first, self._start_of(one.log_id))))
-            for one in _merged(self.lost)
-        ]
-        for was_committed, ranges in self._decided.items():
-            known = (
-                "was committed, and they stay" if was_committed else "is not known to be committed, so it is aborted"
-            )
-            self.problems += [
-                f"without the marker of their transaction: {self._owners.named(one)}; it {known}"
-                for one in _merged(ranges)
-            ]
-        self.torn = [one._replace(kept=tuple(map(self._owners.named, one.kept))) for one in self.torn]
-        end = self.ends.get(CATALOG_LOG, 0)
-        closing = list(fillers)
+            key = msgpack.unpackb(packed_key, use_list=False)
+            self._facts[key] = value
+            self._fact_offsets[key] = offset
+            if key[0] == "topic" and value:
+                name = key[1]
+                self.owners.add(name, msgpack.unpackb(value)["logs"])
+
+    def final_commits(self) -> list[list[SalvagedBatch]]:
+        """Complete the findings, and return the repair's own commit, if it needs one.
+
+        That commit has fillers for the lost ends of logs, and the facts that correct the catalog and record the losses.
+        """
+        # Offsets before a log's start, and those of deleted topics, are missing because the cleaner has freed them.
+        self.lost = [gap for gap in self.lost if not self._is_before_start(gap)]
+        facts = self._restore_old_facts()  # This decides which topics exist, so it precedes any `_is_deleted`.
+        commit: list[SalvagedBatch] = []
+        for log_id, claimed_end in sorted(self._claimed_ends.items()):
+            if not self._is_deleted(log_id):
+                commit += self._fill_up_to(log_id, claimed_end, NEW_EPOCH)
+        self.lost = [gap for gap in self.lost if not (self._is_before_start(gap) or self._is_deleted(gap.log_id))]
+
+        # Removing a topic makes orphans of its logs, and a log has its final name only once orphans have a topic.
+        facts += self._remove_conflicting_topics()
+        facts += self._adopt_orphans()
+        facts += self._loss_facts()
+        facts += self._restore_restriction()
+        self._name_findings()
+
+        catalog_end = self._end_offsets.get(CATALOG_LOG, 0)
         for start in range(0, len(facts), FACTS_PER_BATCH):
-            some = catalog.batch_of(facts[start : start + FACTS_PER_BATCH])
-            closing.append(SalvagedBatch(CATALOG_LOG, end + start, NEW_EPOCH, some))
-        return [closing] if closing else []
+            batch = catalog.batch_of(facts[start : start + FACTS_PER_BATCH])
+            commit.append(SalvagedBatch(CATALOG_LOG, catalog_end + start, NEW_EPOCH, batch))
+        return [commit] if commit else []
 
-    def _is_before_start(self, missing: LogRange) -> bool:
+    def _name_findings(self) -> None:
+        """Prepare the findings for a report: merge their ranges of offsets, and add topics and partitions."""
+        losses = []
+        for gap in _merged(self.lost):
+            first = max(gap.first, self._start_of(gap.log_id))
+            losses.append(self.owners.named(gap._replace(first=first)))
+        self.lost = losses
+
+        for was_committed, ranges in self._decided_ranges.items():
+            if was_committed:
+                verdict = "was committed, and they stay"
+            else:
+                verdict = "is not known to be committed, so it is aborted"
+            for offsets in map(self.owners.named, _merged(ranges)):
+                self.problems.append(f"without the marker of their transaction: {offsets}; it {verdict}")
+
+        self.torn = [commit._replace(kept=tuple(map(self.owners.named, commit.kept))) for commit in self.torn]
+
+    def _is_before_start(self, gap: LogRange) -> bool:
         """Return whether missing offsets are not a loss, because they are before their log's start."""
-        return missing.last < self._start_of(missing.log_id)
+        return gap.last < self._start_of(gap.log_id)
 
     def _start_of(self, log_id: int) -> int:
         """Return a log's start offset, as far as log 0 has been read. After a repartition, its first batch is there."""
-        fact = self.facts.get(("log_start", log_id))
-        return int(msgpack.unpackb(fact)[0]) if fact else 0
+        value = self._facts.get(("log_start", log_id))
+        if not value:
+            return 0
+        start_offset, *_ = msgpack.unpackb(value)
+        return int(start_offset)
+
+    def _has_catalog_losses(self) -> bool:
+        return any(gap.log_id == CATALOG_LOG for gap in self.lost)
 
     def _is_deleted(self, log_id: int) -> bool:
-        """Return whether log 0 is undamaged, and no topic has this log."""
-        if log_id < FIRST_USER_LOG or self.has_unknown_losses or any(one.log_id == CATALOG_LOG for one in self.lost):
+        """Return whether a log is certainly of a deleted topic: log 0 is undamaged, and no topic has this log."""
+        if log_id < FIRST_USER_LOG or self.has_unknown_losses or self._has_catalog_losses():
             return False
-        extents = [msgpack.unpackb(value)["logs"] for key, value in self.facts.items() if key[0] == "topic" and value]
-        return not any(first <= log_id < first + count for logs in extents for first, count in logs)
 
-    def _restored(self) -> list[Fact]:
+        for key, value in self._facts.items():
+            if key[0] == "topic" and value:
+                extents = msgpack.unpackb(value)["logs"]
+                if any(first_id <= log_id < first_id + count for first_id, count in extents):
+                    return False
+        return True
+
+    def _restore_old_facts(self) -> list[Fact]:
         """Return the facts that were lost after the cleaner rewrote them.
 
         Records before log 0's start have no effect, because the cleaner has rewritten the live ones after it. If some
         of those rewrites are lost, the older records replace them. Otherwise they are dropped.
         """
-        start = self._start_of(CATALOG_LOG)
-        old = {fact: self.facts[fact] for fact, offset in self._fact_offsets.items() if offset < start}
-        end = self._fact_offsets.get(("log_start", CATALOG_LOG), 0)
-        if any(one.log_id == CATALOG_LOG and one.first < end for one in self.lost):
-            return [(fact, msgpack.unpackb(value)) for fact, value in old.items() if value]
-        for fact in old:
-            del self.facts[fact]
+        catalog_start = self._start_of(CATALOG_LOG)
+        old_facts = {key: self._facts[key] for key, offset in self._fact_offsets.items() if offset < catalog_start}
+
+        # The rewrites come before the fact that has moved the start.
+        rewrites_end = self._fact_offsets.get(("log_start", CATALOG_LOG), 0)
+        if any(gap.log_id == CATALOG_LOG and gap.first < rewrites_end for gap in self.lost):
+            return [(key, msgpack.unpackb(value)) for key, value in old_facts.items() if value]
+
+        for key in old_facts:
+            del self._facts[key]
         return []
 
-    def _conflicting(self) -> Iterator[Fact]:
-        """Delete the topics that claim what is not theirs. Their other logs become orphans."""
-        topics = {key[1]: value for key, value in self.facts.items() if key[0] == "topic" and value}
-        problems = dict(validation.conflicts(topics.items()))
-        self._owners.remove(problems)
+    def _remove_conflicting_topics(self) -> Iterator[Fact]:
+        """Yield the facts that delete topics with an id or a log of another. Their other logs become orphans."""
+        # The key of a topic's fact is ("topic", name).
+        topics = {key[1]: value for key, value in self._facts.items() if key[0] == "topic" and value}
+        conflicts = dict(validation.conflicts(topics.items()))
+        self.owners.remove(conflicts)
+
         for name, value in topics.items():
-            if name in problems:
-                self.problems.append(f"{problems[name]}: the topic is removed")
-                self.facts["topic", name], self.has_unknown_losses = None, True
+            if name in conflicts:
+                self.problems.append(f"{conflicts[name]}: the topic is removed")
+                self._facts["topic", name] = None
+                self.has_unknown_losses = True
                 yield ("topic", name), None
             else:
-                self._owners.add(name, msgpack.unpackb(value)["logs"])
+                # A removed topic may have displaced this one as the owner of its logs.
+                self.owners.add(name, msgpack.unpackb(value)["logs"])
 
-    def _orphans(self) -> Iterator[Fact]:
-        """Create topics for logs that log 0 does not name, and set the first unused log id."""
-        seen = [log_id for log_id in sorted(self.ends) if log_id >= FIRST_USER_LOG]
-        for log_id in seen:
-            if self._owners.of(log_id)[0] is None and not self._is_deleted(log_id):
-                name = self._free_name(f"recovered-log-{log_id}")
-                fact = catalog.topic_fact(name, [[log_id, 1]], {})
-                self.facts[fact[0]] = msgpack.packb(fact[1])
-                self._owners.add(name, [[log_id, 1]])
-                self.recovered.append(name)
-                yield fact
-        used = max([self._owners.end(), *(log_id + 1 for log_id in seen)])
-        known = self.facts.get(("next_log",))
-        if used > (msgpack.unpackb(known) if known else FIRST_USER_LOG):
-            yield ("next_log",), used
+    def _adopt_orphans(self) -> Iterator[Fact]:
+        """Yield the facts that create a topic for each log without one, and that reserve all used log ids."""
+        log_ids = [log_id for log_id in sorted(self._end_offsets) if log_id >= FIRST_USER_LOG]
+        for log_id in log_ids:
+            topic, _ = self.owners.of(log_id)
+            if topic is not None or self._is_deleted(log_id):
+                continue
 
-    def _free_name(self, name: str) -> str:
-        free, number = name, 1
-        while self.facts.get(("topic", free)) is not None:
+            name = self._unused_topic_name(f"recovered-log-{log_id}")
+            key, value = catalog.topic_fact(name, [[log_id, 1]], {})
+            self._facts[key] = msgpack.packb(value)
+            self.owners.add(name, [[log_id, 1]])
+            self.recovered.append(name)
+            yield key, value
+
+        # If the last allocation of ids is lost, a new topic would otherwise get a log that is in use.
+        next_log_id = self.owners.end()
+        if log_ids:
+            next_log_id = max(next_log_id, log_ids[-1] + 1)
+        packed_next_id = self._facts.get(("next_log",))
+        recorded_next_id = msgpack.unpackb(packed_next_id) if packed_next_id else FIRST_USER_LOG
+        if next_log_id > recorded_next_id:
+            yield ("next_log",), next_log_id
+
+    def _unused_topic_name(self, base_name: str) -> str:
+        """Return the first of NAME, NAME-2, NAME-3 and so on that no topic has."""
+        name = base_name
+        number = 1
+        while self._facts.get(("topic", name)) is not None:
             number += 1
-            free = f"{name}-{number}"
-        return free
+            name = f"{base_name}-{number}"
+        return name
 
-    def _lost_facts(self) -> Iterator[Fact]:
-        """Return, for each log with losses, the fact with all of them, old ones included."""
-        ranges: dict[int, list[list[int]]] = {}
-        for one in _merged(self.lost):
-            ranges.setdefault(one.log_id, []).append([one.first, one.last + 1])
-        for log_id, new in ranges.items():
-            before = self.facts.get(("lost", log_id))
-            yield ("lost", log_id), sorted((msgpack.unpackb(before) if before else []) + new)
+    def _loss_facts(self) -> Iterator[Fact]:
+        """Yield, for each log with losses, the fact with all of them, including those of earlier repairs."""
+        ranges_by_log: dict[int, list[list[int]]] = {}
+        for gap in _merged(self.lost):
+            ranges_by_log.setdefault(gap.log_id, []).append([gap.first, gap.last + 1])
 
-    def _restriction(self) -> Iterator[Fact]:
+        for log_id, new_ranges in ranges_by_log.items():
+            packed_ranges = self._facts.get(("lost", log_id))
+            old_ranges = msgpack.unpackb(packed_ranges) if packed_ranges else []
+            yield ("lost", log_id), sorted(old_ranges + new_ranges)
+
+    def _restore_restriction(self) -> Iterator[Fact]:
         """Yield the fact that the store is restricted, if it was lost with the first ACL and other ACLs remain."""
-        is_lost = RESTRICTED not in self.facts and any(one.log_id == CATALOG_LOG for one in self.lost)
-        if is_lost and any(key[0] == "acl" and value for key, value in self.facts.items()):
+        may_be_lost = RESTRICTED not in self._facts and self._has_catalog_losses()
+        if may_be_lost and any(key[0] == "acl" and value for key, value in self._facts.items()):
             yield RESTRICTED, True
 
     def _report_progress(self, size: int) -> None:
-        self._done += size
+        self._read_bytes += size
         if self._progress is not None:
-            self._progress(self._done, sum(stretch.piece.size for stretch in self.path))
+            total_bytes = sum(path_segment.extent.size for path_segment in self.path)
+            self._progress(self._read_bytes, total_bytes)
 
 
 def salvage_whole(place: Place, progress: Progress | None = None) -> Salvage:
-    """Return a salvage that knows the outcomes of all transactions. If there are any, read the journal again."""
+    """Return a salvage that has not been iterated yet, and that knows the outcomes of all transactions."""
     salvage = Salvage(place, progress=progress)
-    if salvage.has_transactions:
-        first, lost = Salvage(place), LostOutcomes()
-        for commit in first.commits():
-            lost.add(commit)
-        for commit in first.closing():
-            lost.add(commit)
-        if first.has_unknown_losses:
-            lost.miss_states(NO_LIMIT)
-        salvage.outcomes = lost.found(first.owner_of, first.lost_after)
+    if not salvage.has_transactions:
+        return salvage
+
+    # The evidence for a batch's outcome comes after the batch, so it takes a pass of its own.
+    first_pass = Salvage(place)
+    lost_outcomes = LostOutcomes()
+    for commit in first_pass.commits():
+        lost_outcomes.add(commit)
+    for commit in first_pass.final_commits():
+        lost_outcomes.add(commit)
+    if first_pass.has_unknown_losses:
+        lost_outcomes.add_missing_states(NO_LIMIT)
+
+    salvage.outcomes = lost_outcomes.decide(first_pass.owners.of, first_pass.lost_after)
     return salvage
 
 
-def _plain(header: Envelope, view: bytes | memoryview) -> SealedBatch:
-    """Return a batch without its producer, and without its transaction."""
-    payload, attributes = bytes(view[BATCH_HEADER_SIZE:]), header.attributes & ~TRANSACTIONAL
-    base_ms, max_ms = header.base_timestamp, header.max_timestamp
-    return seal(payload, header.count, base_ms, max_ms, attributes, header.last_offset_delta, magic=header.magic)
+def _frames_of(path_segment: PathSegment) -> Iterator[Frame]:
+    """Yield every valid frame of a segment, whether it counts or not."""
+    return valid_frames(data_of(path_segment.extent), path_segment.extent.number)
 
 
-def _emptied(header: Envelope) -> SealedBatch:
+def _without_transaction(header: Envelope, data: bytes | memoryview) -> SealedBatch:
+    """Return a batch with the same records, but without its producer and its transaction."""
+    payload = bytes(data[BATCH_HEADER_SIZE:])
+    attributes = header.attributes & ~TRANSACTIONAL
+    return seal(
+        payload,
+        header.count,
+        header.base_timestamp,
+        header.max_timestamp,
+        attributes,
+        header.last_offset_delta,
+        magic=header.magic,
+    )
+
+
+def _without_records(header: Envelope) -> SealedBatch:
     """Return an empty batch that spans the same offsets, marked like those that compaction leaves."""
     return native.encode(
         [],
@@ -678,20 +936,30 @@ def _emptied(header: Envelope) -> SealedBatch:
 
 
 def _merged(ranges: Iterable[LogRange]) -> list[LogRange]:
-    """Return the same offsets, with adjacent ranges merged."""
-    merged: list[LogRange] = []
-    for one in sorted(ranges):
-        if merged and merged[-1].log_id == one.log_id and merged[-1].last + 1 == one.first:
-            merged[-1] = merged[-1]._replace(last=one.last)
+    """Return the same offsets, sorted, with adjacent ranges merged."""
+    merged_ranges: list[LogRange] = []
+    for offsets in sorted(ranges):
+        previous = merged_ranges[-1] if merged_ranges else None
+        if previous and previous.log_id == offsets.log_id and previous.last + 1 == offsets.first:
+            merged_ranges[-1] = previous._replace(last=offsets.last)
         else:
-            merged.append(one)
-    return merged
+            merged_ranges.append(offsets)
+    return merged_ranges
+
+
+def _unverified_envelope(data: memoryview | bytes, start: int) -> Envelope:
+    """Return the batch header at byte `start`, without any check of its fields."""
+    header = bytes(data[start : start + BATCH_HEADER_SIZE])
+    return Envelope(*PREFIX.unpack_from(header), *FIELDS.unpack_from(header, PREFIX_SIZE))
 
 
 def _is_plausible(envelope: Envelope, length: int, is_copy: bool) -> bool:
+    """Return whether a batch header within damage is consistent in itself, and with its frame's `length`."""
+    # A filler has no records, a copy any number, and every other batch one at each offset.
+    is_count_possible = is_copy or envelope.count in (0, envelope.last_offset_delta + 1)
     return (
         envelope.magic in MAGICS
-        and envelope.batch_length == length - 12
+        and envelope.batch_length == length - LENGTH_FIELD_END
         and envelope.base_offset >= 0
-        and (is_copy or envelope.count in (0, envelope.last_offset_delta + 1))  # 0: a filler
+        and is_count_possible
     )

@@ -1,5 +1,7 @@
 """Vacuum: purge a closed store (`storage.cleaner.purge`), shrink it if it is a single file, and rebuild its index.
 
+A *purge* erases the bytes of all removed records, by moving the live batches out of their segments and freeing those.
+
 A single file reuses the ranges of freed segments, but never gets shorter. A vacuum writes what was not removed into a
 new file next to the store, as a repair does, and reads it back. If that file is shorter, it replaces the old
 one (`storage.journal.replacement`), which is then removed. After a kill, the next process finds one of the two in
@@ -8,7 +10,6 @@ place. If that is the old one, the next vacuum removes NAME.replacing.
 
 import contextlib
 import os
-from collections import deque
 from collections.abc import Sequence
 
 from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError, StoreFailedError, StoreFullError
@@ -31,32 +32,45 @@ from kafkalite.system import disk
 
 
 def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progress | None) -> VacuumReport:
-    """See `kafkalite.vacuum`."""
+    """Implement `kafkalite.vacuum`. `groups` is the cleaner's access to the store's groups."""
     place = replacement.locate(path)
     repair.check_is_store(place)
     with repair.exclusive_access(place):
-        before = _length(place)
+        bytes_before = _length(place)
+
     try:
         problems = _purge(place, groups)
     except StoreFullError:
+        # Moving batches needs room. Make what room there is, and let the purge exceed `max_store_bytes`.
         if not place.is_directory:
             _shrink(place, progress)
         problems = _purge(place, groups, may_exceed_bound=True)
-    is_replaced = not place.is_directory and _shrink(place, progress)
+
+    is_replaced = False
+    if not place.is_directory:
+        is_replaced = _shrink(place, progress)
+
     try:
         with repair.exclusive_access(place):
             opening.rebuild_sealed(place)
     except StoreBusyError:
-        if not is_replaced:  # otherwise the process that was faster has built a new index
+        # A new file has no index, so the process that has opened it meanwhile has built a new one.
+        if not is_replaced:
             raise
-    originals = tuple(map(DAMAGED_ORIGINAL.format, place.damaged_originals()))
-    if problems := [one for one in problems if one not in originals]:
-        raise StoreFailedError(f"the vacuum of {place.path} is not complete: {'; '.join(problems)}")
-    return VacuumReport(before, _length(place), originals)
+
+    # Damaged originals that were kept beside the store are only reported. Any other problem is an error.
+    warnings = tuple(map(DAMAGED_ORIGINAL.format, place.damaged_originals()))
+    failures = [problem for problem in problems if problem not in warnings]
+    if failures:
+        raise StoreFailedError(f"the vacuum of {place.path} is not complete: {'; '.join(failures)}")
+    return VacuumReport(bytes_before, _length(place), warnings)
 
 
 def _length(place: Place) -> int:
-    return sum(map(disk.path_size, place.path.glob("*.segment") if place.is_directory else [place.file]))
+    """Return the length of a single file, or that of all segments of a directory."""
+    if place.is_directory:
+        return sum(map(disk.path_size, place.path.glob("*.segment")))
+    return disk.path_size(place.file)
 
 
 def _opened(place: Place) -> contextlib.closing[Engine]:
@@ -65,52 +79,65 @@ def _opened(place: Place) -> contextlib.closing[Engine]:
 
 
 def _purge(place: Place, groups: Groups, *, may_exceed_bound: bool = False) -> Sequence[str]:
-    """Purge a store, unless it is damaged; return the problems."""
+    """Purge a store, and return what was not purged completely. Raises `CorruptRecordError` if it is damaged."""
     with _opened(place) as engine:
         if engine.is_following:
             raise NotLeaderError(
                 f"{place.path} is a replica, which only its leader may change: run `kafkalite compact --purge` on the "
                 f"cluster's URL. To rebuild this replica's index, stop its host and delete {place.index}"
             )
-        now = engine.positions()
+
+        positions = engine.positions()
         try:
-            path = recovery.whole_path(engine.journal, now.tail)
-            deque(recovery.JournalScan(engine.journal, path, JournalEnd(now.tail, now.chain)).frames(), 0)
+            path = recovery.whole_path(engine.journal, positions.tail)
+            end = JournalEnd(positions.tail, positions.chain)
+            for _ in recovery.JournalScan(engine.journal, path, end).frames():
+                pass  # Reading a frame verifies it.
         except CorruptRecordError as error:
-            raise _damaged(place, error) from error
+            raise _damage_error(place, error) from error
+
+        # Segments that are kept for a continuous backup could not be freed.
         upload_state.release(place, engine.journal.store_id)
-        scheduler_of(engine).groups, engine.space.may_exceed_bound = groups, may_exceed_bound
+        scheduler_of(engine).groups = groups
+        engine.space.may_exceed_bound = may_exceed_bound
         return cleaner_of(engine).clean(force=True, purges=True).problems
 
 
-def _damaged(place: Place, problem: object) -> CorruptRecordError:
+def _damage_error(place: Place, problem: object) -> CorruptRecordError:
     return CorruptRecordError(f"{place.path} is damaged: {problem}: repair it first")
 
 
 def _shrink(place: Place, progress: Progress | None) -> bool:
     """Replace a single file by a copy of its contents, if that is shorter; return whether it is."""
     with _opened(place) as engine, engine.reading, engine.snapshot() as transaction:
-        removed = StaleRows(transaction)
-        size = sum(int.from_bytes(value) for _, value in index.rows(transaction, ledger.LIVE))
-    with repair.exclusive_access(place) as release, repair.new_store(place) as work:
-        replacement.remove_vacuumed(place)
-        _rewrite(place, work, Salvage(place, progress=progress), removed, size)
-        if is_shorter := disk.path_size(work.file) < disk.path_size(place.file):
+        stale_rows = StaleRows(transaction)
+        live_bytes = sum(int.from_bytes(value) for _, value in index.rows(transaction, ledger.LIVE))
+
+    with repair.exclusive_access(place) as release, repair.new_store(place) as new_place:
+        replacement.remove_vacuumed(place)  # An interrupted vacuum may have left its old file.
+        _rewrite(place, new_place, Salvage(place, progress=progress), stale_rows, live_bytes)
+
+        is_shorter = disk.path_size(new_place.file) < disk.path_size(place.file)
+        if is_shorter:
             replacement.replace(place, place_at(place.vacuumed, is_directory=False), release)
         else:
-            repair.remove(work)
+            repair.remove(new_place)
     return is_shorter
 
 
-def _rewrite(place: Place, work: Place, salvage: Salvage, removed: StaleRows, size: int) -> None:
-    """Write the store's contents to another path, and read them back."""
+def _rewrite(place: Place, new_place: Place, salvage: Salvage, stale_rows: StaleRows, live_bytes: int) -> None:
+    """Write the store's live batches to another path, and read them back."""
 
-    def is_live(one: SalvagedBatch) -> bool:
-        end = one.base_offset + one.batch.last_offset_delta + 1
-        return not removed.is_deleted(one.log_id) and end > removed.starts.get(one.log_id, 0)
+    def is_live(entry: SalvagedBatch) -> bool:
+        if stale_rows.is_deleted(entry.log_id):
+            return False
+        start_offset: int = stale_rows.starts.get(entry.log_id, 0)
+        return entry.last_offset >= start_offset
 
-    repair.build(work, salvage, is_live, size)
-    problems = [*salvage.problems, *map(str, [*salvage.damages, *salvage.lost, *salvage.torn])]
+    repair.build(new_place, salvage, is_live, live_bytes)
+
+    # A salvage skips damage. Unlike a repair, a vacuum deletes the original, so it must not accept any.
+    problems = [*salvage.problems, *salvage.damages, *salvage.lost, *salvage.torn]
     if problems:
-        raise _damaged(place, problems[0])
-    repair.verify_new_store(work)
+        raise _damage_error(place, problems[0])
+    repair.verify_new_store(new_place)

@@ -369,7 +369,7 @@ def test_frames_truncated_by_an_earlier_recovery_do_not_return(path: Path, monke
     with kafkalite.connect(path) as store:
         store.topic("t").append_many([b"new 1", b"new 2"])
         store.topic("t").append(b"new 3")
-    header = max(one.number for one in repair_module.Salvage(resolve(path)).known.values() if one.header)
+    header = max(one.number for one in repair_module.Salvage(resolve(path)).segments.values() if one.header)
     flip(path, segment.position_of(header, 70))  # and now nothing says where that was
     report = reported(path)
     assert read(path) == [b"old 0", b"new 1", b"new 2", b"new 3"]
