@@ -16,6 +16,7 @@ from kafkalite import accelerator
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import InterruptedCallError, KafkaliteError, OffsetConflictError, StoreFailedError
+from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import checkpoint, index, key_index, ledger
 from kafkalite.storage.journal.journal import Journal
@@ -260,6 +261,29 @@ def test_a_conflict_changes_nothing(engine: Engine, topic: Topic) -> None:
     with Fault(0) as fault, pytest.raises(OffsetConflictError):
         topic.append(b"x", key=b"k", expected_key_offset=0, expected_end_offset=5)
     assert (fault.steps, engine.positions(), engine.last_transaction()) == ([], *before)
+
+
+def test_a_key_whose_record_is_at_offset_zero_exists(topic: Topic) -> None:
+    with pytest.raises(OffsetConflictError):
+        topic.append(b"x", key=b"k", expected_key_offset=-1)
+
+    with accepted(records=1):
+        topic.append(b"x", key=b"k", expected_key_offset=0)
+
+
+def test_a_key_whose_record_is_at_the_log_start_offset_exists(engine: Engine, topic: Topic) -> None:
+    start = topic.append(b"x", key=b"at the start").offset
+    remove_before(engine, {LOG: start})
+
+    # The key of the record just before the start no longer exists.
+    with accepted(records=1):
+        topic.append(b"x", key=b"k", expected_key_offset=-1)
+
+    with pytest.raises(OffsetConflictError):
+        topic.append(b"x", key=b"at the start", expected_key_offset=-1)
+
+    with accepted(records=1):
+        topic.append(b"x", key=b"at the start", expected_key_offset=start)
 
 
 def test_an_abandoned_flush_is_written_again(engine: Engine, topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
