@@ -1,3 +1,5 @@
+# A function returns None to decline. It has then changed nothing, and its caller runs the Python version instead.
+
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
@@ -12,13 +14,20 @@ def scan(data: bytes | memoryview, count: int, max_headers: int, /) -> tuple[boo
 
 # Reads. A `*_type` must be a NamedTuple class. Errors of LMDB and of the journal pass through.
 
-# `Snapshot.published_batches`.
+# Returns the rows of a log's visible batches from `offset` to `last`, as `Snapshot.published_batches` does.
 def find_batches(
-    row_type: type, transaction: object, published: int, log_id: int, offset: int, last: int, max_rows: int,
-    max_bytes: int, /,
-) -> list[Any] | None: ...  # fmt: skip
+    row_type: type,
+    transaction: object,
+    published: int,
+    log_id: int,
+    offset: int,
+    last: int,
+    max_rows: int,
+    max_bytes: int,
+    /,
+) -> list[Any] | None: ...
 
-# The first batches of `log_reader.read_run`, up to the one that reaches `max_bytes`.
+# Returns verified copies of the rows' batches, as `log_reader.read_run` does, up to the one that reaches `max_bytes`.
 def read_batches(
     journal: object, log_id: int, rows: Sequence[object], end: int, max_length: int, max_bytes: int, /
 ) -> list[bytes] | None: ...
@@ -26,31 +35,69 @@ def read_batches(
 # The loop of `runs.extend`: adds `batch`, and then the later ones, to the columns. Returns the first batch that it did
 # not add, if any, and the new values of the last four arguments. The counter "runs" counts these batches.
 def extend_run(
-    columns: tuple[Any, ...], later: Iterator[bytes | memoryview], get_decompress: Callable[[], object],
-    leader_epoch: int, attributes: int, max_batch_bytes: int, batch: bytes | memoryview, last: int, room: int,
-    stored: int, count: int, /,
-) -> tuple[Any, int, int, int, int]: ...  # fmt: skip
+    columns: tuple[Any, ...],
+    later: Iterator[bytes | memoryview],
+    get_decompress: Callable[[], object],
+    leader_epoch: int,
+    attributes: int,
+    max_batch_bytes: int,
+    batch: bytes | memoryview,
+    last: int,
+    room: int,
+    stored: int,
+    count: int,
+    /,
+) -> tuple[Any, int, int, int, int]: ...
 
 # `table._find`, if the catalog has this epoch and the records are published. Returns their locations, the start and the
 # end of the rest, and the journal's tail if that is not published, or else 0.
 def find_key(
-    transaction: object, flush_words: memoryview, epoch: int, log_id: int, token: bytes, start: int | None,
-    end: int | None, last: int | None, is_all: bool, max_records: int, /,
-) -> tuple[bytes, int, int, int] | None: ...  # fmt: skip
+    transaction: object,
+    flush_words: memoryview,
+    epoch: int,
+    log_id: int,
+    token: bytes,
+    start: int | None,
+    end: int | None,
+    last: int | None,
+    is_all: bool,
+    max_records: int,
+    /,
+) -> tuple[bytes, int, int, int] | None: ...
 
 # `table._read`, unless that uses up the budget. Returns the records, the start of the rest, and the bytes and entries
 # to charge.
 def read_key(
-    fetched_type: type, columns_type: type, get_decompress: Callable[[], object], journal: object, log_id: int,
-    locations: bytes, start: int, source: object, partition: int, page_bytes: int, max_bytes: float,
-    max_entries: float, /,
-) -> tuple[list[Any], int, int, int] | None: ...  # fmt: skip
+    fetched_type: type,
+    columns_type: type,
+    get_decompress: Callable[[], object],
+    journal: object,
+    log_id: int,
+    locations: bytes,
+    start: int,
+    source: object,
+    partition: int,
+    page_bytes: int,
+    max_bytes: float,
+    max_entries: float,
+    /,
+) -> tuple[list[Any], int, int, int] | None: ...
 
-# Both steps for the last record of a key. Returns it, or None for none or a tombstone, and the tail as above.
+# Finds and reads the last record of a key. Returns that record, and the journal's tail as `find_key` does. The record
+# is None if the key has none, or if it is a tombstone.
 def get_record(
-    transaction: object, flush_words: memoryview, epoch: int, log_id: int, token: bytes, journal: object,
-    get_decompress: Callable[[], object], record_type: type, topic: str, partition: int, /,
-) -> tuple[Any, int] | None: ...  # fmt: skip
+    transaction: object,
+    flush_words: memoryview,
+    epoch: int,
+    log_id: int,
+    token: bytes,
+    journal: object,
+    get_decompress: Callable[[], object],
+    record_type: type,
+    topic: str,
+    partition: int,
+    /,
+) -> tuple[Any, int] | None: ...
 
 # Commits
 
@@ -63,7 +110,7 @@ def append_record(
     engine: object, metadata_type: type[_T], encoder: object, record: tuple[object, ...], timeout: float | None, /
 ) -> _T | None: ...
 
-# `Flusher._lead`, with its lock. `fixed` is `Committer.fixed`.
+# Takes the FLUSH lock if it is free, and flushes as `Flusher._lead` does. `fixed` is `Committer.fixed`.
 def flush(fixed: tuple[object, ...], flusher: object, end: int, deadline: object, /) -> bool | None: ...
 
 # `Index.visible_positions` as a row, given the index's row and `SharedPage.flush_words`.

@@ -1,72 +1,91 @@
-/* What the files for commits share. Here, false or NULL without an exception means: leave this to Python. */
+/* What the files for commits and flushes share.
+ *
+ * These files hardly count references by hand. own() gives each new reference to the Commit, and the function that
+ * Python has called releases them all at its end. So every other function can return early without cleaning up.
+ */
 #include "accelerator.h"
 
-enum { FIRST_USER_LOG = 16, CACHED_LOGS = 100000, MAX_FRAME_BYTES = 1 << 16, MAX_OWNED = 160 };
+enum {
+    MAX_OWNED = 160,
+};
 
-/* The items of Committer.fixed: objects that are never replaced. Looking them up by name would cost a tenth of a
- * commit. */
-/* clang-format off */
-enum { F_WRITE_LOCK, F_FLUSH_LOCK, F_IS_FLUSHING, F_IS_READING, F_START_READING, F_END_READING, F_INDEX, F_ENDS,
-       F_QUEUE, F_IS_FULL, F_FLUSH_WORDS, F_SEGMENT_CHANGES, F_JOURNAL, F_IS_SINGLE_FILE, F_CLOCK, F_DISK,
-       F_PLAIN_WRITE, F_READER_CHECK_INTERVAL, F_CHECK_BATCHES };
-/* clang-format on */
-
-#define FIXED(name) PyTuple_GetItem(commit->fixed, F_##name)
-
-/* An LMDB write transaction, and its frames in a bytearray. `owned` has the references to all objects. */
+/* The state of one call from Python: its references, and the LMDB transaction that it makes. */
 typedef struct {
-    PyObject *committer, *fixed, *transaction, *frames, *owned[MAX_OWNED];
+    PyObject *committer;
+    PyObject *fixed; /* Committer.fixed */
+    PyObject *transaction;
+    PyObject *frames; /* a bytearray with the frames that will be written to the journal */
+    PyObject *owned[MAX_OWNED];
     int owned_count;
     bool is_committed;
-    long long number;
-    uint8_t before[POSITIONS_SIZE], positions[POSITIONS_SIZE];
+    long long transaction_id;
+    uint8_t old_positions[POSITIONS_SIZE]; /* the row of positions when the transaction began */
+    uint8_t positions[POSITIONS_SIZE];     /* that row after the frames that were added so far */
 } Commit;
 
-/* A SealedBatch, and its place. */
+/* A batch to append. */
 typedef struct {
+    /* The fields of a SealedBatch, in the types that PyArg_ParseTuple requires. */
     unsigned char magic;
     unsigned int checksum;
     const uint8_t *fields;
     Slice payload;
     unsigned long long digest;
-    long long max_timestamp, producer_id;
-    int count, last_delta, producer_epoch, sequence;
-    uint32_t log_id, length;
-    int64_t offset;
+    int count;
+    int last_offset_delta;
+    long long max_timestamp;
+    long long producer_id;
+    int producer_epoch;
+    int base_sequence;
+
+    /* add_batch() sets these. */
+    uint32_t log_id;
+    uint32_t length; /* the bytes of header and payload */
+    int64_t base_offset;
 } Batch;
+
+/* Return a field of Committer.fixed, such as FIXED_JOURNAL, as a borrowed reference. */
+static inline PyObject *fixed(Commit *commit, int field)
+{
+    return PyTuple_GetItem(commit->fixed, field);
+}
 
 /* objects.c */
 PyObject *own(Commit *commit, PyObject *object);
-void release(Commit *commit, int kept);
-PyObject *attribute(Commit *commit, PyObject *object, PyObject *name);
-PyObject *call(Commit *commit, PyObject *object, PyObject *name);
+void release_owned(Commit *commit, int keep_count);
+PyObject *get_attribute(Commit *commit, PyObject *object, PyObject *name);
+bool set_attribute(PyObject *object, PyObject *name, PyObject *value);
+PyObject *call_method(Commit *commit, PyObject *object, PyObject *name);
 void call_finally(PyObject *object, PyObject *name, PyObject *argument);
-bool set(PyObject *object, PyObject *name, PyObject *value);
 bool to_integer(PyObject *object, int64_t *number);
 bool to_slice(PyObject *object, Slice *slice);
+bool get_integer(Commit *commit, PyObject *object, PyObject *name, int64_t *number);
+bool read_clock(Commit *commit, PyObject *name, int64_t *time_ns);
+bool read_shared_word(Commit *commit, PyObject *view, int64_t *number);
 
 /* commit.c */
 bool begin_commit(Commit *commit);
 bool begin_operation(Commit *commit, int64_t *room);
-bool is_met(Commit *commit, PyObject *topic, PyObject *log, PyObject *key, int64_t expected);
-bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log, PyObject *expected_end, bool is_last,
-               int64_t *room);
+bool check_expectation(Commit *commit, PyObject *topic, PyObject *log_id_object, PyObject *key,
+                       int64_t expected_offset);
+bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log_id_object, PyObject *expected_end,
+               bool ends_operation, int64_t *room);
 bool end_commit(Commit *commit, PyObject *operations);
 void abort_commit(Commit *commit);
 
 /* locks.c */
-bool acquire(Commit *commit, PyObject *parts, PyObject *timeout);
-void unlock(PyObject *parts);
+bool acquire_lock(Commit *commit, PyObject *parts, PyObject *timeout);
+void release_lock(PyObject *parts);
 
 /* linux.c */
 bool write_directly(Commit *commit, bool checks_link);
 
 /* rows.c */
-bool get_row(Commit *commit, const uint8_t *key, size_t key_size, Slice *row);
-bool put_row(Commit *commit, const uint8_t *key, size_t key_size, const uint8_t *value, size_t size);
-bool log_end(Commit *commit, uint32_t log_id, int64_t *end, int64_t *latest);
-bool key_offset(Commit *commit, uint32_t log_id, PyObject *key, int64_t *offset);
+bool get_positions(Commit *commit, Slice *row);
+bool put_positions(Commit *commit);
+bool get_log_end(Commit *commit, uint32_t log_id, int64_t *end_offset, int64_t *max_timestamp);
+bool get_key_offset(Commit *commit, uint32_t log_id, PyObject *key_object, int64_t *offset);
 bool mark_changed(Commit *commit, uint32_t log_id);
-bool put_batch(Commit *commit, const Batch *batch, int64_t latest);
+bool put_batch(Commit *commit, const Batch *batch, int64_t max_timestamp);
 bool put_producer(Commit *commit, const Batch *batch);
 bool put_keys(Commit *commit, const Batch *batch);

@@ -1,93 +1,216 @@
-/* Copies batches out of the journal, and verifies the copies: Journal.read and frame.batch_of, for many frames. */
+/* Copies batches out of the journal, and verifies the copies: Journal.read and frame.batch_of, for many frames.
+ *
+ * A *frame* is a batch after a header with its checksum, the *chain*. Readers hold no lock, so the cleaner may remove
+ * or reuse a segment during a read. It then increments the counter Segments.changes, which release_map() checks.
+ */
 #include "reads.h"
 
-enum { BYTES_PER_CHECK = 256 * 1024 };
-enum { MAP_DATA = 2, MAP_CHANGES = 3 }; /* fields of journal._Map */
+enum {
+    BYTES_PER_CHECK = 256 * 1024, /* how much is copied before Journal._checked is called again */
+};
 
-/* Return whether all that was read is valid: no exception is set, and Segments.changes has stayed the same. */
+/* Return whether Segments.changes is the same as when the reader's segment was mapped. Returns false on error too. */
+static bool is_map_current(const FrameReader *reader)
+{
+    PyObject *counter = PyObject_GetAttr(reader->journal, NAME(Journal, _changes));
+    if (counter == NULL) {
+        return false;
+    }
+    PyObject *changes = PySequence_GetItem(counter, 0);
+    Py_DECREF(counter);
+    if (changes == NULL) {
+        return false;
+    }
+
+    PyObject *changes_when_mapped = PyTuple_GetItem(reader->map, MAPPED_CHANGES);
+    bool is_current = PyObject_RichCompareBool(changes, changes_when_mapped, Py_EQ) == 1;
+    Py_DECREF(changes);
+    return is_current;
+}
+
+/* Release the mapped segment, if any. Returns whether all that the reader has read is valid: no exception is set, and
+ * no segment was removed or reused meanwhile. */
 bool release_map(FrameReader *reader)
 {
-    if (reader->map && !PyErr_Occurred()) {
-        PyObject *counter = PyObject_GetAttr(reader->journal, names._changes);
-        PyObject *now = counter ? PySequence_GetItem(counter, 0) : NULL;
-        reader->is_stale |=
-            !now || PyObject_RichCompareBool(now, PyTuple_GetItem(reader->map, MAP_CHANGES), Py_EQ) != 1;
-        Py_XDECREF(counter);
-        Py_XDECREF(now);
+    if (reader->map != NULL && !PyErr_Occurred()) {
+        if (!is_map_current(reader)) {
+            reader->is_stale = true;
+        }
     }
-    PyBuffer_Release(&reader->data);
+
+    PyBuffer_Release(&reader->buffer);
     Py_CLEAR(reader->map);
     return !reader->is_stale && !PyErr_Occurred();
 }
 
-/* Journal._checked checks the file's size. As Python code, it also lets other threads run. */
+/* Make `reader->buffer` the segment of a position. Returns false on error, or to decline if earlier reads are stale. */
 static bool map_segment(FrameReader *reader, int64_t position)
 {
-    if (reader->map && reader->segment == position >> 32 && reader->copied_bytes < BYTES_PER_CHECK)
+    /* Journal._checked is repeated even within a segment. It checks the file's size and, being Python code, lets other
+     * threads run. */
+    int64_t segment = segment_of((uint64_t)position);
+    if (reader->map != NULL && reader->segment == segment && reader->copied_bytes < BYTES_PER_CHECK) {
         return true;
-    PyObject *number = release_map(reader) ? PyLong_FromLongLong(position) : NULL;
-    reader->map = number ? CALL_METHOD(reader->journal, names._checked, number) : NULL;
-    reader->segment = position >> 32, reader->copied_bytes = 0;
-    Py_XDECREF(number);
-    PyObject *data = reader->map ? PyTuple_GetItem(reader->map, MAP_DATA) : NULL;
-    return data && PyObject_GetBuffer(data, &reader->data, PyBUF_SIMPLE) == 0;
+    }
+    if (!release_map(reader)) {
+        return false;
+    }
+
+    PyObject *position_object = PyLong_FromLongLong(position);
+    if (position_object == NULL) {
+        return false;
+    }
+    reader->map = CALL_METHOD(reader->journal, NAME(Journal, _checked), position_object);
+    Py_DECREF(position_object);
+    if (reader->map == NULL) {
+        return false;
+    }
+    reader->segment = segment;
+    reader->copied_bytes = 0;
+
+    PyObject *data = PyTuple_GetItem(reader->map, MAPPED_DATA);
+    if (data == NULL) {
+        return false;
+    }
+    return PyObject_GetBuffer(data, &reader->buffer, PyBUF_SIMPLE) == 0;
 }
 
-static PyObject *verified_copy(const uint8_t *frame, unsigned log_id, int64_t position, int64_t length)
+/* Return whether the chain in a frame's header matches its batch and position. Returns false on error too. */
+static bool has_valid_chain(const uint8_t *header, PyObject *batch_object, int64_t position)
 {
-    uint8_t head[32];
-    uint64_t digest, chain = load64(frame + 32);
-    memcpy(head, frame, 32);
-    if (memcmp(head, "klfr\1", 5) || load32(head + 8) != log_id || load32(head + 12) != length)
-        return NULL;
     Slice batch;
-    PyObject *copy = BYTES(frame + FRAME_HEAD, length);
-    if (slice_of(copy, &batch) && xxh3(batch.at + 21, 40, 0, &digest) &&
-        xxh3(batch.at + BATCH_HEAD, batch.size - BATCH_HEAD, digest, &digest) &&
-        chain_of(head, batch.at, digest, (uint64_t)position, &digest) && digest == chain)
-        return copy;
-    Py_XDECREF(copy);
-    return NULL;
+    if (!slice_of(batch_object, &batch)) {
+        return false;
+    }
+
+    Slice payload = {batch.data + BATCH_HEADER_SIZE, batch.size - BATCH_HEADER_SIZE};
+    uint64_t digest;
+    if (!batch_digest(batch.data + PREFIX_SIZE, payload, &digest)) {
+        return false;
+    }
+    uint64_t chain;
+    if (!frame_chain(header, batch.data, digest, (uint64_t)position, &chain)) {
+        return false;
+    }
+    return chain == load64(header + FRAME_AT_CHAIN);
 }
 
-/* The result counts only after release_map() has confirmed it. */
-PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length)
+/* Return a frame's batch as a new bytes object. Returns NULL on error, or to decline a frame that is damaged or is not
+ * the expected one. */
+static PyObject *copy_verified(const uint8_t *frame, unsigned log_id, int64_t position, int64_t length)
 {
-    if (position < 0 || length < BATCH_HEAD || length > MAX_DECODED_BYTES || !map_segment(reader, position))
+    /* Only copies are verified, because mapped bytes could change after their check. */
+    uint8_t header[FRAME_HEADER_SIZE];
+    memcpy(header, frame, sizeof header);
+    if (load32(header + FRAME_AT_MAGIC) != FRAME_MAGIC || header[FRAME_AT_KIND] != FRAME_KIND_BATCH) {
         return NULL;
-    long long at = position & UINT32_MAX, size = FRAME_HEAD + length;
-    reader->copied_bytes += size;
-    if (at + size <= reader->data.len)
-        return verified_copy((const uint8_t *)reader->data.buf + at, reader->log_id, position, length);
-    Slice frame; /* The platform reads without a map, or else this raises the error. */
-    PyObject *read = PyObject_CallMethod(reader->journal, "read", "LL", (long long)position, size);
-    PyObject *batch = slice_of(read, &frame) && frame.size == (size_t)size
-                          ? verified_copy(frame.at, reader->log_id, position, length)
-                          : NULL;
-    Py_XDECREF(read);
+    }
+    if (load32(header + FRAME_AT_LOG_ID) != log_id || load32(header + FRAME_AT_LENGTH) != length) {
+        return NULL;
+    }
+
+    PyObject *batch = BYTES(frame + FRAME_HEADER_SIZE, length);
+    if (batch == NULL) {
+        return NULL;
+    }
+    if (!has_valid_chain(header, batch, position)) {
+        Py_DECREF(batch);
+        return NULL;
+    }
     return batch;
 }
 
+/* Read a frame through Journal.read, and return what copy_verified() returns for it. */
+static PyObject *read_without_map(const FrameReader *reader, int64_t position, int64_t length)
+{
+    PyObject *method = PyObject_GetAttr(reader->journal, NAME(Journal, read));
+    if (method == NULL) {
+        return NULL;
+    }
+    long long frame_size = FRAME_HEADER_SIZE + length;
+    PyObject *frame_object = PyObject_CallFunction(method, "LL", (long long)position, frame_size);
+    Py_DECREF(method);
+
+    PyObject *batch = NULL;
+    Slice frame;
+    bool is_read = slice_of(frame_object, &frame);
+    if (is_read && frame.size == (size_t)frame_size) {
+        batch = copy_verified(frame.data, reader->log_id, position, length);
+    }
+    Py_XDECREF(frame_object);
+    return batch;
+}
+
+/* Return the batch of `length` bytes whose frame is at `position`, as a new bytes object. It counts only after
+ * release_map() has returned true. Returns NULL on error, or to decline a batch that is damaged or too large. */
+PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length)
+{
+    if (position < 0 || length < BATCH_HEADER_SIZE || length > MAX_DECODED_BYTES) {
+        return NULL;
+    }
+    if (!map_segment(reader, position)) {
+        return NULL;
+    }
+
+    int64_t start = byte_in_segment((uint64_t)position);
+    int64_t frame_size = FRAME_HEADER_SIZE + length;
+    reader->copied_bytes += frame_size;
+    if (start + frame_size > reader->buffer.len) {
+        /* Either this platform reads without maps, or the frame is outside its segment and Journal.read reports that.
+         */
+        return read_without_map(reader, position, length);
+    }
+    return copy_verified((const uint8_t *)reader->buffer.buf + start, reader->log_id, position, length);
+}
+
+/* _c.read_batches(). Returns a new reference to a list, or to None if it declines, or NULL on error. The list ends
+ * before the first batch that C cannot read. */
 static PyObject *read_batches(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
     FrameReader reader = {0};
-    PyObject *rows, *unused;
-    long long end, max_length, room;
-    if (!PyArg_ParseTuple(arguments, "OIO!LLL", &reader.journal, &reader.log_id, &PyList_Type, &rows, &end, &max_length,
-                          &room))
+    PyObject *rows;
+    long long end_offset;
+    long long max_length;
+    long long room;
+    if (!PyArg_ParseTuple(arguments, "OIO!LLL", &reader.journal, &reader.log_id, &PyList_Type, &rows, &end_offset,
+                          &max_length, &room)) {
         return NULL;
+    }
     PyObject *batches = PyList_New(0);
-    for (Py_ssize_t index = 0; batches && room > 0 && index < PyList_Size(rows); index++) {
-        long long last_offset, position, length;
-        if (!PyArg_ParseTuple(PyList_GetItem(rows, index), "LLLOO", &last_offset, &position, &length, &unused,
-                              &unused) ||
-            last_offset >= end || length > max_length || !append_new(batches, read_batch_at(&reader, position, length)))
+    if (batches == NULL) {
+        return decline(RUNS);
+    }
+
+    for (Py_ssize_t index = 0; room > 0 && index < PyList_Size(rows); index++) {
+        PyObject *row = PyList_GetItem(rows, index);
+        long long last_offset;
+        long long position;
+        long long length;
+        PyObject *max_timestamp;
+        PyObject *is_copy;
+        if (!PyArg_ParseTuple(row, "LLLOO", &last_offset, &position, &length, &max_timestamp, &is_copy)) {
             break;
+        }
+        if (last_offset >= end_offset || length > max_length) {
+            break;
+        }
+
+        PyObject *batch = read_batch_at(&reader, position, length);
+        if (!append_new(batches, batch)) {
+            break;
+        }
         room -= length;
     }
-    if (!release_map(&reader))
-        Py_CLEAR(batches);
-    return batches ? batches : decline(RUNS);
+
+    /* This also fails if an error has ended the loop. */
+    if (!release_map(&reader)) {
+        Py_DECREF(batches);
+        return decline(RUNS);
+    }
+    return batches;
 }
 
-PyMethodDef frame_reader_functions[] = {VARARGS(read_batches), {0}};
+PyMethodDef frame_reader_functions[] = {
+    VARARGS(read_batches),
+    {0},
+};

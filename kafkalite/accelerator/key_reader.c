@@ -1,145 +1,383 @@
-/* The last record of a key, and a page of its records: local/read/table.py. */
+/* Reads the last record of a key, or a *page* of its records, as local/read/table.py does.
+ *
+ * A page takes two calls: find_key() within a snapshot of the index, and read_key() after that has ended.
+ */
 #include "reads.h"
 
-enum { MAX_PAGE_RECORDS = 512 };
-
-/* Open the batch of a record. `batch` keeps its bytes in place. */
+/* Read and open the batch of a record. `*batch` owns the bytes that the decoder points into: this function replaces
+ * that reference, and the caller releases the last one. Returns false on error, or to decline. */
 static bool open_location(FrameReader *reader, Decoder *decoder, Location location, PyObject **batch)
 {
-    Slice data;
     Py_XDECREF(*batch);
     *batch = read_batch_at(reader, location.position, location.length);
-    return slice_of(*batch, &data) && open_batch(decoder, data, MAX_DECODED_BYTES) &&
-           decoder->last_offset == location.last_offset;
+    Slice bytes;
+    if (!slice_of(*batch, &bytes)) {
+        return false;
+    }
+
+    if (!open_batch(decoder, bytes, MAX_DECODED_BYTES)) {
+        return false;
+    }
+    /* The index has no checksums, so its row is compared with the batch. */
+    return decoder->last_offset == location.last_offset;
 }
 
+/* Return the journal's tail if some commits are not visible to readers yet, or else 0. */
+static unsigned long long unpublished_tail(const Search *search)
+{
+    return search->published < search->tail ? search->tail : 0;
+}
+
+/* The last record */
+
+/* Decode the record at a location into `fields`. Returns false on error, or to decline. In any case, the caller
+ * releases `*batch` and the fields. */
+static bool read_fields(FrameReader *reader, Decoder *decoder, Location location, PyObject **batch, PyObject **fields)
+{
+    if (!open_location(reader, decoder, location, batch)) {
+        return false;
+    }
+    if (!skip_to(decoder, location.offset)) {
+        return false;
+    }
+    return take_record(decoder, fields);
+}
+
+/* Return a new reference to a Record with these fields, or to None for a tombstone, or NULL on error. */
+static PyObject *new_record(PyObject *record_type, PyObject *topic, PyObject *partition, PyObject *const *fields)
+{
+    if (fields[COLUMN_VALUES] == Py_None) {
+        return Py_NewRef(Py_None);
+    }
+    PyObject *record_fields = PyTuple_Pack(7, topic, partition, fields[COLUMN_OFFSETS], fields[COLUMN_TIMESTAMPS_MS],
+                                           fields[COLUMN_KEYS], fields[COLUMN_VALUES], fields[COLUMN_HEADERS]);
+    return new_named_tuple(record_type, record_fields);
+}
+
+/* _c.get_record(). Returns a new reference to a tuple, or to None if it declines, or NULL on error. */
 static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
-    Location found;
-    Search search = {.start = -1, .end = INT64_MAX, .limit = 1, .is_all = true, .is_backward = true, .found = &found};
+    Location location;
+    Search search = {
+        .start = NOT_GIVEN,
+        .end = INT64_MAX,
+        .limit = 1,
+        .includes_unpublished = true,
+        .is_backward = true,
+        .locations = &location,
+    };
     FrameReader reader = {0};
     Decoder decoder = {0};
-    PyObject *type, *topic, *partition, *batch = NULL, *fields[COLUMNS] = {0}, *record = NULL;
+    PyObject *record_type;
+    PyObject *topic;
+    PyObject *partition;
     if (!PyArg_ParseTuple(arguments, "OOLIy#OOOOO", &search.transaction, &search.flush_words, &search.epoch,
                           &search.log_id, &search.token, &search.token_size, &reader.journal, &decoder.get_decompress,
-                          &type, &topic, &partition))
+                          &record_type, &topic, &partition)) {
         return NULL;
+    }
     reader.log_id = search.log_id;
-    bool is_valid = search_key(&search);
-    if (is_valid && search.count)
-        is_valid = open_location(&reader, &decoder, found, &batch) && skip_to(&decoder, found.offset) &&
-                   take_record(&decoder, fields);
-    if (release_map(&reader) && is_valid)
-        record = !search.count || fields[VALUES] == Py_None
-                     ? Py_NewRef(Py_None)
-                     : new_named(type, PyTuple_Pack(7, topic, partition, fields[0], fields[1], fields[2], fields[3],
-                                                    fields[4]));
-    for (int index = 0; index < COLUMNS; index++)
-        Py_XDECREF(fields[index]);
+
+    if (!search_key(&search)) {
+        return decline(LOOKUPS);
+    }
+    if (search.count == 0) {
+        accepted[LOOKUPS]++;
+        return Py_BuildValue("OK", Py_None, unpublished_tail(&search));
+    }
+
+    PyObject *batch = NULL;
+    PyObject *fields[COLUMNS] = {0};
+    PyObject *record = NULL;
+    bool is_read = read_fields(&reader, &decoder, location, &batch, fields);
+    bool is_current = release_map(&reader);
+    if (is_read && is_current) {
+        record = new_record(record_type, topic, partition, fields);
+    }
+
+    for (int column = 0; column < COLUMNS; column++) {
+        Py_XDECREF(fields[column]);
+    }
     Py_XDECREF(batch);
     close_decoder(&decoder);
-    accepted[LOOKUPS] += record != NULL;
-    return record ? Py_BuildValue("NK", record, search.published < search.tail ? search.tail : 0) : decline(LOOKUPS);
+
+    if (record == NULL) {
+        return decline(LOOKUPS);
+    }
+    accepted[LOOKUPS]++;
+    return Py_BuildValue("NK", record, unpublished_tail(&search)); /* "N" steals the reference. */
 }
 
+/* Pages */
+
+/* Convert an int, or None to NOT_GIVEN. Declines another type, and a number that is negative or does not fit. */
+static bool to_optional_number(PyObject *object, long long *number)
+{
+    if (object == Py_None) {
+        *number = NOT_GIVEN;
+        return true;
+    }
+    if (!PyLong_CheckExact(object)) {
+        return false;
+    }
+
+    int overflow;
+    *number = PyLong_AsLongLongAndOverflow(object, &overflow);
+    return overflow == 0 && *number >= 0;
+}
+
+/* _c.find_key(). Returns a new reference to a tuple, or to None if it declines, or NULL on error. The lookup counts as
+ * accepted only in read_key(). */
 static PyObject *find_key(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
-    Location found[MAX_PAGE_RECORDS + 1];
-    Search search = {.found = found};
-    PyObject *optional[3];
-    long long last, max_records, *numbers[] = {&search.start, &search.end, &last};
+    Location locations[MAX_PAGE_RECORDS + 1];
+    Search search = {.locations = locations};
+    PyObject *start_object;
+    PyObject *end_object;
+    PyObject *last_count_object;
+    long long max_records;
     if (!PyArg_ParseTuple(arguments, "OOLIy#OOOpL", &search.transaction, &search.flush_words, &search.epoch,
-                          &search.log_id, &search.token, &search.token_size, optional, optional + 1, optional + 2,
-                          &search.is_all, &max_records))
+                          &search.log_id, &search.token, &search.token_size, &start_object, &end_object,
+                          &last_count_object, &search.includes_unpublished, &max_records)) {
         return NULL;
-    for (int index = 0, overflow; index < 3; index++) {
-        *numbers[index] =
-            PyLong_CheckExact(optional[index]) ? PyLong_AsLongLongAndOverflow(optional[index], &overflow) : -1;
-        if (*numbers[index] < 0 && optional[index] != Py_None)
-            return decline(LOOKUPS);
     }
-    search.is_backward = last >= 0, search.limit = last >= 0 ? last : max_records + 1;
-    if (last > max_records || max_records < 1 || max_records > MAX_PAGE_RECORDS || !search_key(&search))
+
+    if (!to_optional_number(start_object, &search.start)) {
         return decline(LOOKUPS);
-    long long start = search.count > max_records ? found[--search.count].offset : search.end;
-    return Py_BuildValue("y#LLK", found, (Py_ssize_t)((size_t)search.count * sizeof *found), start, search.end,
-                         search.published < search.tail ? search.tail : 0);
+    }
+    if (!to_optional_number(end_object, &search.end)) {
+        return decline(LOOKUPS);
+    }
+    long long last_count;
+    if (!to_optional_number(last_count_object, &last_count)) {
+        return decline(LOOKUPS);
+    }
+    if (last_count > max_records || max_records < 1 || max_records > MAX_PAGE_RECORDS) {
+        return decline(LOOKUPS);
+    }
+
+    if (last_count == NOT_GIVEN) {
+        /* One more record than fits shows where the next page starts. */
+        search.limit = max_records + 1;
+    } else {
+        search.is_backward = true;
+        search.limit = last_count;
+    }
+    if (!search_key(&search)) {
+        return decline(LOOKUPS);
+    }
+
+    long long next_start = search.end;
+    if (search.count > max_records) {
+        search.count--;
+        next_start = locations[search.count].offset;
+    }
+    Py_ssize_t locations_size = (Py_ssize_t)((size_t)search.count * sizeof(Location));
+    return Py_BuildValue("y#LLK", locations, locations_size, next_start, search.end, unpublished_tail(&search));
 }
 
-/* The records of a page. Consecutive ones with the same leader epoch and timestamp type form one Fetched. */
+/* A page that is being read. Consecutive records with the same leader epoch and timestamp type form one *part*, which
+ * becomes a Fetched. */
 typedef struct {
-    PyObject *fetched_type, *columns_type, *source, *partition, *parts, *columns[COLUMNS];
-    int leader_epoch, append_time_bit;
+    /* Arguments of read_key(). The references are borrowed. */
+    PyObject *fetched_type;
+    PyObject *columns_type;
+    PyObject *source;
+    PyObject *partition;
+    long long next_start; /* the offset where the next page starts */
+    long long full_bytes; /* the size of the records beyond which the page ends early */
+
+    /* The caller's budget for decoding, which may exceed 63 bits. Its entries are records and headers. */
+    double max_bytes;
+    double max_entries;
+    long long decoded_bytes;
+    long long decoded_entries;
+
+    PyObject *batch; /* owned: the bytes of the open batch */
+    PyObject *parts; /* owned: the list of the finished parts */
+
+    /* The open part. */
+    PyObject *columns[COLUMNS]; /* owned lists, or NULL if no part is open */
+    int leader_epoch;
+    bool is_log_append_time;
 } Page;
 
+/* Return whether the page has records that are not in `parts` yet. */
+static bool has_open_part(const Page *page)
+{
+    return page->columns[COLUMN_OFFSETS] != NULL;
+}
+
+/* Open a part with empty columns. Returns false on error. */
+static bool begin_part(Page *page, int leader_epoch, bool is_log_append_time)
+{
+    page->leader_epoch = leader_epoch;
+    page->is_log_append_time = is_log_append_time;
+
+    for (int column = 0; column < COLUMNS; column++) {
+        page->columns[column] = PyList_New(0);
+        if (page->columns[column] == NULL) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Remove the lists of the open part from the page. Returns them as a new Columns of tuples, or NULL on error. */
+static PyObject *take_columns(Page *page)
+{
+    PyObject *fields = PyTuple_New(COLUMNS);
+    if (fields == NULL) {
+        return NULL;
+    }
+
+    for (int column = 0; column < COLUMNS; column++) {
+        PyObject *tuple = PyList_AsTuple(page->columns[column]);
+        Py_CLEAR(page->columns[column]);
+        if (tuple == NULL) {
+            goto error;
+        }
+        if (PyTuple_SetItem(fields, column, tuple) < 0) {
+            goto error;
+        }
+    }
+    return new_named_tuple(page->columns_type, fields);
+
+error:
+    Py_DECREF(fields);
+    return NULL;
+}
+
+/* Add the open part, if there is one, to the finished parts. Returns false on error. */
 static bool end_part(Page *page)
 {
-    if (!page->columns[0])
+    if (!has_open_part(page)) {
         return true;
-    PyObject *fields = PyTuple_New(COLUMNS);
-    for (int index = 0; fields && index < COLUMNS; index++) {
-        PyObject *column = PyList_AsTuple(page->columns[index]);
-        if (!column || PyTuple_SetItem(fields, index, column) < 0)
-            Py_CLEAR(fields);
-        Py_CLEAR(page->columns[index]);
     }
-    PyObject *columns = new_named(page->columns_type, fields);
-    PyObject *is_append_time = page->append_time_bit ? Py_True : Py_False;
-    fields = columns
-                 ? Py_BuildValue("OONiO", page->source, page->partition, columns, page->leader_epoch, is_append_time)
-                 : NULL;
-    return append_new(page->parts, new_named(page->fetched_type, fields));
+    PyObject *columns = take_columns(page);
+    if (columns == NULL) {
+        return false;
+    }
+
+    /* "N" steals the reference to the columns. */
+    PyObject *is_log_append_time = page->is_log_append_time ? Py_True : Py_False;
+    PyObject *fields =
+        Py_BuildValue("OONiO", page->source, page->partition, columns, page->leader_epoch, is_log_append_time);
+    PyObject *part = new_named_tuple(page->fetched_type, fields);
+    return append_new(page->parts, part);
 }
 
+/* Add a record of the open batch to the page. Returns false on error, or to decline if the batch lacks the offset. */
 static bool add_record(Page *page, Decoder *decoder, int64_t offset)
 {
-    int append_time_bit = decoder->attributes & LOG_APPEND_TIME_BIT;
-    bool is_valid =
-        (decoder->leader_epoch == page->leader_epoch && append_time_bit == page->append_time_bit) || end_part(page);
-    page->leader_epoch = decoder->leader_epoch, page->append_time_bit = append_time_bit;
-    for (int index = 0; is_valid && index < COLUMNS && !page->columns[index]; index++)
-        is_valid = (page->columns[index] = PyList_New(0)) != NULL;
-    return is_valid && skip_to(decoder, offset) && add_to_columns(decoder, page->columns);
+    bool is_log_append_time = (decoder->attributes & LOG_APPEND_TIME_BIT) != 0;
+    bool is_alike = decoder->leader_epoch == page->leader_epoch && is_log_append_time == page->is_log_append_time;
+    if (!is_alike || !has_open_part(page)) {
+        if (!end_part(page)) {
+            return false;
+        }
+        if (!begin_part(page, decoder->leader_epoch, is_log_append_time)) {
+            return false;
+        }
+    }
+
+    if (!skip_to(decoder, offset)) {
+        return false;
+    }
+    return add_to_columns(decoder, page->columns);
 }
 
+/* Open the page's next batch, and charge it to the budget. Returns false on error, or to decline if C cannot read the
+ * batch or the budget is used up. */
+static bool open_next_batch(Page *page, FrameReader *reader, Decoder *decoder, Location location)
+{
+    /* A page can have hundreds of large batches, for which Ctrl-C should not have to wait. */
+    if (PyErr_CheckSignals() < 0) {
+        return false;
+    }
+    if (!open_location(reader, decoder, location, &page->batch)) {
+        return false;
+    }
+
+    page->decoded_bytes += decoder->payload_size;
+    page->decoded_entries += decoder->record_count + decoder->header_count;
+    return (double)page->decoded_bytes < page->max_bytes && (double)page->decoded_entries < page->max_entries;
+}
+
+/* Add the records at an array of `count` locations, until the page is full. Returns false on error, or to decline. */
+static bool fill_page(Page *page, FrameReader *reader, Decoder *decoder, const char *locations, size_t count)
+{
+    for (size_t index = 0; index < count; index++) {
+        /* The array is in a bytes object, and so may not be aligned. */
+        Location location;
+        memcpy(&location, locations + index * sizeof location, sizeof location);
+        if (decoder->taken_bytes > page->full_bytes) {
+            page->next_start = location.offset;
+            break;
+        }
+
+        if (location.offset > decoder->last_offset) {
+            if (!open_next_batch(page, reader, decoder, location)) {
+                return false;
+            }
+        }
+        if (!add_record(page, decoder, location.offset)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Release the page's references. */
+static void close_page(Page *page)
+{
+    for (int column = 0; column < COLUMNS; column++) {
+        Py_XDECREF(page->columns[column]);
+    }
+    Py_XDECREF(page->parts);
+    Py_XDECREF(page->batch);
+}
+
+/* _c.read_key(). Returns a new reference to a tuple, or to None if it declines, or NULL on error. */
 static PyObject *read_key(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
     Page page = {0};
     FrameReader reader = {0};
-    Decoder decoder = {.last_offset = -1};
+    Decoder decoder = {.last_offset = -1}; /* No batch is open yet. */
     const char *locations;
-    Py_ssize_t size;
-    long long start, page_bytes, bytes = 0, entries = 0;
-    double max_bytes, max_entries; /* a budget may exceed 63 bits */
+    Py_ssize_t locations_size;
     if (!PyArg_ParseTuple(arguments, "OOOOIy#LOOLdd", &page.fetched_type, &page.columns_type, &decoder.get_decompress,
-                          &reader.journal, &reader.log_id, &locations, &size, &start, &page.source, &page.partition,
-                          &page_bytes, &max_bytes, &max_entries))
+                          &reader.journal, &reader.log_id, &locations, &locations_size, &page.next_start, &page.source,
+                          &page.partition, &page.full_bytes, &page.max_bytes, &page.max_entries)) {
         return NULL;
-    PyObject *batch = NULL;
-    bool is_valid = (page.parts = PyList_New(0)) != NULL;
-    for (size_t index = 0; is_valid && index < (size_t)size / sizeof(Location); index++) {
-        Location next;
-        memcpy(&next, locations + index * sizeof next, sizeof next);
-        if (decoder.added_bytes > page_bytes) {
-            start = next.offset;
-            break;
-        }
-        if (next.offset > decoder.last_offset) {
-            is_valid = !PyErr_CheckSignals() && open_location(&reader, &decoder, next, &batch);
-            bytes += decoder.size, entries += decoder.count + decoder.headers;
-            is_valid = is_valid && (double)bytes < max_bytes && (double)entries < max_entries;
-        }
-        is_valid = is_valid && add_record(&page, &decoder, next.offset);
     }
-    is_valid = release_map(&reader) && is_valid && end_part(&page);
-    accepted[LOOKUPS] += is_valid;
-    PyObject *result = is_valid ? Py_BuildValue("OLLL", page.parts, start, bytes, entries) : decline(LOOKUPS);
-    for (int index = 0; index < COLUMNS; index++)
-        Py_XDECREF(page.columns[index]);
-    Py_XDECREF(page.parts);
-    Py_XDECREF(batch);
+    page.parts = PyList_New(0);
+    if (page.parts == NULL) {
+        return decline(LOOKUPS);
+    }
+
+    bool is_read = fill_page(&page, &reader, &decoder, locations, (size_t)locations_size / sizeof(Location));
+    bool is_current = release_map(&reader);
+    bool is_complete = false;
+    if (is_read && is_current) {
+        is_complete = end_part(&page);
+    }
+
+    PyObject *result;
+    if (is_complete) {
+        accepted[LOOKUPS]++;
+        result = Py_BuildValue("OLLL", page.parts, page.next_start, page.decoded_bytes, page.decoded_entries);
+    } else {
+        result = decline(LOOKUPS);
+    }
+    close_page(&page);
     close_decoder(&decoder);
     return result;
 }
 
-PyMethodDef key_reader_functions[] = {VARARGS(get_record), VARARGS(find_key), VARARGS(read_key), {0}};
+PyMethodDef key_reader_functions[] = {
+    VARARGS(get_record),
+    VARARGS(find_key),
+    VARARGS(read_key),
+    {0},
+};

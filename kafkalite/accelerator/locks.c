@@ -1,40 +1,93 @@
-/* ProcessLock.holding (system/locks.py) in two halves, given ProcessLock.parts(). */
+/* ProcessLock.holding (system/locks.py), in two halves. `parts` is the result of ProcessLock.parts().
+ *
+ * A ProcessLock is two locks: a reentrant one that excludes other threads, and a file lock that excludes other
+ * processes. They are acquired in that order.
+ */
 #include "commit.h"
 
-enum { LOCK, ENTER, LEAVE, TAKE, RECORD_HOLDER, RELEASE };
-
-#define PART(index) PyTuple_GetItem(parts, index)
-
-/* It declines if a thread of this process holds the lock. Python waits for another process, unless `timeout` is None.
- */
-bool acquire(Commit *commit, PyObject *parts, PyObject *timeout)
+/* Set `is_held`, under the lock of the threads. Declines if the store is closed, or if `is_held` is set already: then
+ * this call has interrupted the holder in its own thread, as a signal handler can. */
+static bool mark_held(Commit *commit, PyObject *lock)
 {
-    if (parts == Py_None || own(commit, CALL(PART(ENTER), Py_False)) != Py_True)
-        return false;
-    PyObject *lock = PART(LOCK);
-    if (attribute(commit, lock, names.is_held) != Py_False || attribute(commit, lock, names.is_closed) != Py_False ||
-        !set(lock, names.is_held, Py_True)) {
-        call_finally(PART(LEAVE), NULL, NULL);
+    if (get_attribute(commit, lock, NAME(ProcessLock, is_held)) != Py_False) {
         return false;
     }
-    if (own(commit, PyObject_CallNoArgs(PART(TAKE))) && own(commit, PyObject_CallNoArgs(PART(RECORD_HOLDER))))
-        return true;
-    if (PyErr_ExceptionMatches(PyExc_OSError)) {
-        PyErr_Clear();
-        if (timeout != Py_None && own(commit, CALL_METHOD(lock, names.take, timeout)))
-            return true;
+    if (get_attribute(commit, lock, NAME(ProcessLock, is_closed)) != Py_False) {
+        return false;
     }
-    unlock(parts);
-    return false;
+    return set_attribute(lock, NAME(ProcessLock, is_held), Py_True);
 }
 
-void unlock(PyObject *parts)
+/* Take the file lock without waiting, and record this process as its holder. Returns false on error, which is an
+ * OSError if another process has the lock. */
+static bool try_lock_file(Commit *commit, PyObject *parts)
 {
-    PyObject *type, *error, *traceback;
+    PyObject *lock_function = PyTuple_GetItem(parts, PART_LOCK_FILE);
+    if (own(commit, PyObject_CallNoArgs(lock_function)) == NULL) {
+        return false;
+    }
+    PyObject *record_holder = PyTuple_GetItem(parts, PART_RECORD_HOLDER);
+    return own(commit, PyObject_CallNoArgs(record_holder)) != NULL;
+}
+
+/* Take the file lock. If another process has it, wait in ProcessLock.take, or decline if `timeout` is None. */
+static bool lock_file(Commit *commit, PyObject *parts, PyObject *timeout)
+{
+    if (try_lock_file(commit, parts)) {
+        return true;
+    }
+    if (!PyErr_ExceptionMatches(PyExc_OSError)) {
+        return false;
+    }
+
+    PyErr_Clear();
+    if (timeout == Py_None) {
+        return false;
+    }
+    PyObject *lock = PyTuple_GetItem(parts, PART_LOCK);
+    return own(commit, CALL_METHOD(lock, NAME(ProcessLock, take), timeout)) != NULL;
+}
+
+/* Acquire both locks, and return true. The caller must then call release_lock(). After a failure, neither is held.
+ *
+ * Declines if a thread of this process holds the lock. It waits for another process, unless `timeout` is None. */
+bool acquire_lock(Commit *commit, PyObject *parts, PyObject *timeout)
+{
+    if (parts == Py_None) {
+        /* gevent has replaced the lock of the threads. */
+        return false;
+    }
+
+    PyObject *lock_threads = PyTuple_GetItem(parts, PART_LOCK_THREADS);
+    if (own(commit, CALL(lock_threads, /* blocking */ Py_False)) != Py_True) {
+        return false;
+    }
+    if (!mark_held(commit, PyTuple_GetItem(parts, PART_LOCK))) {
+        call_finally(PyTuple_GetItem(parts, PART_UNLOCK_THREADS), NULL, NULL);
+        return false;
+    }
+
+    if (!lock_file(commit, parts, timeout)) {
+        /* Releasing a file lock that is not held is harmless. */
+        release_lock(parts);
+        return false;
+    }
+    return true;
+}
+
+/* Release both locks, even if an exception is set. That exception takes precedence over a new one. */
+void release_lock(PyObject *parts)
+{
+    PyObject *type;
+    PyObject *error;
+    PyObject *traceback;
     PyErr_Fetch(&type, &error, &traceback);
-    set(PART(LOCK), names.is_held, Py_False);
-    call_finally(PART(RELEASE), NULL, NULL);
-    call_finally(PART(LEAVE), NULL, NULL);
-    if (type)
+
+    set_attribute(PyTuple_GetItem(parts, PART_LOCK), NAME(ProcessLock, is_held), Py_False);
+    call_finally(PyTuple_GetItem(parts, PART_UNLOCK_FILE), NULL, NULL);
+    call_finally(PyTuple_GetItem(parts, PART_UNLOCK_THREADS), NULL, NULL);
+
+    if (type != NULL) {
         PyErr_Restore(type, error, traceback);
+    }
 }

@@ -1,59 +1,130 @@
-/* Python's objects during a commit. These helpers pass NULL on, so that a chain of them needs only one check. */
+/* Helpers for Python's objects during a commit or a flush.
+ *
+ * The Commit owns every object that they return. They accept the NULL of an earlier call that has failed, and then fail
+ * too. So if one helper takes the result of another, only the last one needs a check.
+ */
 #include "commit.h"
 
-/* Give a new reference to the commit. Loops call release(), so the limit is never reached. */
+/* Steal a reference, and keep it until release_owned(). Returns the object, or NULL on error. */
 PyObject *own(Commit *commit, PyObject *object)
 {
-    if (object && commit->owned_count == MAX_OWNED) {
+    if (object == NULL) {
+        return NULL;
+    }
+    if (commit->owned_count == MAX_OWNED) {
+        /* This does not happen as long as each loop calls release_owned() after every iteration. */
         Py_DECREF(object);
         return PyErr_NoMemory();
     }
-    return object ? commit->owned[commit->owned_count++] = object : NULL;
+
+    commit->owned[commit->owned_count] = object;
+    commit->owned_count++;
+    return object;
 }
 
-/* Release all references but the first `kept`. */
-void release(Commit *commit, int kept)
+/* Release the commit's references, newest first, until `keep_count` of them remain. */
+void release_owned(Commit *commit, int keep_count)
 {
-    while (commit->owned_count > kept)
-        Py_DecRef(commit->owned[--commit->owned_count]);
+    while (commit->owned_count > keep_count) {
+        commit->owned_count--;
+        Py_DecRef(commit->owned[commit->owned_count]);
+    }
 }
 
-PyObject *attribute(Commit *commit, PyObject *object, PyObject *name)
+/* Return `object.name`, which the commit owns, or NULL on error. */
+PyObject *get_attribute(Commit *commit, PyObject *object, PyObject *name)
 {
-    return object ? own(commit, PyObject_GetAttr(object, name)) : NULL;
+    if (object == NULL) {
+        return NULL;
+    }
+    return own(commit, PyObject_GetAttr(object, name));
 }
 
-PyObject *call(Commit *commit, PyObject *object, PyObject *name)
+/* Do `object.name = value`. Only `value` may be NULL. Returns false on error. */
+bool set_attribute(PyObject *object, PyObject *name, PyObject *value)
 {
-    return object ? own(commit, CALL_METHOD(object, name)) : NULL;
+    if (value == NULL) {
+        return false;
+    }
+    return PyObject_SetAttr(object, name, value) == 0;
 }
 
-/* Call an object, or its method, also if an exception is set. That one takes precedence. */
+/* Return the result of `object.name()`, which the commit owns, or NULL on error. */
+PyObject *call_method(Commit *commit, PyObject *object, PyObject *name)
+{
+    if (object == NULL) {
+        return NULL;
+    }
+    return own(commit, CALL_METHOD(object, name));
+}
+
+/* Make a call that cleans up, even if an exception is set. That exception takes precedence over one from the call.
+ *
+ * It calls `object.name(argument)`, or `object.name()` if `argument` is NULL, or `object()` if `name` is NULL. `object`
+ * must not be NULL. */
 void call_finally(PyObject *object, PyObject *name, PyObject *argument)
 {
-    PyObject *type, *error, *traceback;
+    PyObject *type;
+    PyObject *error;
+    PyObject *traceback;
     PyErr_Fetch(&type, &error, &traceback);
-    Py_DecRef(name ? CALL_METHOD(object, name, argument) : PyObject_CallNoArgs(object));
-    if (type)
+
+    PyObject *result;
+    if (name != NULL) {
+        result = CALL_METHOD(object, name, argument);
+    } else {
+        result = PyObject_CallNoArgs(object);
+    }
+    Py_XDECREF(result);
+
+    if (type != NULL) {
         PyErr_Restore(type, error, traceback);
+    }
 }
 
-bool set(PyObject *object, PyObject *name, PyObject *value)
-{
-    return value && PyObject_SetAttr(object, name, value) == 0;
-}
-
+/* Convert an int. Declines any other type, even a subclass such as bool, and a number that does not fit. */
 bool to_integer(PyObject *object, int64_t *number)
 {
-    int overflow = !object || !PyLong_CheckExact(object);
-    *number = overflow ? 0 : PyLong_AsLongLongAndOverflow(object, &overflow);
-    return !overflow;
+    if (object == NULL || !PyLong_CheckExact(object)) {
+        *number = 0;
+        return false;
+    }
+
+    int overflow;
+    *number = PyLong_AsLongLongAndOverflow(object, &overflow);
+    return overflow == 0;
 }
 
+/* Point `slice` into a bytes object, or at NULL for None. Declines any other type. */
 bool to_slice(PyObject *object, Slice *slice)
 {
-    bool is_bytes = object && PyBytes_Check(object);
-    *slice =
-        (Slice){is_bytes ? (uint8_t *)PyBytes_AsString(object) : NULL, is_bytes ? (size_t)PyBytes_Size(object) : 0};
-    return is_bytes || object == Py_None;
+    if (object == NULL || !PyBytes_Check(object)) {
+        *slice = (Slice){NULL, 0};
+        return object == Py_None;
+    }
+
+    slice->data = (const uint8_t *)PyBytes_AsString(object);
+    slice->size = (size_t)PyBytes_Size(object);
+    return true;
+}
+
+/* Read `object.name`. Returns false on error, or if to_integer() declines. */
+bool get_integer(Commit *commit, PyObject *object, PyObject *name, int64_t *number)
+{
+    PyObject *value = get_attribute(commit, object, name);
+    return to_integer(value, number);
+}
+
+/* Call a function of system/clock.py, which tests may replace. Returns false on error, or if to_integer() declines. */
+bool read_clock(Commit *commit, PyObject *name, int64_t *time_ns)
+{
+    PyObject *value = call_method(commit, fixed(commit, FIXED_CLOCK), name);
+    return to_integer(value, time_ns);
+}
+
+/* Read a memoryview of one word of the shared page. Returns false on error, or if to_integer() declines. */
+bool read_shared_word(Commit *commit, PyObject *view, int64_t *number)
+{
+    PyObject *value = own(commit, PySequence_GetItem(view, 0));
+    return to_integer(value, number);
 }

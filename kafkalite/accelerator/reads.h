@@ -1,42 +1,64 @@
-/* What the files for reads share. Here, false or NULL without an exception means: leave this to Python. */
+/* What the files for reads share. A read finds batches in the index (index_reader.c), copies them out of the journal
+ * (frame_reader.c), and decodes them (decoder.c). key_reader.c combines the three. */
 #include "accelerator.h"
 
-#define VARARGS(function) {#function, function, METH_VARARGS, "See _c.pyi."}
-#define MAX_DECODED_BYTES (1 << 21) /* no payload of this size can exceed a limit of limits.py */
-
-enum { OFFSETS, TIMESTAMPS, KEYS, VALUES, HEADERS, COLUMNS }; /* the fields of native.Columns */
-
-/* Where a record of a key is. find_key() returns an array of these for read_key(). */
+/* Where a record is. find_key() returns an array of these for read_key(). */
 typedef struct {
-    int64_t offset, last_offset, position, length;
+    int64_t offset;
+
+    /* The record's batch. */
+    int64_t last_offset;
+    int64_t position;
+    int64_t length;
 } Location;
 
+/* Point `slice` into a bytes object, which the caller keeps alive. Returns false if `bytes` is NULL, or on error. */
 static inline bool slice_of(PyObject *bytes, Slice *slice)
 {
+    if (bytes == NULL) {
+        return false;
+    }
+
     char *data;
     Py_ssize_t size;
-    if (!bytes || PyBytes_AsStringAndSize(bytes, &data, &size) < 0)
+    if (PyBytes_AsStringAndSize(bytes, &data, &size) < 0) {
         return false;
+    }
     *slice = (Slice){(const uint8_t *)data, (size_t)size};
     return true;
 }
 
-/* Append a new reference, or NULL after an error, to a list. */
-static inline bool append_new(PyObject *list, PyObject *item)
+/* Append an object to a list, and steal its reference. Returns false if `object` is NULL, or on error. */
+static inline bool append_new(PyObject *list, PyObject *object)
 {
-    bool is_added = item && PyList_Append(list, item) == 0;
-    Py_XDECREF(item);
-    return is_added;
+    if (object == NULL) {
+        return false;
+    }
+    int status = PyList_Append(list, object);
+    Py_DECREF(object);
+    return status == 0;
 }
 
-/* decoder.c. Set `get_decompress`, and zero the rest. */
+/* Decodes one batch after another (decoder.c). Set `get_decompress`, zero the rest, and end with close_decoder(). */
 typedef struct {
-    PyObject *get_decompress, *decompress, *decompressed;
-    int64_t base_offset, last_offset, timestamp;
-    int64_t count, taken, headers, size; /* of the open batch; the size is that of its payload, uncompressed */
-    int64_t added_bytes;                 /* limits.record_size of all records that were taken */
-    int leader_epoch, attributes;
-    Slice columns[COLUMNS]; /* each begins with the item of the next record */
+    PyObject *get_decompress; /* borrowed: returns the function that decompresses zstd */
+    PyObject *decompress;     /* owned: that function, once a batch has needed it */
+    PyObject *decompressed;   /* owned: the last payload that was decompressed */
+    int64_t taken_bytes;      /* limits.record_size of the records that were taken, from all batches */
+
+    /* The open batch. */
+    int64_t base_offset;
+    int64_t last_offset;
+    int64_t base_timestamp;
+    int64_t record_count;
+    int64_t header_count;
+    int64_t payload_size; /* uncompressed */
+    int leader_epoch;
+    int attributes; /* without the codec */
+
+    /* The next record: its index in the batch, and each column from its item on. */
+    int64_t next_index;
+    Slice columns[COLUMNS];
 } Decoder;
 
 bool open_batch(Decoder *decoder, Slice batch, size_t max_bytes);
@@ -45,28 +67,47 @@ bool take_record(Decoder *decoder, PyObject **fields);
 bool add_to_columns(Decoder *decoder, PyObject *const *columns);
 void close_decoder(Decoder *decoder);
 
-/* frame_reader.c. Set `journal` and `log_id`, and zero the rest. */
+/* Reads the batches of a log (frame_reader.c). Set `journal` and `log_id`, zero the rest, and end with release_map().
+ */
 typedef struct {
-    PyObject *journal, *map;
+    PyObject *journal; /* borrowed */
     unsigned log_id;
-    Py_buffer data;
-    int64_t segment, copied_bytes;
-    bool is_stale;
+    bool is_stale; /* whether a segment was removed or reused during a read */
+
+    /* The mapped segment. */
+    PyObject *map; /* owned: the result of Journal._checked */
+    Py_buffer buffer;
+    int64_t segment;
+    int64_t copied_bytes;
 } FrameReader;
 
 PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length);
 bool release_map(FrameReader *reader);
 
-/* index_reader.c. The search for up to `limit` records of a key, with start <= offset < end. -1 is the log's bound. */
+/* In place of an optional number that is None. */
+enum {
+    NOT_GIVEN = -1,
+};
+
+/* A search for up to `limit` records of a key, with start <= offset < end (index_reader.c). It owns no reference. */
 typedef struct {
-    PyObject *transaction, *flush_words;
-    long long epoch, start, end, limit, count;
-    const char *token;
-    Py_ssize_t token_size;
+    PyObject *transaction;
+    PyObject *flush_words;
+    long long epoch; /* the version of the catalog from which the caller has the log id */
     unsigned log_id;
-    int is_all, is_backward;
-    unsigned long long tail, published;
-    Location *found;
+    const char *token; /* the key, as the key index stores it */
+    Py_ssize_t token_size;
+    long long start; /* search_key() replaces NOT_GIVEN with the log's start */
+    long long end;   /* search_key() replaces NOT_GIVEN with the log's end */
+    long long limit;
+    int includes_unpublished;
+    int is_backward; /* whether to find the last records instead of the first ones */
+
+    /* The results. */
+    Location *locations; /* the caller's array, with room for `limit` items */
+    long long count;
+    unsigned long long tail;
+    unsigned long long published;
 } Search;
 
 bool search_key(Search *search);

@@ -1,249 +1,624 @@
 /* Topic.append after the serdes: TopicEncoder.one, and then Engine.commit_all, without the objects in between.
  *
- * It takes the same lock objects as ProcessLock.holding. What follows the commit is Python's: Engine._finish.
+ * It *seals* the record into a batch that lacks only its offset, takes the WRITE lock, and commits the batch. The flush
+ * and the wake-ups that follow are Python's: Engine._finish.
+ *
+ * Functions return false on error, or to decline. They decline every invalid argument, which Python then reports. The
+ * Commit owns all references.
  */
 #include "commit.h"
 
-/* A native payload of one record. `size` is limits.record_size. */
+enum {
+    MAX_PAYLOAD_BYTES = 16 * 1024,
+    MAX_ITEM_OVERHEAD = 3, /* a MessagePack tag, and a length of two bytes */
+    RECORD_ARGUMENTS = 7,
+};
+
+/* The payload of a native batch with one record (formats/records/native.py), while it is packed.
+ *
+ * The pack functions return nothing. They set `has_failed` if an item has the wrong type or does not fit. */
 typedef struct {
-    size_t used, size;
-    uint8_t data[16384];
+    size_t size;
+    size_t record_size; /* limits.record_size, which the topic limits */
+    bool has_failed;
+    uint8_t data[MAX_PAYLOAD_BYTES];
 } Payload;
 
-/* Add a MessagePack type, a length of `width` bytes, and the data, if it is not NULL. */
-static bool pack(Payload *payload, int type, int width, const void *data, size_t length)
-{
-    size_t size = data ? length : 0;
-    if (size + 3 > sizeof payload->data - payload->used)
-        return false;
-    payload->data[payload->used++] = (uint8_t)type;
-    while (width--)
-        payload->data[payload->used++] = (uint8_t)(length >> 8 * width);
-    if (size)
-        memcpy(payload->data + payload->used, data, size);
-    payload->used += size, payload->size += size;
-    return true;
-}
-
-#define NIL(payload) pack(payload, 0xC0, 0, NULL, 0)
-#define ARRAY(payload, count) ((count) < 16 && pack(payload, 0x90 + (int)(count), 0, NULL, 0))
-
-static bool pack_bytes(Payload *payload, PyObject *object)
-{
-    if (!PyBytes_CheckExact(object))
-        return object == Py_None && NIL(payload);
-    size_t size = (size_t)PyBytes_Size(object);
-    return pack(payload, size < 256 ? 0xC4 : 0xC5, size < 256 ? 1 : 2, PyBytes_AsString(object), size);
-}
-
-/* encoder.header_tuple, as a column. */
-static bool pack_headers(Commit *commit, Payload *payload, PyObject *headers)
-{
-    if (PyDict_CheckExact(headers))
-        headers = own(commit, PyDict_Items(headers));
-    if (headers && PyList_CheckExact(headers))
-        headers = own(commit, PyList_AsTuple(headers));
-    if (!headers || !PyTuple_CheckExact(headers))
-        return headers == Py_None && NIL(payload);
-    Py_ssize_t count = PyTuple_Size(headers), size;
-    if (!count || !ARRAY(payload, 1) || !ARRAY(payload, count))
-        return !count && NIL(payload);
-    for (Py_ssize_t index = 0; index < count; index++) {
-        PyObject *pair = PyTuple_GetItem(headers, index);
-        if (!PyTuple_CheckExact(pair) || PyTuple_Size(pair) != 2 || !PyUnicode_CheckExact(PyTuple_GetItem(pair, 0)))
-            return false;
-        const char *name = PyUnicode_AsUTF8AndSize(PyTuple_GetItem(pair, 0), &size);
-        PyErr_Clear(); /* of a lone surrogate */
-        if (!name || size > 255 || !ARRAY(payload, 2))
-            return false;
-        if (!pack(payload, size < 32 ? 0xA0 + (int)size : 0xD9, size >= 32, name, (size_t)size) ||
-            !pack_bytes(payload, PyTuple_GetItem(pair, 1)))
-            return false;
-        payload->size += 2;
-    }
-    return true;
-}
-
-/* partitioner.murmur2 */
-static uint32_t murmur2(const uint8_t *key, size_t size)
-{
-    const uint32_t multiplier = 0x5BD1E995;
-    uint32_t state = 0x9747B28C ^ (uint32_t)size, word = 0;
-    for (size_t at = 0; at < size; at++) {
-        word |= (uint32_t)key[at] << 8 * (at % 4);
-        if (at % 4 == 3) {
-            word *= multiplier;
-            state = state * multiplier ^ (word ^ word >> 24) * multiplier;
-            word = 0;
-        }
-    }
-    if (size % 4)
-        state = (state ^ word) * multiplier;
-    state = (state ^ state >> 13) * multiplier;
-    return state ^ state >> 15;
-}
-
-/* The arguments of append_record(), and what it derives from them. */
+/* A call of append_record(). It owns no reference. */
 typedef struct {
-    PyObject *engine, *metadata_type, *encoder, *value, *key, *partition, *headers, *timestamp, *expected_end,
-        *expected_key, *timeout;
-    PyObject *topic, *log;
-    bool takes_turn;
-    uint8_t fields[BATCH_FIELDS];
+    PyObject *engine;
+    PyObject *metadata_type;
+    PyObject *encoder;
+    PyObject *timeout;
+
+    /* The arguments of Topic.append. Each may be None. */
+    PyObject *value;
+    PyObject *key;
+    PyObject *partition; /* seal_record() replaces it with the chosen partition */
+    PyObject *headers;
+    PyObject *timestamp_ms;
+    PyObject *expected_end_offset;
+    PyObject *expected_key_offset;
+
+    /* seal_record() sets these. */
+    PyObject *topic;
+    PyObject *log_id;
+    bool is_round_robin; /* whether the partition was chosen because it was next in turn */
+    uint8_t fields[FIELDS_SIZE];
     Batch batch;
 } Record;
 
-static bool is_at_least(PyObject *object, int64_t least, int64_t *number)
+/* Packing */
+
+/* Add a MessagePack item: its tag, `size` as a number of `width` bytes, and then that many bytes of `data`. */
+static void pack_item(Payload *payload, int tag, int width, const void *data, size_t size)
 {
-    return to_integer(object, number) && *number >= least;
+    if (MAX_ITEM_OVERHEAD + size > sizeof payload->data - payload->size) {
+        payload->has_failed = true;
+        return;
+    }
+
+    payload->data[payload->size++] = (uint8_t)tag;
+    for (int byte = width - 1; byte >= 0; byte--) {
+        payload->data[payload->size++] = (uint8_t)(size >> (8 * byte));
+    }
+
+    if (size > 0) {
+        memcpy(payload->data + payload->size, data, size);
+    }
+    payload->size += size;
+    payload->record_size += size;
 }
 
-static bool choose_partition(Commit *commit, Record *record)
+/* Add nil, which stands for None, or for a column that has only default values. */
+static void pack_nil(Payload *payload)
 {
-    PyObject *log_ids = attribute(commit, record->topic, names.log_ids);
-    int64_t count = log_ids ? PySequence_Size(log_ids) : 0, number = 0;
+    pack_item(payload, TAG_NIL, 0, NULL, 0);
+}
+
+/* Begin an array of at most 15 items, which the caller adds next. */
+static void pack_array(Payload *payload, Py_ssize_t count)
+{
+    if (count > TAG_FIXARRAY_LAST - TAG_FIXARRAY) {
+        payload->has_failed = true;
+        return;
+    }
+    pack_item(payload, TAG_FIXARRAY + (int)count, 0, NULL, 0);
+}
+
+/* Add a bytes object or None. */
+static void pack_bytes(Payload *payload, PyObject *object)
+{
+    if (object == Py_None) {
+        pack_nil(payload);
+        return;
+    }
+    if (!PyBytes_CheckExact(object)) {
+        payload->has_failed = true;
+        return;
+    }
+
+    const char *data = PyBytes_AsString(object);
+    size_t size = (size_t)PyBytes_Size(object);
+    if (size <= UINT8_MAX) {
+        pack_item(payload, TAG_BIN8, sizeof(uint8_t), data, size);
+    } else {
+        pack_item(payload, TAG_BIN16, sizeof(uint16_t), data, size);
+    }
+}
+
+/* Add a str of at most 255 bytes. */
+static void pack_string(Payload *payload, PyObject *object)
+{
+    if (!PyUnicode_CheckExact(object)) {
+        payload->has_failed = true;
+        return;
+    }
+
+    Py_ssize_t size;
+    const char *text = PyUnicode_AsUTF8AndSize(object, &size);
+    if (text == NULL) {
+        /* The string has a lone surrogate, which the Python version reports. */
+        PyErr_Clear();
+        payload->has_failed = true;
+    } else if (size <= TAG_FIXSTR_LAST - TAG_FIXSTR) {
+        pack_item(payload, TAG_FIXSTR + (int)size, 0, text, (size_t)size);
+    } else if (size <= UINT8_MAX) {
+        pack_item(payload, TAG_STR8, sizeof(uint8_t), text, (size_t)size);
+    } else {
+        payload->has_failed = true;
+    }
+}
+
+/* Add a header, which is a tuple of a name and a value. */
+static void pack_header(Payload *payload, PyObject *header)
+{
+    if (!PyTuple_CheckExact(header) || PyTuple_Size(header) != HEADER_ITEMS) {
+        payload->has_failed = true;
+        return;
+    }
+
+    pack_array(payload, HEADER_ITEMS);
+    pack_string(payload, PyTuple_GetItem(header, HEADER_NAME));
+    pack_bytes(payload, PyTuple_GetItem(header, HEADER_VALUE));
+    payload->record_size += MIN_HEADER_SIZE;
+}
+
+/* Add the column of headers, from a dict, a list, a tuple or None. An error sets `has_failed` too. */
+static void pack_headers(Commit *commit, Payload *payload, PyObject *headers)
+{
+    if (headers == Py_None) {
+        pack_nil(payload);
+        return;
+    }
+
+    if (PyDict_CheckExact(headers)) {
+        headers = own(commit, PyDict_Items(headers));
+    }
+    if (headers != NULL && PyList_CheckExact(headers)) {
+        headers = own(commit, PyList_AsTuple(headers));
+    }
+    if (headers == NULL || !PyTuple_CheckExact(headers)) {
+        payload->has_failed = true;
+        return;
+    }
+
+    Py_ssize_t count = PyTuple_Size(headers);
+    if (count == 0) {
+        pack_nil(payload);
+        return;
+    }
+    pack_array(payload, 1);
+    pack_array(payload, count);
+    for (Py_ssize_t index = 0; index < count && !payload->has_failed; index++) {
+        pack_header(payload, PyTuple_GetItem(headers, index));
+    }
+}
+
+/* Fill an uninitialized payload, as native.encode_one does. Each column is an array of one item, or nil. */
+static void pack_record(Commit *commit, Payload *payload, const Record *record)
+{
+    payload->size = 0;
+    payload->record_size = 0;
+    payload->has_failed = false;
+    pack_array(payload, COLUMNS);
+
+    pack_array(payload, 1);
+    pack_bytes(payload, record->value);
+
+    if (record->key == Py_None) {
+        pack_nil(payload);
+    } else {
+        pack_array(payload, 1);
+        pack_bytes(payload, record->key);
+    }
+    if (payload->has_failed) {
+        return;
+    }
+
+    pack_nil(payload); /* the timestamp deltas */
+    pack_headers(commit, payload, record->headers);
+    pack_nil(payload); /* the offset deltas */
+}
+
+/* Sealing */
+
+/* Return the 32-bit MurmurHash2 of a key, with Kafka's seed, as partitioner.murmur2 does. */
+static uint32_t murmur2(const uint8_t *key, size_t size)
+{
+    const uint32_t seed = 0x9747B28C;
+    const uint32_t multiplier = 0x5BD1E995;
+    uint32_t hash = seed ^ (uint32_t)size;
+
+    /* Mix in each little-endian word of four bytes, and then the bytes that remain. */
+    uint32_t word = 0;
+    for (size_t index = 0; index < size; index++) {
+        word |= (uint32_t)key[index] << (8 * (index % 4));
+        if (index % 4 == 3) {
+            word *= multiplier;
+            word ^= word >> 24;
+            word *= multiplier;
+            hash *= multiplier;
+            hash ^= word;
+            word = 0;
+        }
+    }
+    if (size % 4 != 0) {
+        hash ^= word;
+        hash *= multiplier;
+    }
+
+    hash ^= hash >> 13;
+    hash *= multiplier;
+    hash ^= hash >> 15;
+    return hash;
+}
+
+/* Convert an int. Declines another type, and a number below `minimum`. */
+static bool to_integer_at_least(PyObject *object, int64_t minimum, int64_t *number)
+{
+    if (!to_integer(object, number)) {
+        return false;
+    }
+    return *number >= minimum;
+}
+
+/* Choose the partition that the caller has named, or else that of the key, or else the next one in turn. The key must
+ * be bytes or None. Declines a partition that does not exist. */
+static bool choose_partition(Commit *commit, Record *record, int64_t partition_count, int64_t *partition)
+{
     if (record->partition != Py_None) {
-        if (!is_at_least(record->partition, 0, &number) || number >= count)
+        if (!to_integer_at_least(record->partition, 0, partition)) {
             return false;
-    } else if (count < 1 || (count > 1 && record->expected_end != Py_None)) {
-        return false;
-    } else if (count > 1 && record->key != Py_None) {
-        number =
-            (murmur2((uint8_t *)PyBytes_AsString(record->key), (size_t)PyBytes_Size(record->key)) & INT32_MAX) % count;
-    } else if ((record->takes_turn = count > 1)) {
-        if (!to_integer(attribute(commit, record->encoder, names._keyless_partition), &number))
-            return false;
-        number = (number + 1) % count;
+        }
+        return *partition < partition_count;
     }
-    return (record->partition = own(commit, PyLong_FromLongLong(number))) &&
-           (record->log = own(commit, PySequence_GetItem(log_ids, (Py_ssize_t)number)));
-}
-
-/* TopicEncoder.checked_timestamp. If the topic's state is outdated, the commit declines the record later. */
-static bool allows_timestamp(Commit *commit, PyObject *topic, int64_t timestamp_ms)
-{
-    int64_t max_future_ms, now_ns;
-    if (!to_integer(attribute(commit, topic, names.max_future_ms), &max_future_ms))
-        return false;
-    if (timestamp_ms <= max_future_ms) /* as without a limit, so the clock need not be read */
+    if (partition_count == 1) {
+        *partition = 0;
         return true;
-    if (!to_integer(call(commit, FIXED(CLOCK), names.wall_ns), &now_ns))
-        return false;
-    return timestamp_ms - max_future_ms <= now_ns / 1000000;
-}
-
-/* TopicEncoder.one */
-static bool seal(Commit *commit, Record *record, Payload *payload)
-{
-    PyObject *plan = attribute(commit, record->encoder, names._plan), *settings, *limit, *flags, *codec;
-    int64_t max_bytes, attributes, timestamp = 0;
-    uint64_t digest;
-    if (!plan || !PyArg_UnpackTuple(plan, "plan", 4, 4, &settings, &limit, &flags, &codec) || PyObject_IsTrue(codec))
-        return false;
-    record->topic = attribute(commit, record->encoder, names.state);
-    if (attribute(commit, record->topic, names.settings) != settings || !to_integer(limit, &max_bytes) ||
-        !to_integer(flags, &attributes))
-        return false;
-    if (record->key == Py_None && attribute(commit, record->topic, names.is_compacted) != Py_False)
-        return false;
-    if (!ARRAY(payload, 5) || !ARRAY(payload, 1) || !pack_bytes(payload, record->value) ||
-        !(record->key == Py_None || ARRAY(payload, 1)) || !pack_bytes(payload, record->key) || !NIL(payload) ||
-        !pack_headers(commit, payload, record->headers) || !NIL(payload) || (int64_t)payload->size > max_bytes)
-        return false;
-    if (!choose_partition(commit, record) ||
-        (record->timestamp != Py_None && !is_at_least(record->timestamp, 0, &timestamp)))
-        return false;
-    if (record->timestamp == Py_None || attributes) {
-        if (!to_integer(call(commit, FIXED(CLOCK), names.wall_ns), &timestamp) || timestamp < 0)
-            return false;
-        timestamp /= 1000000;
-    } else if (!allows_timestamp(commit, record->topic, timestamp)) {
+    }
+    if (record->expected_end_offset != Py_None) {
+        /* The caller has not said which partition should end there. */
         return false;
     }
-    uint8_t *fields = record->fields;
-    fields[1] = (uint8_t)attributes, fields[39] = 1; /* the count */
-    store64(fields + 6, (uint64_t)timestamp);
-    store64(fields + 14, (uint64_t)timestamp);
-    memset(fields + 22, 0xFF, 14); /* no producer */
-    if (!xxh3(fields, BATCH_FIELDS, 0, &digest) || !xxh3(payload->data, payload->used, digest, &digest))
+
+    if (record->key != Py_None) {
+        uint32_t hash = murmur2((const uint8_t *)PyBytes_AsString(record->key), (size_t)PyBytes_Size(record->key));
+        *partition = (hash & INT32_MAX) % partition_count;
+        return true;
+    }
+
+    /* The encoder's turn advances only after the commit, because a call that declines must change nothing. */
+    int64_t previous_partition;
+    if (!get_integer(commit, record->encoder, NAME(TopicEncoder, _keyless_partition), &previous_partition)) {
         return false;
-    record->batch = (Batch){.magic = MAGIC_NATIVE,
-                            .checksum = (uint32_t)digest,
-                            .fields = fields,
-                            .digest = digest,
-                            .count = 1,
-                            .payload = {payload->data, payload->used},
-                            .max_timestamp = timestamp,
-                            .producer_id = -1};
+    }
+    record->is_round_robin = true;
+    *partition = (previous_partition + 1) % partition_count;
     return true;
 }
 
-/* Committer._append_some, under WRITE. */
-static bool append_locked(Commit *commit, Record *record)
+/* Set the record's `partition` and `log_id`. Declines what choose_partition() declines. */
+static bool choose_log(Commit *commit, Record *record)
 {
-    int64_t room, expected;
-    if (!begin_commit(commit) || !begin_operation(commit, &room))
+    PyObject *log_ids = get_attribute(commit, record->topic, NAME(TopicState, log_ids));
+    if (log_ids == NULL) {
         return false;
-    if (record->expected_key != Py_None &&
-        !(record->key != Py_None && is_at_least(record->expected_key, -1, &expected) &&
-          is_met(commit, record->topic, record->log, record->key, expected)))
+    }
+    int64_t partition_count = PySequence_Size(log_ids);
+    if (partition_count < 1) {
         return false;
-    return add_batch(commit, &record->batch, record->topic, record->log, record->expected_end, true, &room) &&
-           end_commit(commit, NULL);
+    }
+
+    int64_t partition;
+    if (!choose_partition(commit, record, partition_count, &partition)) {
+        return false;
+    }
+    record->partition = own(commit, PyLong_FromLongLong(partition));
+    if (record->partition == NULL) {
+        return false;
+    }
+    record->log_id = own(commit, PySequence_GetItem(log_ids, (Py_ssize_t)partition));
+    return record->log_id != NULL;
 }
 
-/* The checks of Engine.commit_all and Committer.submit. With a timeout of None, the call must not have to wait. */
-static bool is_quiet(Commit *commit, Record *record)
+/* Decline a timestamp that is further in the future than the topic allows (TopicEncoder.checked_timestamp). If the
+ * topic's state is outdated, the commit declines the record later. */
+static bool check_timestamp(Commit *commit, PyObject *topic, int64_t timestamp_ms)
 {
-    PyObject *committer = commit->committer;
-    return !PyObject_IsTrue(FIXED(QUEUE)) && attribute(commit, committer, names._stopped_reader) == Py_None &&
-           own(commit, PyObject_CallNoArgs(FIXED(IS_FLUSHING))) == Py_False &&
-           own(commit, PyObject_CallNoArgs(FIXED(IS_READING))) == Py_False &&
-           (record->timeout != Py_None || attribute(commit, committer, names.publishes_at_once) == Py_True);
+    int64_t max_future_ms;
+    if (!get_integer(commit, topic, NAME(TopicState, max_future_ms), &max_future_ms)) {
+        return false;
+    }
+    if (timestamp_ms <= max_future_ms) {
+        /* This always holds for a topic without a limit, whose appends therefore do not read the clock. */
+        return true;
+    }
+
+    int64_t now_ns;
+    if (!read_clock(commit, NAME(clock, wall_ns), &now_ns)) {
+        return false;
+    }
+    return timestamp_ms - max_future_ms <= now_ns / NS_PER_MS;
 }
 
-/* Engine._finish, and the RecordMetadata. */
-static PyObject *finish(Commit *commit, Record *record)
+/* Choose the caller's timestamp, or else the current time. Declines a negative timestamp even if it is not used. */
+static bool choose_timestamp(Commit *commit, const Record *record, bool is_log_append_time, int64_t *timestamp_ms)
 {
-    PyObject *end = own(commit, PyLong_FromUnsignedLongLong(FIELD(commit->positions, AT_TAIL))), *logs, *name, *offset,
-             *timestamp;
-    if (PyErr_Occurred() ||
-        (record->takes_turn && !set(record->encoder, names._keyless_partition, record->partition)) ||
-        !(logs = own(commit, PyTuple_Pack(1, record->log))) ||
-        !own(commit, CALL_METHOD(record->engine, names._finish, end, logs, record->timeout))) {
-        call_finally(record->engine, names._publish_later, end);
+    if (record->timestamp_ms != Py_None) {
+        if (!to_integer_at_least(record->timestamp_ms, 0, timestamp_ms)) {
+            return false;
+        }
+        if (!is_log_append_time) {
+            return check_timestamp(commit, record->topic, *timestamp_ms);
+        }
+    }
+
+    int64_t now_ns;
+    if (!read_clock(commit, NAME(clock, wall_ns), &now_ns)) {
+        return false;
+    }
+    *timestamp_ms = now_ns / NS_PER_MS;
+    return now_ns >= 0;
+}
+
+/* Set the record's `topic`, and read the encoder's *plan*: what it has derived from the topic's settings. Declines if
+ * the topic compresses its batches, or if the plan is not for the current settings. */
+static bool read_plan(Commit *commit, Record *record, int64_t *max_record_bytes, int64_t *attributes)
+{
+    PyObject *plan = get_attribute(commit, record->encoder, NAME(TopicEncoder, _plan));
+    if (plan == NULL) {
+        return false;
+    }
+
+    PyObject *settings;
+    PyObject *max_bytes_object;
+    PyObject *attributes_object;
+    PyObject *codec;
+    if (!PyArg_UnpackTuple(plan, "plan", PLAN_ITEMS, PLAN_ITEMS, &settings, &max_bytes_object, &attributes_object,
+                           &codec)) {
+        return false;
+    }
+    if (PyObject_IsTrue(codec) != 0) {
+        return false;
+    }
+
+    record->topic = get_attribute(commit, record->encoder, NAME(TopicEncoder, state));
+    if (get_attribute(commit, record->topic, NAME(TopicState, settings)) != settings) {
+        return false;
+    }
+    if (!to_integer(max_bytes_object, max_record_bytes)) {
+        return false;
+    }
+    return to_integer(attributes_object, attributes);
+}
+
+/* Set the record's `fields` and `batch`, as envelope.seal_one does. Returns false on error. */
+static bool seal_batch(Record *record, Slice payload, int64_t attributes, int64_t timestamp_ms)
+{
+    uint8_t *fields = record->fields;
+    store16(fields + FIELDS_AT_ATTRIBUTES, (uint16_t)attributes);
+    store32(fields + FIELDS_AT_LAST_OFFSET_DELTA, 0);
+    store64(fields + FIELDS_AT_BASE_TIMESTAMP, (uint64_t)timestamp_ms);
+    store64(fields + FIELDS_AT_MAX_TIMESTAMP, (uint64_t)timestamp_ms);
+    store64(fields + FIELDS_AT_PRODUCER_ID, (uint64_t)NO_PRODUCER);
+    store16(fields + FIELDS_AT_PRODUCER_EPOCH, (uint16_t)NO_PRODUCER);
+    store32(fields + FIELDS_AT_BASE_SEQUENCE, (uint32_t)NO_PRODUCER);
+    store32(fields + FIELDS_AT_COUNT, 1);
+
+    uint64_t digest;
+    if (!batch_digest(fields, payload, &digest)) {
+        return false;
+    }
+
+    record->batch = (Batch){
+        .magic = MAGIC_NATIVE,
+        .checksum = (uint32_t)digest,
+        .fields = fields,
+        .payload = payload,
+        .digest = digest,
+        .count = 1,
+        .max_timestamp = timestamp_ms,
+        .producer_id = NO_PRODUCER,
+    };
+    return true;
+}
+
+/* Validate the record, choose its log, and seal it, as TopicEncoder.one does. The batch then points into `payload`.
+ * Declines a record that is invalid, or too large for a Payload. */
+static bool seal_record(Commit *commit, Record *record, Payload *payload)
+{
+    int64_t max_record_bytes;
+    int64_t attributes;
+    if (!read_plan(commit, record, &max_record_bytes, &attributes)) {
+        return false;
+    }
+    if (record->key == Py_None) {
+        /* A compacted topic requires a key. */
+        if (get_attribute(commit, record->topic, NAME(TopicState, is_compacted)) != Py_False) {
+            return false;
+        }
+    }
+
+    /* Packing also checks the key's type, on which choose_log() relies. */
+    pack_record(commit, payload, record);
+    if (payload->has_failed || (int64_t)payload->record_size > max_record_bytes) {
+        return false;
+    }
+    if (!choose_log(commit, record)) {
+        return false;
+    }
+
+    /* LOG_APPEND_TIME_BIT is the only attribute that a plan can have. */
+    bool is_log_append_time = attributes != 0;
+    int64_t timestamp_ms;
+    if (!choose_timestamp(commit, record, is_log_append_time, &timestamp_ms)) {
+        return false;
+    }
+    return seal_batch(record, (Slice){payload->data, payload->size}, attributes, timestamp_ms);
+}
+
+/* Committing */
+
+/* Set the commit's `committer` and `fixed`. Declines if the engine is not ready for writes. */
+static bool find_committer(Commit *commit, PyObject *engine)
+{
+    if (get_attribute(commit, engine, NAME(Engine, _is_ready)) != Py_True) {
+        return false;
+    }
+    commit->committer = get_attribute(commit, engine, NAME(Engine, committer));
+    commit->fixed = get_attribute(commit, commit->committer, NAME(Committer, fixed));
+    return commit->fixed != NULL;
+}
+
+/* Return whether Engine.commit_all and Committer.submit would go straight to the append. Returns false on error too. */
+static bool can_append_now(Commit *commit, const Record *record)
+{
+    /* Queued operations come first, and a stopped process that pins the index's pages must be waited for. */
+    if (PyObject_IsTrue(fixed(commit, FIXED_QUEUE)) != 0) {
+        return false;
+    }
+    if (get_attribute(commit, commit->committer, NAME(Committer, _stopped_reader)) != Py_None) {
+        return false;
+    }
+
+    /* Python refuses a call that interrupts a flush or a read of its own thread, as a signal handler can. */
+    if (own(commit, PyObject_CallNoArgs(fixed(commit, FIXED_IS_FLUSHING))) != Py_False) {
+        return false;
+    }
+    if (own(commit, PyObject_CallNoArgs(fixed(commit, FIXED_IS_READING))) != Py_False) {
+        return false;
+    }
+
+    /* A caller without a timeout is an event loop, which must not wait for a flush. */
+    if (record->timeout == Py_None) {
+        return get_attribute(commit, commit->committer, NAME(Committer, publishes_at_once)) == Py_True;
+    }
+    return true;
+}
+
+/* Decline if the record has an `expected_key_offset` that is invalid or does not hold. */
+static bool check_key_offset(Commit *commit, const Record *record)
+{
+    if (record->expected_key_offset == Py_None) {
+        return true;
+    }
+    if (record->key == Py_None) {
+        return false;
+    }
+
+    int64_t expected_offset;
+    if (!to_integer_at_least(record->expected_key_offset, NO_RECORD, &expected_offset)) {
+        return false;
+    }
+    return check_expectation(commit, record->topic, record->log_id, record->key, expected_offset);
+}
+
+/* Commit the sealed record. The caller holds WRITE, and calls abort_commit() if this returns false. */
+static bool commit_record(Commit *commit, Record *record)
+{
+    if (!begin_commit(commit)) {
+        return false;
+    }
+    int64_t room;
+    if (!begin_operation(commit, &room)) {
+        return false;
+    }
+
+    if (!check_key_offset(commit, record)) {
+        return false;
+    }
+    if (!add_batch(commit, &record->batch, record->topic, record->log_id, record->expected_end_offset,
+                   /* ends_operation */ true, &room)) {
+        return false;
+    }
+    return end_commit(commit, NULL);
+}
+
+/* Seal the record, and commit it under WRITE. `commit->is_committed` has the outcome. Either way, an exception may be
+ * set. */
+static void try_append(Commit *commit, Record *record, Payload *payload)
+{
+    if (!find_committer(commit, record->engine)) {
+        return;
+    }
+    if (!can_append_now(commit, record)) {
+        return;
+    }
+    if (!seal_record(commit, record, payload)) {
+        return;
+    }
+
+    PyObject *write_lock = fixed(commit, FIXED_WRITE_LOCK);
+    if (!acquire_lock(commit, write_lock, record->timeout)) {
+        return;
+    }
+    if (!commit_record(commit, record)) {
+        abort_commit(commit);
+    }
+    release_lock(write_lock);
+}
+
+/* Advance the encoder's turn, and call Engine._finish, which flushes up to position `end` and wakes the readers.
+ * Returns false on error, including one that is already set. */
+static bool publish_record(Commit *commit, const Record *record, PyObject *end)
+{
+    if (PyErr_Occurred()) {
+        return false;
+    }
+    if (record->is_round_robin) {
+        if (!set_attribute(record->encoder, NAME(TopicEncoder, _keyless_partition), record->partition)) {
+            return false;
+        }
+    }
+
+    PyObject *log_ids = own(commit, PyTuple_Pack(1, record->log_id));
+    if (log_ids == NULL) {
+        return false;
+    }
+    return own(commit, CALL_METHOD(record->engine, NAME(Engine, _finish), end, log_ids, record->timeout)) != NULL;
+}
+
+/* Publish a committed record. Returns a new reference to its RecordMetadata, or NULL on error. */
+static PyObject *finish_append(Commit *commit, const Record *record)
+{
+    PyObject *end = own(commit, PyLong_FromUnsignedLongLong(load64(commit->positions + POSITIONS_AT_TAIL)));
+    if (!publish_record(commit, record, end)) {
+        /* The record is committed, so it must become visible even though this call raises an exception. */
+        call_finally(record->engine, NAME(Engine, _publish_later), end);
         return NULL;
     }
-    if (!(name = attribute(commit, record->topic, names.name)) ||
-        !(offset = own(commit, PyLong_FromLongLong(record->batch.offset))) ||
-        !(timestamp = own(commit, PyLong_FromLongLong(record->batch.max_timestamp))))
+
+    PyObject *topic_name = get_attribute(commit, record->topic, NAME(TopicState, name));
+    if (topic_name == NULL) {
         return NULL;
-    return new_named(record->metadata_type, PyTuple_Pack(4, name, record->partition, offset, timestamp));
+    }
+    PyObject *offset = own(commit, PyLong_FromLongLong(record->batch.base_offset));
+    if (offset == NULL) {
+        return NULL;
+    }
+    PyObject *timestamp_ms = own(commit, PyLong_FromLongLong(record->batch.max_timestamp));
+    if (timestamp_ms == NULL) {
+        return NULL;
+    }
+    return new_named_tuple(record->metadata_type, PyTuple_Pack(4, topic_name, record->partition, offset, timestamp_ms));
 }
 
-static PyObject *append_record(PyObject *Py_UNUSED(module), PyObject *const *given, Py_ssize_t count)
+/* _c.append_record(). Returns a new reference to a RecordMetadata, or to None if it declines, or NULL on error. */
+static PyObject *append_record(PyObject *Py_UNUSED(module), PyObject *const *arguments, Py_ssize_t count)
 {
-    if (!has_arguments(count, 5))
+    if (!check_argument_count(count, 5)) {
         return NULL;
-    Record record = {.engine = given[0], .metadata_type = given[1], .encoder = given[2], .timeout = given[4]};
-    if (!PyArg_UnpackTuple(given[3], "record", 7, 7, &record.value, &record.key, &record.partition, &record.headers,
-                           &record.timestamp, &record.expected_end, &record.expected_key))
-        return NULL;
-    Commit state = {0}, *commit = &state;
-    Payload payload;
-    payload.used = payload.size = 0;
-    if (attribute(commit, record.engine, names._is_ready) == Py_True &&
-        (commit->committer = attribute(commit, record.engine, names.committer)) &&
-        (commit->fixed = attribute(commit, commit->committer, names.fixed)) && is_quiet(commit, &record) &&
-        seal(commit, &record, &payload) && acquire(commit, FIXED(WRITE_LOCK), record.timeout)) {
-        if (!append_locked(commit, &record))
-            abort_commit(commit);
-        unlock(FIXED(WRITE_LOCK));
     }
-    PyObject *result = commit->is_committed ? finish(commit, &record) : decline(RECORDS);
-    accepted[RECORDS] += commit->is_committed;
-    release(commit, 0);
+    Record record = {
+        .engine = arguments[0],
+        .metadata_type = arguments[1],
+        .encoder = arguments[2],
+        .timeout = arguments[4],
+    };
+    PyObject *record_tuple = arguments[3];
+    if (!PyArg_UnpackTuple(record_tuple, "record", RECORD_ARGUMENTS, RECORD_ARGUMENTS, &record.value, &record.key,
+                           &record.partition, &record.headers, &record.timestamp_ms, &record.expected_end_offset,
+                           &record.expected_key_offset)) {
+        return NULL;
+    }
+
+    Commit commit = {0};
+    Payload payload; /* An initializer would zero its whole buffer for every record. */
+    try_append(&commit, &record, &payload);
+
+    PyObject *result;
+    if (commit.is_committed) {
+        result = finish_append(&commit, &record);
+        accepted[RECORDS]++;
+    } else {
+        result = decline(RECORDS);
+    }
+    release_owned(&commit, 0);
     return result;
 }
 
-PyMethodDef record_functions[] = {FASTCALL(append_record), {0}};
+PyMethodDef record_functions[] = {
+    FASTCALL(append_record),
+    {0},
+};

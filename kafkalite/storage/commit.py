@@ -1,11 +1,18 @@
 """Append: the only way to write into a store.
 
-An `Operation` is one atomic commit: batches for any number of logs. Threads queue their operations. The thread that
-gets WRITE appends all that are queued, in one LMDB transaction:
+An `Operation` is one atomic commit: batches for any number of logs. The journal stores each batch in a *frame*, whose
+checksum, the *chain*, also covers that of the frame before it. A *position* is a byte address in the journal, and the
+*tail* is the position where it ends. The *era* counts the recoveries from a crash, and is the batches' leader epoch.
 
-1. read where the journal ends; 2. for each operation check preconditions and sequences, assign offsets and build
-frames; 3. write all frames with one `pwritev`; 4. put the index rows and the new tail, and commit. An operation exists
-when that transaction commits. After a kill before that, the next append overwrites its frames.
+Threads queue their operations. The thread that gets WRITE, the lock for the index's write transactions, appends all
+that are queued as a *group*, in one LMDB transaction:
+
+1. Read the tail.
+2. For each operation, check preconditions and sequences, assign offsets, and build frames.
+3. Write all frames with one `pwritev`.
+4. Put the index rows and the new tail, and commit.
+
+An operation exists when that transaction commits. After a kill before that, the next append overwrites its frames.
 
 An operation that fails does not affect the others. An interrupt loses none: what was not appended stays in the queue,
 and the threads that wait for it append it themselves. The tail shows whether it was appended.
@@ -29,6 +36,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
 from operator import attrgetter
+from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 import lmdb
@@ -57,9 +65,17 @@ from kafkalite.system.locks import Locks, is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
 
 CACHED_LOGS: Final = 100_000
+"""The cache of log ends is cleared when it has this many logs."""
 WITHDRAW_TIMEOUT: Final = 1.0
+"""Seconds that a failed call waits for another thread that may be appending its operations."""
 FAILED_PERMANENTLY: Final = 2
-NEVER: Final = -1
+"""The value of `Positions.flush_failed` when a failed flush cannot be repaired."""
+NO_TRANSACTION: Final = -1
+"""An id that no LMDB transaction has."""
+
+_BUFFERS_PER_FRAME: Final = 3
+"""A frame is written as its headers, its payload and its padding."""
+_ALIGNMENT_MASK: Final = frame.ALIGNMENT - 1
 
 _min_free = attrgetter("min_free")
 _pack_positions = index.POSITIONS_ROW.pack
@@ -77,7 +93,7 @@ class Copy(NamedTuple):
     leader_epoch: int
     replaced: Sequence[BatchRow]
     dropped: key_index.Dropped | None = None
-    """The keys' offsets that it lacks. If these are not known yet, they are decoded under WRITE."""
+    """The offsets, by key, of the records that the copy omits. If this is None, they are decoded under WRITE."""
 
     def with_dropped(self, journal: Journal) -> "Copy":
         """Return the copy with `dropped`. Raises `CorruptRecordError` if a replaced batch has moved."""
@@ -86,6 +102,7 @@ class Copy(NamedTuple):
 
 
 Decide = Callable[[WritableSnapshot], Sequence[Append]]
+"""Computes an operation's appends from the current state of the index, under WRITE."""
 
 
 class InternalWrite(Operation):
@@ -97,8 +114,10 @@ class InternalWrite(Operation):
 
 
 class Relocation(InternalWrite):
-    """Copies that replace batches, all in one transaction. In the journal they come after the batches that they
-    replace. Their priority is FREEING only if there is room to empty their whole segment.
+    """Copies that replace batches, all in one transaction.
+
+    In the journal, the copies come after the batches that they replace. Their priority is FREEING only if there is room
+    to empty their whole segment.
 
     `also` returns appends for the same commit, under WRITE. It may still change the list of copies.
     """
@@ -106,7 +125,11 @@ class Relocation(InternalWrite):
     __slots__ = ("copies",)
 
     def __init__(self, copies: Sequence[Copy], priority: Priority, also: Decide = lambda _: ()) -> None:
-        super().__init__((), lambda now: [*also(now), *[Append(one.log_id, one.batch) for one in copies]], priority)
+        def decide(snapshot: WritableSnapshot) -> list[Append]:
+            other_appends = list(also(snapshot))
+            return other_appends + [Append(copy.log_id, copy.batch) for copy in copies]
+
+        super().__init__((), decide, priority)
         self.copies = copies
 
 
@@ -121,7 +144,10 @@ class Rewrite(InternalWrite):
 
 
 class NeedsSpace(Exception):  # noqa: N818  (a signal between append and prepare, not an error)
-    """The next operation needs a segment for `needed` bytes, or with 0 room in a full store. Nothing was appended."""
+    """The next operation was not appended, because it needs a new segment with room for `needed` bytes.
+
+    If `needed` is 0, the store is full, and the operation needs space to be freed.
+    """
 
     def __init__(self, needed: int, operation: Operation) -> None:
         super().__init__(needed)
@@ -138,7 +164,7 @@ class NeedsSpaceOnFollowers(NeedsSpace):
 
 
 class Trim(Operation):
-    """Raises log start offsets. That concerns no reader that waits, so it wakes none."""
+    """An operation that raises log start offsets. It wakes no reader, because it adds nothing to read."""
 
     __slots__ = ()
 
@@ -150,70 +176,157 @@ class Barrier(Operation):
 
 
 class _Group:
-    """What one LMDB transaction will append: the frames from `tail` to `position`, the rows, and the new positions."""
+    """What one LMDB transaction will append: the frames, the rows, and the new positions.
 
-    def __init__(self, before: tuple[int, ...]) -> None:
+    It begins with the fields of `Positions`, which change as operations are added. `position` is the future tail.
+    """
+
+    def __init__(self, positions: tuple[int, ...]) -> None:
         (
-            self.position, self.chain, self.durable, self.published, self.failed, self.era,
-            self.catalog, self.segment_size, self.spare_size, self.commits, self.batches, self.records, self.bytes,
-            self.flushes, self.flush_us,
-        ) = before  # fmt: skip
-        self.tail = self.start = self.position
+            self.position,
+            self.chain,
+            self.durable,
+            self.published,
+            self.flush_failed,
+            self.era,
+            self.catalog,
+            self.segment_size,
+            self.spare_size,
+            self.commits,
+            self.batches,
+            self.records,
+            self.bytes,
+            self.flushes,
+            self.flush_us,
+        ) = positions
+        self.tail = self.position
+        """Where the journal ended before the transaction."""
+        self.start = self.position
+        """Where `buffers` will be written: at `tail`, or at the start of a new segment."""
+
         self.buffers: list[bytes | memoryview] = []
         self.rows: list[tuple[bytes, bytes | None]] = []
         self.internal_rows: list[tuple[bytes, bytes | None]] = []
         """The rows that records of the internal logs set."""
-        self.keys: list[key_index.Entries] = []
+        self.key_entries: list[key_index.Entries] = []
         self.producers: dict[tuple[int, int], ProducerState] = {}
+        """The states that are not in the index yet, by log id and producer id."""
         self.changes: list[Change] = []
-        """What was written into the transaction already: by `decide`, and for copies."""
+        """What `decide` and copies have already written into the transaction, in case it must be repeated."""
 
     def merge_flushed(self, flushed: Flushed) -> None:
         """Copy the flushed position from the shared page, unless it is beyond the tail."""
         end, self.flushes, self.flush_us = flushed
         if end <= self.tail:
-            self.durable, self.published = max(self.durable, end), max(self.published, end)
+            self.durable = max(self.durable, end)
+            self.published = max(self.published, end)
 
 
 NO_GROUP: Final = _Group((0,) * len(Positions._fields))
+"""An empty group, which stands in until a transaction has begun."""
 
 _Progress = tuple[int, int, int, int, int, int]
-"""A transaction's number, `Positions.batches` before and after it, and then the tail, `segment_size`, `spare_size`."""
+"""A transaction's id, `Positions.batches` before and after it, and then `tail`, `segment_size` and `spare_size`.
+
+It is a plain tuple because C builds it too.
+"""
+
+
+class FixedObjects(NamedTuple):
+    """The objects that the accelerator needs, and that are never replaced.
+
+    C reads them by index, because looking them up by name would cost a tenth of a commit. So their order must match
+    `accelerator/python_objects.h`.
+    """
+
+    write_lock: tuple[object, ...] | None
+    """The `ProcessLock.parts` of WRITE."""
+    flush_lock: tuple[object, ...] | None
+    """The `ProcessLock.parts` of FLUSH."""
+    is_flushing: Callable[[], bool]
+    """Returns whether the calling thread holds FLUSH."""
+    is_reading: Callable[[], bool]
+    """Returns whether the calling thread holds `Index.reading`, which the next two functions acquire and release."""
+    start_reading: Callable[[bool], bool]
+    end_reading: Callable[[], None]
+    environment: index.Index
+    log_ends: dict[int, tuple[int, int]]
+    queue: deque[Operation]
+    is_full: memoryview
+    """This and the next two fields are views of the shared page."""
+    flush_words: memoryview
+    segment_changes: memoryview
+    journal: Journal
+    is_single_file: bool
+    clock: ModuleType
+    """This and `disk` are whole modules, because tests replace their functions."""
+    disk: ModuleType
+    plain_write: tuple[object, ...] | None
+    reader_check_interval: int
+    check_batches: int
 
 
 class Committer:
     """Appends operations under WRITE. Each process has one for a store, shared by its threads.
 
-    It remembers where logs end. LMDB numbers its transactions, so it notices when another one came in between, and
-    then forgets that. `accelerator/commit.c` uses the same cache, and other private attributes.
+    It caches where logs end. LMDB numbers its transactions, so the committer notices when another one came between two
+    of its own, and then clears the cache. `accelerator/commit.c` uses the same cache, and the private attributes that
+    `accelerator/python_objects.h` lists.
     """
 
     def __init__(self, environment: index.Index, journal: Journal, locks: Locks, page: SharedPage) -> None:
         self._index = environment
         self._journal = journal
-        self._write = locks.write
+        self._write_lock = locks.write
         self._page = page
         self._is_full = page.is_full
+        """One shared word: the lowest `Priority` that may append. It is 0 unless the store is full."""
         self._queue: deque[Operation] = deque()
-        self._next = NEVER
-        self._ends: dict[int, tuple[int, int]] = {}
+        """The operations that wait for WRITE. Any thread may add to it, without a lock."""
+        self.leadership: Leadership | None = None
+        """In a replicated store: decides who appends, and waits for the other hosts."""
+
+        self._log_ends: dict[int, tuple[int, int]] = {}
+        """The cache: each log's next offset and maximum timestamp, by log id."""
+        self._next_transaction_id = NO_TRANSACTION
+        """The only transaction for which the cache is valid."""
+
         self._settings_epoch = -1
+        """The value of `Positions.catalog` when `settings` were read, or -1 before that."""
         self.settings: dict[str, Any] = config.defaults("store")
         self.publishes_at_once = False
-        self.wants_segment = self.wants_checkpoint = False
+        """Whether readers see a commit before it is flushed."""
+
+        # A commit leaves these requests, which are handled after WRITE is released.
+        self.wants_segment = False
+        self.wants_checkpoint = False
         self.flush_end = 0
         """The journal must be flushed up to here before a commit returns, whatever the store's durability."""
         self._stopped_reader: index.ReadTransaction | None = None
-        self.leadership: Leadership | None = None
-        """In a replicated store: decides who appends, and waits for the other hosts."""
-        reading = environment.reading
-        self.fixed = (
-            locks.write.parts(), locks.flush.parts(), *map(attrgetter("_is_owned"), (locks.flush.threads, reading)),
-            reading.acquire, reading.release, environment, self._ends, self._queue, page.is_full, page.flush_words,
-            page.segment_changes, journal, journal.segments.is_single_file, clock, disk, disk.PLAIN_WRITE,
-            index.READER_CHECK_INTERVAL, checkpoint.CHECK_BATCHES,
-        )  # fmt: skip
-        """What the accelerator needs, in the order of `accelerator/commit.h`."""
+        """A stopped process's transaction that pins too much of the index. The next commit waits for it."""
+
+        ownership_test_of = attrgetter("_is_owned")
+        self.fixed = FixedObjects(
+            write_lock=locks.write.parts(),
+            flush_lock=locks.flush.parts(),
+            is_flushing=ownership_test_of(locks.flush.threads),
+            is_reading=ownership_test_of(environment.reading),
+            start_reading=environment.reading.acquire,
+            end_reading=environment.reading.release,
+            environment=environment,
+            log_ends=self._log_ends,
+            queue=self._queue,
+            is_full=page.is_full,
+            flush_words=page.flush_words,
+            segment_changes=page.segment_changes,
+            journal=journal,
+            is_single_file=journal.segments.is_single_file,
+            clock=clock,
+            disk=disk,
+            plain_write=disk.PLAIN_WRITE,
+            reader_check_interval=index.READER_CHECK_INTERVAL,
+            check_batches=checkpoint.CHECK_BATCHES,
+        )
 
     def submit(self, operations: Sequence[Operation], timeout: float | None) -> None:
         """Return when each operation was appended, or failed (`Operation.error`). The last one must not be done yet.
@@ -225,26 +338,31 @@ class Committer:
         if self._stopped_reader is not None:
             deadline = Deadline(timeout)
             self._index.wait_for_reader(self._stopped_reader, timeout)
-            self._stopped_reader, timeout = None, deadline.timeout()
-        last = operations[-1]  # they are appended in order: when it is done, all are
-        write = self._write
+            timeout = deadline.timeout()
+            self._stopped_reader = None
+
+        # Operations are appended in order, so when the last one is done, all are.
+        last_operation = operations[-1]
+        write_lock = self._write_lock
         try:
-            if write.is_held:
-                self._enqueue(operations)  # the thread that holds WRITE appends these as well
-                if not is_free_within(write.threads, timeout):
+            if write_lock.is_held:
+                # The next thread that gets WRITE appends all queued operations together.
+                self._enqueue(operations)
+                if not is_free_within(write_lock.threads, timeout):
                     raise OutcomeUnknownError(
                         "another thread of this process is appending, and has not finished within the timeout: it "
                         "may still append this as well"
                     )
-                if last.is_done:
+                if last_operation.is_done:
                     return
-            write.holding(timeout, self._append, operations)
+            write_lock.holding(timeout, self._append, operations)
         except OutcomeUnknownError:
             raise
         except BaseException as error:
             self._withdraw(operations, error)
-            if isinstance(error, Exception) and last.is_done:
-                return  # another thread was faster
+            if isinstance(error, Exception) and last_operation.is_done:
+                # Another thread has appended the operations, so only an interrupt still matters.
+                return
             raise
 
     @property
@@ -254,54 +372,83 @@ class Committer:
 
     def _enqueue(self, operations: Sequence[Operation]) -> None:
         """Queue operations, except those that are done or still queued from an earlier try."""
-        queued = set(map(id, list(self._queue)))  # read the queue first: an operation leaves it after it is marked done
-        self._queue.extend([one for one in operations if id(one) not in queued and not one.is_done])
+        # Read the queue before `is_done`. Another thread marks an operation as done and then removes it, so in the
+        # opposite order an operation could seem neither done nor queued.
+        queued_ids = set(map(id, list(self._queue)))
+        new_operations = [
+            operation for operation in operations if id(operation) not in queued_ids and not operation.is_done
+        ]
+        self._queue.extend(new_operations)
 
     def _append(self, operations: Sequence[Operation]) -> None:
-        """Holding WRITE: append these operations, and those that other threads have queued."""
-        queue, last = self._queue, operations[-1]
-        if last.is_done:  # another thread appended them while this one waited for WRITE
+        """Append these operations, and those that other threads have queued. The caller holds WRITE."""
+        queue = self._queue
+        last_operation = operations[-1]
+        if last_operation.is_done:
+            # Another thread appended the operations while this one waited for WRITE.
             return
+
         if queue:
             self._enqueue(operations)
-        elif operations[0] is last:
-            self._append_some(operations)
-        while not last.is_done:
+        elif operations[0] is last_operation:
+            # The common case of a single operation needs none of the lists below.
+            self._append_group(operations)
+
+        while not last_operation.is_done:
             try:
-                self._append_some([one for one in list(queue) or operations if not one.is_done])
+                # The queue is copied, because other threads may add to it.
+                candidates: Sequence[Operation] = list(queue)
+                if not candidates:
+                    candidates = operations
+                self._append_group([operation for operation in candidates if not operation.is_done])
             except NeedsSpace as need:
-                if need.operation in operations or last.decide is None or isinstance(last, Barrier):
+                if need.operation in operations or last_operation.decide is None or isinstance(last_operation, Barrier):
                     raise
-                # Another thread's operation needs the space, and these may be the ones that free it.
-                self._append_some([one for one in operations if not one.is_done])
+                # Another thread's operation needs the space. These may be the ones that free it, so they go first.
+                self._append_group([operation for operation in operations if not operation.is_done])
 
     def _withdraw(self, operations: Sequence[Operation], error: BaseException) -> None:
-        """Remove unappended operations from the queue. Wait a limited time for a thread that is appending them."""
-        queued = [operation for operation in operations if operation in self._queue]
-        if not queued:
+        """Remove operations from the queue, so that no other thread appends them after their call has failed.
+
+        If another thread holds WRITE for too long, they stay, and `error` gets `OutcomeUnknownError` as its cause.
+        """
+        queued_operations = [operation for operation in operations if operation in self._queue]
+        if not queued_operations:
             return
-        threads = self._write.threads
-        if not is_free_within(threads, WITHDRAW_TIMEOUT):
+
+        thread_lock = self._write_lock.threads
+        if not is_free_within(thread_lock, WITHDRAW_TIMEOUT):
             error.__cause__ = OutcomeUnknownError(
                 "another thread has the operation in flight: it may or may not be appended"
             )
             return
-        with threads:
-            for operation in queued:
+
+        with thread_lock:
+            for operation in queued_operations:
+                # The lock's last holder may have appended the operation, and removed it.
                 with contextlib.suppress(ValueError):
                     self._queue.remove(operation)
 
-    def _append_some(self, operations: Sequence[Operation]) -> None:
+    def _append_group(self, operations: Sequence[Operation]) -> None:
         """Append the first of these operations, as many as fit into one transaction, or else enlarge the index's map.
 
         An operation leaves the queue only after it is marked done, so an interrupt in between loses none.
         """
-        first = operations[0]
-        is_small = first.decide is None and first.appends and len(first.appends[0].batch.payload) <= SMALL_BYTES
+        # C copies payloads, which makes large ones slower, and it does not check `min_free`.
+        first_operation = operations[0]
+        suits_c = (
+            first_operation.decide is None
+            and first_operation.appends
+            and len(first_operation.appends[0].batch.payload) <= SMALL_BYTES
+        )
         if self._index.bound and any(map(_min_free, operations)):
-            is_small = False
-        try:  # C copies payloads, which makes large ones slower
-            if not (accelerator.is_enabled and is_small and accelerator.c.append(self, operations)):
+            suits_c = False
+
+        try:
+            is_appended = None
+            if accelerator.is_enabled and suits_c:
+                is_appended = accelerator.c.append(self, operations)
+            if not is_appended:
                 self._append_in_python(operations)
             if self._queue:
                 self._dequeue()
@@ -309,95 +456,125 @@ class Committer:
             self._dequeue()
             if not isinstance(error, lmdb.Error):
                 raise
-            self._index.enlarge_or_raise(error)  # `_append` tries again
+            # If the map was too small, the loop in `_append` tries again.
+            self._index.enlarge_or_raise(error)
 
     def _dequeue(self) -> None:
+        """Remove the operations that are done from the front of the queue."""
         while self._queue and self._queue[0].is_done:
             self._queue.popleft()
 
     def _plan_maintenance(self, progress: _Progress) -> None:
-        """After a transaction, still under WRITE."""
-        number, batches_before, batches, tail, segment_size, spare_size = progress
-        if not number % index.READER_CHECK_INTERVAL:
-            self._stopped_reader = self._index.check_readers(number)
+        """Check the index's readers, and request a checkpoint and the next segment, each if it is due.
+
+        This follows a transaction, still under WRITE. `accelerator/commit.c` repeats the conditions, to avoid the call.
+        """
+        transaction_id, batches_before, batches, tail, segment_size, spare_size = progress
+
+        if not transaction_id % index.READER_CHECK_INTERVAL:
+            self._stopped_reader = self._index.check_readers(transaction_id)
         if batches // checkpoint.CHECK_BATCHES != batches_before // checkpoint.CHECK_BATCHES:
             self.wants_checkpoint = True
         if not spare_size:
-            self.wants_segment = (tail & BYTE_MASK) > segment_size >> 1
+            # The next segment is prepared once the current one is half full.
+            self.wants_segment = (tail & BYTE_MASK) > segment_size // 2
 
     def _append_in_python(self, operations: Sequence[Operation]) -> None:
-        """Make one transaction. After an interrupt, the index shows whether its operations are to be marked as done."""
-        group, count = NO_GROUP, 0
+        """Append one group in one transaction, and mark its operations as done."""
+        group = NO_GROUP
+        count = 0
         try:
             if self.leadership is not None:
                 self.leadership.check()
+
             try:
                 # A write transaction: committed at the block's end, aborted by an exception.
                 with self._index.begin(None, None, True) as transaction:
-                    number = transaction.id()
-                    group = self._begin(transaction, number)
-                    before = group.batches
+                    transaction_id = transaction.id()
+                    group = self._begin(transaction, transaction_id)
+                    batches_before = group.batches
                     count = self._build(transaction, group, operations)
                     if group.buffers:
                         self._put(transaction, group)
-            except lmdb.MapFullError as full:
+            except lmdb.MapFullError as map_error:
                 if not self._is_confirmed(group):
                     raise
-                self._index.enlarge_or_raise(full)
+                # Frames that the replicas have confirmed are final, so only the transaction is repeated.
+                self._index.enlarge_or_raise(map_error)
                 self._index.write(self._put_again, group)
+
             _mark_done(operations[:count])
         except BaseException as error:
+            # An interrupt can come right after the commit, so only the index can tell whether that has happened.
             if self._is_appended(group):
                 _mark_done(operations[:count])
             elif self.leadership is not None and self._is_confirmed(group):
                 error = self.leadership.fail(error)
             if not isinstance(error, OutcomeUnknownError):
                 raise
-            for operation in operations[:count]:  # other replicas may publish them: they must never be appended again
-                operation.error, operation.end, operation.is_done = error, 0, True
+
+            # Other replicas may publish these operations, so they must never be appended again.
+            for operation in operations[:count]:
+                operation.error = error
+                operation.end = 0
+                operation.is_done = True
             return
+
+        # The cache is valid for the next transaction if this one has appended, and has not changed the catalog.
         if group.buffers and group.catalog == self._settings_epoch:
-            self._next = number + 1
-        self._plan_maintenance((number, before, group.batches, group.position, group.segment_size, group.spare_size))
+            self._next_transaction_id = transaction_id + 1
+        progress = (transaction_id, batches_before, group.batches, group.position, group.segment_size, group.spare_size)
+        self._plan_maintenance(progress)
 
     def _is_confirmed(self, group: _Group) -> bool:
-        """Return whether the replicas have confirmed the group's frames."""
+        """Return whether the replicas have confirmed the group's frames, which `_put` records in `published`."""
         return self.leadership is not None and group.tail < group.position == group.published
 
     def _is_appended(self, group: _Group) -> bool:
-        """After an interrupt, still under WRITE: whether the group's transaction was committed."""
+        """Return whether the group's transaction was committed. WRITE is still held, so no other has moved the tail."""
         if group.position == group.tail or self._index.map.failure:
             return False
         return self._index.positions().tail == group.position
 
-    def _begin(self, transaction: lmdb.Transaction, number: int) -> _Group:
-        """Read where the journal ends, and what others have changed. The cache is invalid until the commit."""
-        if number != self._next or len(self._ends) >= CACHED_LOGS:
-            self._ends.clear()  # even if nothing was appended: the cleaner removes the marks of changed logs
-        self._next = NEVER
+    def _begin(self, transaction: lmdb.Transaction, transaction_id: int) -> _Group:
+        """Catch up with what other transactions have changed, and return an empty group at the journal's tail."""
+        # Any other transaction invalidates the cache, even if it has appended nothing: a log is marked as changed only
+        # when it enters the cache, and the cleaner removes these marks.
+        if transaction_id != self._next_transaction_id or len(self._log_ends) >= CACHED_LOGS:
+            self._log_ends.clear()
+        # The cache will now get ends that are not committed yet, so it is invalid until the commit.
+        self._next_transaction_id = NO_TRANSACTION
+
         positions = index.read_positions(transaction)
         if positions.flush_failed:
             raise flush_failed(positions)
+
         if positions.catalog != self._settings_epoch:
             self.settings = config.defaults("store") | (index.fact(transaction, "store") or {})
             self.publishes_at_once = self.settings["durability"] != "commit"
             self._settings_epoch = positions.catalog
-            if (bound := max(0, self.settings["max_store_bytes"])) != self._index.bound:
+            bound = max(0, self.settings["max_store_bytes"])
+            if bound != self._index.bound:
+                # The map cannot be resized within a transaction. `_append_group` does that when it gets this error.
                 self._index.bound = bound
                 raise lmdb.MapResizedError("the map may be larger than the bound allows")
+
         group = _Group(positions)
         if self._page.flush_count[0] != group.flushes:
             group.merge_flushed(self._page.flushed())
         return group
 
     def _build(self, transaction: lmdb.Transaction, group: _Group, operations: Sequence[Operation]) -> int:
-        """Put the first operations that fit together into the group; return their number.
+        """Add the first operations that fit together to the group, and return their number.
 
-        One with `decide` or preconditions, and one that fails, begins a group: it must see what the earlier ones put.
+        Only a group's first operation may fail, begin a new segment, or have `decide` or preconditions, which must see
+        the rows of all earlier operations. So if such an operation is not the first (`count` is not 0), it is left for
+        the next group. One that fails gets its `error`, and is counted.
         """
         for count, operation in enumerate(operations):
             if count and (operation.decide is not None or operation.expectations):
                 return count
+
             operation.error = None
             operation.end = group.position
             add: Callable[[lmdb.Transaction, _Group, Operation], None] = self._add
@@ -414,47 +591,65 @@ class Committer:
                 else:
                     for expectation in operation.expectations:
                         check_expectation(Snapshot(transaction, index.read_positions(transaction)), expectation)
+
                 if operation.min_free and self._lacks_free_space(transaction, group, operation, is_first=not count):
-                    return count or 1
+                    # A first operation was refused, and is counted. A later one is left for the next group.
+                    return max(count, 1)
                 if self._is_full[0] and operation.appends and operation.priority < self._is_full[0]:
                     if count:
                         return count
                     raise NeedsSpace(0, operation)
-                size = frame.HEADER_SIZE  # of an END frame
+
+                # The segment must keep room for the END frame, which is only a header.
+                size = frame.HEADER_SIZE
                 for append in operation.appends:
                     size += frame.MAX_OVERHEAD + len(append.batch.payload)
                 if size > group.segment_size - (group.position & BYTE_MASK):
                     if count:
                         return count
                     self._roll(group, size, operation)
+
                 add(transaction, group, operation)
             except KafkaliteError as error:
-                self._ends.clear()  # it may have offsets of an append that failed
+                # The cache may have ends that include the batches of the failed operation.
+                self._log_ends.clear()
                 if count:
                     return count
-                if error.retriable:  # the operation is not at fault, and nothing of it was appended
+                if error.retriable:
+                    # The operation is not at fault, and nothing of it was appended.
                     raise
                 operation.error = error
                 return 1
-            if operation.decide is not None:  # it may have been set only now, to withdraw the operation
+
+            # An operation with `decide` ends its group. It need not be the first: another thread may have set `decide`
+            # only now, to withdraw the operation.
+            if operation.decide is not None:
                 return count + 1
         return len(operations)
 
-    def _lacks_free_space(self, transaction: lmdb.Transaction, group: _Group, one: Operation, is_first: bool) -> bool:
-        """Check `min_free`. Only a group's first operation is refused, and only after `NeedsReclaiming`."""
-        if not (self._index.bound and one.appends):
+    def _lacks_free_space(
+        self, transaction: lmdb.Transaction, group: _Group, operation: Operation, is_first: bool
+    ) -> bool:
+        """Return whether the operation would leave less of a bounded store free than its `min_free`.
+
+        If so, a group's first operation raises `NeedsReclaiming`, or gets its `error` if the cleaner has already tried.
+        """
+        if not (self._index.bound and operation.appends):
             return False
-        error = free_space.refusal(transaction, self.settings, one, group.position - group.start)
+
+        group_bytes = group.position - group.start
+        error = free_space.refusal(transaction, self.settings, operation, group_bytes)
         if error and is_first:
-            if not one.has_reclaimed:
-                raise NeedsReclaiming(0, one)
-            one.error = error
+            if not operation.has_reclaimed:
+                raise NeedsReclaiming(0, operation)
+            operation.error = error
         return error is not None
 
     def _roll(self, group: _Group, needed: int, operation: Operation) -> None:
-        """Continue in the prepared segment; raises `NeedsSpace` if there is none, or it is too small.
+        """End the current segment, and move the empty group to the start of the prepared one.
 
-        `max_commit_bytes` applies if the operation `is_limited`.
+        Raises `NeedsSpace` if none is prepared, or if it has no room for `needed` bytes. `max_commit_bytes` applies if
+        the operation `is_limited`.
         """
         max_bytes = self.settings["max_commit_bytes"]
         if operation.is_limited and needed > max_bytes:
@@ -463,133 +658,190 @@ class Committer:
             )
         if group.spare_size < segment.HEADER_SIZE + needed:
             raise NeedsSpace(needed, operation)
+
         size = group.spare_size
-        if self.leadership is not None:  # as on this disk, an operation that may free space makes do with less
-            size = self.leadership.request_segment(
-                [size, segment.min_size_for(needed)] if operation.priority else [size]
-            )
+        if self.leadership is not None:
+            acceptable_sizes = [size]
+            if operation.priority:
+                # An operation that may free space accepts a smaller segment on the followers, as it does on this disk.
+                acceptable_sizes.append(segment.min_size_for(needed))
+            size = self.leadership.request_segment(acceptable_sizes)
             if not size:
                 raise NeedsSpaceOnFollowers(needed, operation)
+
         try:
             self._journal.check_linked(segment.number_of(group.tail))
-            end, chain = frame.encode_end(group.durable, group.chain, group.tail)
-            self._journal.write(group.tail, [end], len(end))
+            end_frame, chain = frame.encode_end(group.durable, group.chain, group.tail)
+            self._journal.write(group.tail, [end_frame], len(end_frame))
             header = self._journal.next_header(size, group.era, group.tail + frame.HEADER_SIZE, chain)
             self._journal.begin_segment(header)
-        except FileNotFoundError:  # the prepared segment was deleted or damaged: ask for a larger one instead
+        except FileNotFoundError:
+            # The prepared segment was deleted or damaged. Asking for a larger one has it replaced.
             raise NeedsSpace(group.spare_size, operation) from None
         except OSError as error:
             raise _append_failed(error) from error
-        group.start = group.position = header.start
+
+        group.start = header.start
+        group.position = header.start
         group.chain = header.checksum
-        group.segment_size, group.spare_size = size, 0
+        group.segment_size = size
+        group.spare_size = 0
         group.rows.append(segment_row(header))
 
     def _apply_rules(self, operation: Operation, topic: TopicState, append: Append, offset: int, position: int) -> None:
         """Apply a topic's `append_rules` to a batch. A server has checked those of its clients; copies are exempt."""
         if operation.is_local_producer:
-            append_rules.check_native(topic, append, 1 if self.leadership is None else None)
+            replica_count = 1 if self.leadership is None else None
+            append_rules.check_native(topic, append, replica_count)
         if append_rules.needs_flush(topic, offset, append.batch.count, self.settings):
+            # A flush always reaches the tail, so any position inside the batch's frame will do.
             self.flush_end = position + 1
 
-    def _add(  # noqa: PLR0915  (hot)
+    def _add(  # noqa: PLR0915  (it runs for every batch under WRITE, so its phases are inlined)
         self, transaction: lmdb.Transaction, group: _Group, operation: Operation, end_flag: int = frame.COMMIT
     ) -> None:
-        """Check an operation, and add its frames and rows to the group; if it fails, add nothing."""
-        ends, offsets = self._ends, []
+        """Check an operation, assign its offsets, and add its frames and rows to the group.
+
+        The last frame gets `end_flag`, which is 0 if more frames of the same commit will follow.
+        """
+        # The results are collected in local variables, so that an operation that fails adds nothing to the group.
+        offsets: list[int] = []
         buffers: list[bytes | memoryview] = []
         rows: ledger.Rows = []
         internal_rows: ledger.Rows = []
-        keys: list[key_index.Entries] = []
-        position, chain, durable, era = group.position, group.chain, group.durable, group.era
-        flags, left, records, catalog_end = 0, len(operation.appends), 0, group.catalog
-        placed: tuple[SealedBatch, int, int, int, int] | None = None
+        key_entries: list[key_index.Entries] = []
+        record_count = 0
+        position = group.position
+        chain = group.chain
+        catalog_end = group.catalog
+
+        log_ends = self._log_ends
+        durable = group.durable
+        era = group.era
+        flags = 0
+        remaining_appends = len(operation.appends)
+        # The last frame's batch, log id, base offset, previous chain and position, in case it must be encoded again.
+        last_frame: tuple[SealedBatch, int, int, int, int] | None = None
+
         for append in operation.appends:
             log_id, batch, topic, expected_end, schedule_ids, prepared = append
             assert not schedule_ids or topic is None
-            left -= 1
+            remaining_appends -= 1
             if topic is not None and topic.epoch != group.catalog:
                 catalog.revalidate(transaction, topic, group.catalog)
-            _, _, _, payload, _, count, last_delta, max_timestamp, producer_id, _, _ = batch
-            offset, latest = ends.get(log_id) or _begin_log(transaction, log_id, rows)
+
+            # Unpacking the batch is cheaper than reading five attributes.
+            _, _, _, payload, _, count, last_offset_delta, max_timestamp, producer_id, _, _ = batch
+            log_end = log_ends.get(log_id)
+            if log_end is None:
+                log_end = _begin_log(transaction, log_id, rows)
+            offset, log_max_timestamp = log_end
+
+            # Check the batch. A duplicate is recognized first, because its original has already moved the log's end.
             if producer_id >= 0:
-                repeated = self._check_sequence(
+                original_offset = self._check_sequence(
                     transaction, group, log_id, batch, offset, rows, operation.may_start_sequence
                 )
-                if repeated is not None:
-                    offsets.append(repeated)
+                if original_offset is not None:
+                    offsets.append(original_offset)
                     continue
             if expected_end is not None and expected_end != offset:
                 raise conflict(topic, log_id, expected_end, offset)
             if topic is not None and topic.has_append_rules:
                 self._apply_rules(operation, topic, append, offset, position)
-            if max_timestamp > latest:  # noqa: PLR1730  (max() is a call, on the hot path)
-                latest = max_timestamp
-            if not left:
+
+            # Build the frame.
+            if not remaining_appends:
                 flags = end_flag
-            placed = batch, log_id, offset, chain, position
+            last_frame = (batch, log_id, offset, chain, position)
             head, chain = frame.encode_batch(batch, log_id, offset, era, flags, durable, chain, position)
             length = BATCH_HEADER_SIZE + len(payload)
-            buffers += (head, payload, frame.PADDING[length & 7])
-            last_offset = offset + last_delta
-            rows.append((_pack_batch_key(index.BATCH, log_id, last_offset), _pack_batch_row(position, length, latest)))
+            buffers += (head, payload, frame.PADDING[length & _ALIGNMENT_MASK])
+
+            # Build the rows.
+            if max_timestamp > log_max_timestamp:  # noqa: PLR1730  (max() is a call, on the hot path)
+                log_max_timestamp = max_timestamp
+            last_offset = offset + last_offset_delta
+            row_key = _pack_batch_key(index.BATCH, log_id, last_offset)
+            rows.append((row_key, _pack_batch_row(position, length, log_max_timestamp)))
             if log_id < FIRST_USER_LOG:
-                facts = prepared.rows if prepared else internal_logs.rows(log_id, head[frame.HEADER_SIZE :] + payload)
-                internal_rows += facts
-                if log_id == CATALOG_LOG and not catalog.only_trims(facts):
+                if prepared:
+                    record_rows = prepared.rows
+                else:
+                    record_rows = internal_logs.rows(log_id, head[frame.HEADER_SIZE :] + payload)
+                internal_rows += record_rows
+                if log_id == CATALOG_LOG and not catalog.only_trims(record_rows):
                     catalog_end = last_offset + 1
             elif topic is not None and topic.settings["key_index"]:
-                keys.append(key_index.entries_of(log_id, batch, offset, prepared))
+                key_entries.append(key_index.entries_of(log_id, batch, offset, prepared))
+
             offsets.append(offset)
-            ends[log_id] = (last_offset + 1, latest)
-            records += count
-            position += frame.HEADER_SIZE + length + (-length & 7)
+            log_ends[log_id] = (last_offset + 1, log_max_timestamp)
+            record_count += count
+            padding_size = -length & _ALIGNMENT_MASK
+            position += frame.HEADER_SIZE + length + padding_size
+
         operation.offsets = offsets
         if not buffers:
             return
-        if (
-            flags != end_flag and placed is not None
-        ):  # the last batch was a duplicate: the one before it ends the operation
-            batch, log_id, offset, before, at = placed
-            buffers[-3], chain = frame.encode_batch(batch, log_id, offset, era, frame.COMMIT, durable, before, at)
+
+        if flags != end_flag and last_frame is not None:
+            # The last batch was a duplicate and has no frame, so an earlier frame must end the commit.
+            batch, log_id, offset, previous_chain, frame_position = last_frame
+            head, chain = frame.encode_batch(
+                batch, log_id, offset, era, frame.COMMIT, durable, previous_chain, frame_position
+            )
+            buffers[-_BUFFERS_PER_FRAME] = head
+
         group.buffers += buffers
         group.rows += rows
         group.internal_rows += internal_rows
-        group.keys += keys
-        operation.end = group.position = position
-        group.chain, group.catalog = chain, catalog_end
+        group.key_entries += key_entries
+
+        operation.end = position
+        group.position = position
+        group.chain = chain
+        group.catalog = catalog_end
         group.commits += 1
-        group.batches += len(buffers) // 3
-        group.records += records
+        group.batches += len(buffers) // _BUFFERS_PER_FRAME
+        group.records += record_count
 
     def _add_copies(self, transaction: lmdb.Transaction, group: _Group, operation: Operation) -> None:
-        """Add copies to the group, and replace the rows of the copied batches."""
+        """Add a `Relocation` to the group, and replace the rows of the copied batches."""
         assert isinstance(operation, Relocation)
-        copies, by_log = operation.copies, dict[int, list[tuple[int, BatchRow]]]()
-        others = Operation(operation.appends[: len(operation.appends) - len(copies)])
-        self._add(transaction, group, others, 0 if copies else frame.COMMIT)
+        copies = operation.copies
+
+        # The appends of `also` precede those that stand for the copies, and get new offsets as usual.
+        other_count = len(operation.appends) - len(copies)
+        end_flag = 0 if copies else frame.COMMIT
+        self._add(transaction, group, Operation(operation.appends[:other_count]), end_flag)
+
+        rows_by_log: dict[int, list[tuple[int, BatchRow]]] = {}
         for copy in copies:
-            log_id, batch, base_offset, era, replaced, _ = copy
-            flags = frame.RELOCATED | (frame.COMMIT if copy is copies[-1] else 0)
+            log_id, batch, base_offset, leader_epoch, replaced_rows, _ = copy
+            flags = frame.RELOCATED
+            if copy is copies[-1]:
+                flags |= frame.COMMIT
             head, group.chain = frame.encode_batch(
-                batch, log_id, base_offset, era, flags, group.durable, group.chain, group.position
+                batch, log_id, base_offset, leader_epoch, flags, group.durable, group.chain, group.position
             )
             size = batch.size
-            group.buffers += (head, batch.payload, frame.PADDING[size & 7])
-            row = replaced[-1]._replace(position=group.position, length=size, is_copy=True)
-            by_log.setdefault(log_id, []).append((base_offset, row))
+            group.buffers += (head, batch.payload, frame.PADDING[size & _ALIGNMENT_MASK])
+
+            row = replaced_rows[-1]._replace(position=group.position, length=size, is_copy=True)
+            rows_by_log.setdefault(log_id, []).append((base_offset, row))
             group.position += frame.padded_size(size)
 
-        def replace(transaction: lmdb.Transaction) -> None:
-            for one in copies:
+        def replace_rows(transaction: lmdb.Transaction) -> None:
+            for copy in copies:
                 key_index.remove_dropped(
-                    transaction, self._journal, one.log_id, one.batch, one.base_offset, one.dropped
+                    transaction, self._journal, copy.log_id, copy.batch, copy.base_offset, copy.dropped
                 )
-            for log_id, rows in by_log.items():
+            for log_id, rows in rows_by_log.items():
                 ledger.replace_batches(transaction, log_id, rows)
 
-        group.changes.append(replace)
-        replace(transaction)
+        group.changes.append(replace_rows)
+        replace_rows(transaction)
         operation.end = group.position
 
     def _check_sequence(
@@ -602,64 +854,97 @@ class Committer:
         rows: ledger.Rows,
         may_start: bool,
     ) -> int | None:
-        """Check a batch's sequence: return the offset of a duplicate batch, or remember a new one."""
+        """Check the sequence number of an idempotent producer's batch, which would be appended at `offset`.
+
+        For a duplicate, returns the offset of its original. Otherwise adds the producer's new state to the group and to
+        `rows`, and returns None. `may_start` says whether the batch may be its producer's first in the log.
+        """
         producer = (log_id, batch.producer_id)
-        state = group.producers.get(producer) or index.producer_state(transaction, *producer)
+        state = group.producers.get(producer)
+        if state is None:
+            state = index.producer_state(transaction, *producer)
         if state is None and not may_start:
             raise SequenceError(
                 f"producer {batch.producer_id} sent sequence {batch.base_sequence}, but an earlier batch is missing: "
                 "send that batch again first"
             )
-        repeated = duplicate_offset(state, batch) if batch.base_sequence >= 0 else None  # a marker has no sequence
-        if repeated is None and (state := next_state(state, batch, offset)) is not None:
-            group.producers[producer] = state
-            rows.append((_pack_producer_key(index.PRODUCER, *producer), state.encode()))
-        return repeated
+
+        # The marker that ends a transaction has no sequence.
+        if batch.base_sequence >= 0:
+            original_offset = duplicate_offset(state, batch)
+            if original_offset is not None:
+                return original_offset
+
+        new_state = next_state(state, batch, offset)
+        if new_state is not None:
+            group.producers[producer] = new_state
+            rows.append((_pack_producer_key(index.PRODUCER, *producer), new_state.encode()))
+        return None
 
     def _write_frames(self, start: int, buffers: Sequence[bytes | memoryview], end: int, is_last: bool = False) -> None:
-        """Write frames to the journal. `is_last` says that the transaction's commit is the next step."""
+        """Write frames to the positions [start, end) of the journal.
+
+        The accelerator sets `is_last`, because it has already put its rows, and commits right after this call.
+        """
         try:
             self._journal.write(start, buffers, end - start)
-            if self.publishes_at_once:  # otherwise the flush checks
+            # A write to a deleted file succeeds. If the commit waits for a flush, that flush checks for this.
+            if self.publishes_at_once:
                 self._journal.check_linked(end >> segment.NUMBER_SHIFT)
         except OSError as error:
             if isinstance(error, FileNotFoundError):
+                # If the segment was deleted, this raises the more precise `StoreGoneError`.
                 self._journal.check_linked(segment.number_of(end))
             raise _append_failed(error) from error
+
         if is_last and disk.on_fault_point is not None:
             disk.fault_point("index commit")
 
     def _put(self, transaction: lmdb.Transaction, group: _Group) -> None:
-        """Write the group's frames, unless that is done, then its rows and the new positions."""
+        """Write the group's frames and wait for any replicas, unless that is done. Then put its rows and positions."""
         end = group.position
         if group.buffers:
             self._write_frames(group.start, group.buffers, end)
             group.bytes += end - group.start
             if self.leadership is not None:
                 self.leadership.confirm(end, group.chain)
-                group.durable = group.published = end
+                group.durable = end
+                group.published = end
                 self._page.set_flushed(end, 0)
+
         index.put_rows(transaction, group.rows)
-        for entries in group.keys:
+        for entries in group.key_entries:
             key_index.add(transaction, entries)
         if group.internal_rows:
             ledger.mark_affected(transaction, group.internal_rows)
             secondary.write(transaction, group.internal_rows)
+
         if self.publishes_at_once:
             group.published = end
-        transaction.put(
-            index.POSITIONS,
-            _pack_positions(
-                end, group.chain, group.durable, group.published, group.failed, group.era,
-                group.catalog, group.segment_size, group.spare_size, group.commits, group.batches, group.records,
-                group.bytes, group.flushes, group.flush_us,
-            ),
-        )  # fmt: skip
+        positions_row = _pack_positions(
+            end,
+            group.chain,
+            group.durable,
+            group.published,
+            group.flush_failed,
+            group.era,
+            group.catalog,
+            group.segment_size,
+            group.spare_size,
+            group.commits,
+            group.batches,
+            group.records,
+            group.bytes,
+            group.flushes,
+            group.flush_us,
+        )
+        transaction.put(index.POSITIONS, positions_row)
+
         if disk.on_fault_point is not None:
             disk.fault_point("index commit")
 
     def _put_again(self, transaction: lmdb.Transaction, group: _Group) -> None:
-        """Repeat the transaction of a group whose frames are confirmed."""
+        """Repeat the transaction of a group whose frames the replicas have confirmed, without writing these again."""
         group.buffers.clear()
         for change in group.changes:
             change(transaction)
@@ -672,24 +957,31 @@ def _mark_done(operations: Sequence[Operation]) -> None:
 
 
 def _begin_log(transaction: lmdb.Transaction, log_id: int, rows: ledger.Rows) -> tuple[int, int]:
-    """Return the end of a log that the committer does not remember, and add the row that marks it as changed."""
+    """Return the next offset and the maximum timestamp of a log that is not in the cache.
+
+    It also adds the row that marks the log as changed, so that the cleaner visits it.
+    """
     rows += ledger.mark(transaction, log_id)
     return index.log_end(transaction, log_id)
 
 
 def _append_failed(error: OSError) -> Exception:
-    ours = disk.translate_error(error, "cannot append to the journal, and nothing was committed")
-    if isinstance(ours, KafkaliteError):
-        return ours
+    """Return the error to raise when the journal could not be written."""
+    translated_error = disk.translate_error(error, "cannot append to the journal, and nothing was committed")
+    if isinstance(translated_error, KafkaliteError):
+        return translated_error
     return StoreFailedError(f"cannot append to the journal: {error}; nothing was committed: check the disk, then retry")
 
 
 def segment_row(header: segment.Header) -> tuple[bytes, bytes]:
-    """Return the index's row of a segment."""
-    return index.SEGMENT_KEY.pack(index.SEGMENT, header.number), index.SEGMENT_ROW.pack(header.size, header.era)
+    """Return the key and the value of a segment's row in the index."""
+    key = index.SEGMENT_KEY.pack(index.SEGMENT, header.number)
+    value = index.SEGMENT_ROW.pack(header.size, header.era)
+    return key, value
 
 
 def flush_failed(positions: Positions) -> StoreFailedError:
+    """Return the error to raise while `positions.flush_failed` is set."""
     if positions.flush_failed == FAILED_PERMANENTLY:
         return StoreFailedError(
             "the store failed: its unflushed frames no longer verify after a failed flush; close it in all processes "

@@ -1,7 +1,9 @@
 """Publish: one flush for all threads and processes that wait, outside the write lock.
 
-Two positions only increase: `durable`, which moves here, and `published`, which limits what readers see. In a store of
-durability `commit` they move together. A thread that wants its append published loops until `durable` has passed it:
+A *position* is a byte address in the journal, and the *tail* is where the journal ends. Two positions only increase:
+`durable`, which moves here, and `published`, which limits what readers see. In a store of durability `commit` they move
+together. FLUSH is the lock of the one thread that flushes, the *leader*. The *shared page* is memory that all processes
+map. A thread that wants its append published loops until `durable` has passed it:
 
     with FLUSH      it writes its expected finish time into the shared page, flushes every segment from `durable` to
                     the tail, and writes the flushed position into the page, which publishes that for all
@@ -31,7 +33,7 @@ from kafkalite.errors import (
     StoreFailedError,
     StoreFullError,
 )
-from kafkalite.storage.commit import FAILED_PERMANENTLY, flush_failed
+from kafkalite.storage.commit import FAILED_PERMANENTLY, FixedObjects, flush_failed
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import Index, Positions
 from kafkalite.storage.journal.journal import Journal
@@ -40,28 +42,47 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import Locks, is_free_within
 from kafkalite.system.shared_page import SharedPage
 
+# The limits of a waiting thread's sleep between two checks, in seconds.
 MAX_PAUSE: Final = 0.010
 MIN_PAUSE: Final = 50e-6
+
+# The values of `Positions.flush_failed`, besides `FAILED_PERMANENTLY`.
+NOT_FAILED: Final = 0
+FAILED: Final = 1
+
 GRACE_AFTER_INTERRUPT: Final = 1.0
-NOT_FAILED, FAILED = 0, 1
+"""Seconds that an interrupted thread still waits for its flush."""
 FIRST_GUESS_NS: Final = 200_000
+"""The expected duration of a process's first flush."""
+AVERAGED_FLUSHES: Final = 5
+"""Each flush contributes one part in this many to the average duration."""
 MAX_TRUST_NS: Final = 1_000_000_000
+"""A leader's due time is ignored if it is this far ahead."""
+
+_SECONDS_PER_NS: Final = 1e-9
+_NS_PER_US: Final = 1000
 
 
 class Flusher:
     """Flushes for one store in one process; `mark_failed` records in the superblock that a flush cannot be repaired."""
 
     def __init__(
-        self, environment: Index, journal: Journal, locks: Locks, page: SharedPage, mark_failed: Callable[[], None],
-        fixed: tuple[object, ...],
-    ) -> None:  # fmt: skip
+        self,
+        environment: Index,
+        journal: Journal,
+        locks: Locks,
+        page: SharedPage,
+        mark_failed: Callable[[], None],
+        fixed: FixedObjects,
+    ) -> None:
         self._fixed = fixed
         self._index = environment
         self._journal = journal
         self._locks = locks
         self._page = page
         self._mark_failed = mark_failed
-        self._last_ns = FIRST_GUESS_NS
+        self._average_ns = FIRST_GUESS_NS
+        """The moving average of how long this process's flushes took."""
 
     def wait(self, end: int, deadline: Deadline) -> None:
         """Return when everything before position `end` is on disk and published.
@@ -76,13 +97,15 @@ class Flusher:
                 pause = self._advance(end, deadline)
                 if pause is None:
                     break
-                left = deadline.left()
-                if not left:
+
+                seconds_left = deadline.left()
+                if not seconds_left:
                     raise OutcomeUnknownError(
                         "the commit was appended, but not flushed within the timeout: a power cut may lose it; "
                         f"{self._locks.flush.busy_message()}"
                     )
-                clock.sleep(min(max(pause, MIN_PAUSE), MAX_PAUSE, left))
+                pause = max(pause, MIN_PAUSE)
+                clock.sleep(min(pause, MAX_PAUSE, seconds_left))
             except StoreFullError as error:
                 raise OutcomeUnknownError(
                     f"the commit was appended, but could not be published: {error}. It will be published with the "
@@ -97,10 +120,12 @@ class Flusher:
                     f"the commit was appended, but could not be published within the timeout: {error}"
                 ) from error
             except (KeyboardInterrupt, SystemExit) as error:
+                # The commit is already appended, so the first interrupt waits for its outcome. A second one does not.
                 if interrupt is not None:
                     raise
                 interrupt = error
                 deadline = Deadline(min(deadline.left(), GRACE_AFTER_INTERRUPT))
+
         if interrupt is not None:
             raise interrupt
 
@@ -109,80 +134,102 @@ class Flusher:
 
         Until its announced finish time, assume that the flush leader is alive, even though it may have been killed.
         """
-        flushed, due_ns = self._page.flush_state()
-        if flushed >= end:
+        flushed_end, due_ns = self._page.flush_state()
+        if flushed_end >= end:
             return None
+
         if due_ns:
-            ahead = due_ns - clock.awake_ns()
-            if 0 < ahead < MAX_TRUST_NS:
-                return ahead * 1e-9
-        elif accelerator.is_enabled and accelerator.c.flush(self._fixed, self, end, deadline):
-            return None
-        flush, a_while = self._locks.flush, self._last_ns * 0.5e-9
-        if flush.is_held and not is_free_within(flush.threads, min(a_while, deadline.left())):
-            return a_while
+            remaining_ns = due_ns - clock.awake_ns()
+            if 0 < remaining_ns < MAX_TRUST_NS:
+                return remaining_ns * _SECONDS_PER_NS
+        elif accelerator.is_enabled:
+            is_flushed = accelerator.c.flush(self._fixed, self, end, deadline)
+            if is_flushed:
+                return None
+
+        # Try to become the leader. If another thread or process is, check again after half an average flush.
+        flush_lock = self._locks.flush
+        pause = self._average_ns * _SECONDS_PER_NS / 2
+        if flush_lock.is_held and not is_free_within(flush_lock.threads, min(pause, deadline.left())):
+            return pause
         try:
-            return None if flush.holding_if_free(self._lead, end, deadline) else a_while
+            is_durable = flush_lock.holding_if_free(self._lead, end, deadline)
         except ClosedError:
-            return None if self._is_published(end) else a_while
+            # The thread that closes the store may have flushed this commit.
+            is_durable = self._is_published(end)
+        return None if is_durable else pause
 
     def _is_published(self, end: int) -> bool:
         """Return whether everything before `end` is durable and visible; raises if it never will be."""
         try:
             return _is_durable(self._index.positions(), end)
         except ClosedError as error:
-            last = self._index.last_positions()
-            if last is not None and _is_durable(last, end):
+            last_positions = self._index.last_positions()
+            if last_positions is not None and _is_durable(last_positions, end):
                 return True
             raise ClosedError(
                 "the store was closed while the commit waited for its flush: it may be lost in a power cut"
             ) from error
 
     def _lead(self, end: int, deadline: Deadline) -> None:
-        """Flush once, holding FLUSH, unless `end` is durable already."""
-        now = self._index.positions()
-        if _is_durable(now, end):
+        """Flush and publish the journal up to its tail, unless `end` is durable already. The caller holds FLUSH."""
+        positions = self._index.positions()
+        if _is_durable(positions, end):
             return
-        started = clock.awake_ns()
-        is_suspect = now.flush_failed or self._page.flush_state()[1]  # read before it is overwritten
-        self._page.set_flush_due(started + self._last_ns)
-        self._flush(now.durable, now.tail, deadline, again=bool(is_suspect))
-        if now.flush_failed:
-            self._change(deadline, _recovered)
-        took_ns = clock.awake_ns() - started
-        self._page.set_flushed(now.tail, took_ns // 1000)
+
+        started_ns = clock.awake_ns()
+        if positions.flush_failed:
+            must_write_again = True
+        else:
+            # Only a successful flush clears its due time. If one remains, its leader may have died before it could
+            # record a failure. So it is read before this flush overwrites it.
+            _, previous_due_ns = self._page.flush_state()
+            must_write_again = previous_due_ns != 0
+        self._page.set_flush_due(started_ns + self._average_ns)
+
+        self._flush(positions.durable, positions.tail, deadline, again=must_write_again)
+        if positions.flush_failed:
+            self._change_positions(deadline, _without_failure)
+
+        took_ns = clock.awake_ns() - started_ns
+        self._page.set_flushed(positions.tail, took_ns // _NS_PER_US)
         disk.fault_point("published")
-        self._last_ns += (took_ns - self._last_ns) // 5
+        self._average_ns += (took_ns - self._average_ns) // AVERAGED_FLUSHES
 
     def copy_position_to_index(self, deadline: Deadline) -> None:
         """Copy the flushed position into the index: the page is about to be deleted, and no append will follow."""
-        has_all = self._index.read(index.read_positions).flushes == self._page.flush_count[0]
-        if not has_all:
-            self._change(deadline, Positions.after, self._page.flushed())
+        stored_positions = self._index.read(index.read_positions)
+        if stored_positions.flushes != self._page.flush_count[0]:
+            self._change_positions(deadline, Positions.after, self._page.flushed())
 
     def _flush(self, start: int, end: int, deadline: Deadline, again: bool) -> None:
-        """Flush [start, end), after writing it `again` if necessary; a failure is recorded in the index."""
+        """Flush the positions [start, end), and record a failure in the index. The caller holds FLUSH.
+
+        With `again`, the frames are first verified and written again, because a failed flush may have dropped them.
+        """
         try:
             if again:
                 self._journal.write_again(start, end)
             self._journal.flush(start, end)
         except (OSError, StoreFailedError) as error:
-            self._change(deadline, _failed, FAILED)
+            self._change_positions(deadline, _with_failure, FAILED)
             raise StoreFailedError(
                 f"the disk could not be flushed ({error}): what was appended since the last successful flush may be "
                 "lost; check the disk and try again, and the store recovers automatically"
             ) from error
         except CorruptRecordError as error:
-            self._change(deadline, _failed, FAILED_PERMANENTLY)
+            self._change_positions(deadline, _with_failure, FAILED_PERMANENTLY)
             self._mark_failed()
             raise flush_failed(self._index.positions()) from error
+
         disk.fault_point("flushed")
 
-    def _change(self, deadline: Deadline, change: Callable[..., Positions], *by: Any) -> None:
-        """Change the positions, in one transaction under WRITE."""
+    def _change_positions(self, deadline: Deadline, change: Callable[..., Positions], *arguments: Any) -> None:
+        """Replace the index's positions with `change(positions, *arguments)`. This takes the write lock."""
 
         def write(transaction: lmdb.Transaction) -> None:
-            index.write_positions(transaction, change(index.read_positions(transaction), *by))
+            positions = index.read_positions(transaction)
+            index.write_positions(transaction, change(positions, *arguments))
             disk.fault_point("index commit")
 
         self._locks.write.holding(deadline.timeout(), self._index.write, write)
@@ -195,9 +242,9 @@ def _is_durable(positions: Positions, end: int) -> bool:
     return positions.durable >= end and positions.published >= end
 
 
-def _failed(now: Positions, how: int) -> Positions:
-    return now._replace(flush_failed=how)
+def _with_failure(positions: Positions, failure: int) -> Positions:
+    return positions._replace(flush_failed=failure)
 
 
-def _recovered(now: Positions) -> Positions:
-    return now._replace(flush_failed=NOT_FAILED)
+def _without_failure(positions: Positions) -> Positions:
+    return positions._replace(flush_failed=NOT_FAILED)

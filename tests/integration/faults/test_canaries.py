@@ -65,7 +65,7 @@ def publish_before_the_flush(monkeypatch: pytest.MonkeyPatch) -> None:
     sound = Flusher._flush
 
     def shown(self: Flusher, start: int, end: int, deadline: Deadline, again: bool) -> None:
-        self._change(deadline, lambda now: now._replace(published=end))
+        self._change_positions(deadline, lambda now: now._replace(published=end))
         sound(self, start, end, deadline, again=again)
 
     monkeypatch.setattr(Flusher, "_flush", shown)
@@ -80,7 +80,7 @@ def forget_that_a_flush_began(monkeypatch: pytest.MonkeyPatch) -> None:
         sound(self, start, end, deadline, again)
 
     monkeypatch.setattr(Flusher, "_flush", unmarked)
-    monkeypatch.setattr(flush, "_failed", lambda now, how: now)
+    monkeypatch.setattr(flush, "_with_failure", lambda positions, failure: positions)
 
 
 def believe_a_short_write(monkeypatch: pytest.MonkeyPatch) -> None:

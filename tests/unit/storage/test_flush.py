@@ -357,7 +357,7 @@ def test_full_disk_at_the_last_close_defers_sealing_to_the_next_open(path: Path)
     store = kafkalite.connect(path)
     store.topic("t").append(b"x")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Flusher, "_change", full)
+        patch.setattr(Flusher, "_change_positions", full)
         store.close()
     assert state_of(path).state is SuperblockState.OPEN
     with kafkalite.connect(path) as store:
