@@ -10,11 +10,15 @@ The sender itself commits a full batch, which slows down a sender that is too fa
 lingering batches.
 
 Until a batch is stored, it holds back the progress of this process's groups (`common.unstored_sends`).
+
+`send` adds to an open batch without a lock (see `PendingBatch`). Opening and sealing a batch require `_queue.lock`.
+
+A signal handler must not enter kafkalite while that lock is held, which `@lifecycle.call` prevents. `send` is too hot
+for that guard, and `send_many` may run indefinitely. So the methods that they call are guarded instead.
 """
 
-import sys
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
@@ -31,6 +35,7 @@ from kafkalite.api.writing.delivery import (
     NOT_QUEUED,
     BatchSend,
     Delivery,
+    Failure,
     PendingBatch,
     PendingGroup,
     delivery_of,
@@ -72,42 +77,51 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 
-STREAM_RECORDS: Final = 10_000
+RECORDS_PER_CHUNK: Final = 10_000
+"""How many records `send_many` takes from its iterables at a time."""
 RECORD_OVERHEAD: Final = 8
+"""The bytes that `send` counts for each record, in addition to its key, value and headers."""
 MAX_TARGETS: Final = 10_000
+"""The size of a producer's caches of topics and their handles."""
 UNEXPECTED_RETRY_SECONDS: Final = 1.0
+"""How long the background thread pauses after a commit has raised an unexpected error."""
 SHOWN_FAILURES: Final = 3
+"""The number of failed records whose errors the message of a `DeliveryError` quotes."""
 
-_main, _same_process = lifecycle.main, lifecycle.same_process
+# These aliases save `send` two attribute lookups.
+_main_thread = lifecycle.main
+_same_process = lifecycle.same_process
 
 
 class CommitHooks(NamedTuple):
-    """When a producer commits. By default a sender may block; asyncio gives functions that never do."""
+    """The functions that decide when a producer commits. The default ones may block a sender; asyncio's never do."""
 
     on_open: Callable[[], None]
-    """A batch is opened: have it committed when its linger time is over."""
+    """Called before a batch is opened. It arranges a commit for when the linger time is over."""
     on_full: Callable[[], None]
-    """A batch was sealed: commit it, or have it committed."""
+    """Called after a batch was sealed. It commits the batch, or arranges its commit."""
     wait_for_memory: Callable[[], None]
-    """Return when `buffer_memory` has room for another batch, or raise."""
+    """Returns when `buffer_memory` has room for another batch, or raises."""
 
 
 class _Buffer:
-    """A topic's open batches by partition, and the partition for records without a key until its batch is full."""
+    """The open batches of one topic. All handles of the topic share them."""
 
-    __slots__ = ("__weakref__", "encoder", "open", "scheduled", "sticky", "topic")
+    __slots__ = ("__weakref__", "encoder", "open", "scheduled", "sticky_partition", "topic")
 
     def __init__(self, encoder: TopicEncoder[Any, Any]) -> None:
         self.topic = encoder.state
         self.encoder = encoder
         self.open: dict[int, PendingBatch] = {}
+        """By partition, the open batch of records without a delay."""
         self.scheduled: dict[int, PendingBatch] = {}
-        """The same for scheduled records, which have batches of their own."""
-        self.sticky = encoder.next_keyless_partition()
+        """By partition, the open batch of scheduled records."""
+        self.sticky_partition = encoder.next_keyless_partition()
+        """The partition for records without a key, until its batch is sealed (KIP-480)."""
 
 
 class _SendTarget:
-    """What `send` needs from a topic handle, in one object."""
+    """What `send` needs from a topic handle, copied into one object to save attribute lookups."""
 
     __slots__ = (
         "buffer",
@@ -123,26 +137,30 @@ class _SendTarget:
     )
 
     def __init__(self, handle: Topic[Any, Any], buffer: _Buffer) -> None:
-        self.encoder = encoder = handle._encoder
+        encoder = handle._encoder
+        self.encoder = encoder
         self.buffer = buffer
         self.open = buffer.open
         self.partitions = encoder.key_partitions()
+        """Maps a serialized key to its partition."""
+        self.max_bytes: int = encoder.state.max_record_bytes
+
         self.serialize_key = encoder.serialize_key
         self.serialize_value = encoder.serialize_value
         self.has_formats = encoder.has_formats
+        # A plain key or value needs no serialization if it is `bytes`.
         self.key_is_plain = encoder.takes_bytes_as_key
         self.value_is_plain = encoder.takes_bytes
-        self.max_bytes: int = encoder.state.max_record_bytes
 
     def adopt_new_partitions(self) -> bool:
-        """Use new partitions for keys from now on. Return whether there are any."""
+        """Spread keys over the topic's current partitions from now on. Return whether their number has changed."""
         if self.partitions.partition_count == self.encoder.state.partition_count:
             return False
         self.partitions = self.encoder.key_partitions()
         return True
 
 
-@lifecycle.guarded(exempt=("send", "send_many"))  # too hot, and unbounded: only their steps are calls
+@lifecycle.guarded(exempt=("send", "send_many"))
 class Producer(metaclass=AnswersHabits, built_from=Handle):
     """Sends records to a store's topics in batches. Created by `Store.producer`; thread-safe.
 
@@ -167,35 +185,42 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._handle = handle
         self._backend = handle.backend
         self._writer = handle.backend.writer(settings)
-        self._topics = topics
+        self._open_topic = topics
+
+        # All durations are in seconds.
         self.settings = dict(settings)
         self._linger: float = settings["linger_ms"] / 1000
         self._max_block: float = settings["max_block_ms"] / 1000
-        self._batch_size: int = settings["batch_size"]
         self._delivery_timeout: float = settings["delivery_timeout_ms"] / 1000
         self._waits_for_acks = str(settings["acks"]) != "0"
-        self._full_at = max(1, min(self._batch_size, MAX_BATCH_RECORDS * RECORD_OVERHEAD))
-        self._handles: dict[str, Topic[bytes, Raw]] = {}
+        self._batch_size: int = settings["batch_size"]
+        self._full_batch_bytes = max(1, min(self._batch_size, MAX_BATCH_RECORDS * RECORD_OVERHEAD))
+        """The size at which a batch is sealed. Its upper limit saves `send` from also counting the records."""
+
+        self._topics_by_name: dict[str, Topic[bytes, Raw]] = {}
         self._closed = False
-        self._begin()
-        lifecycle.reset_in_child(self._begin)
+        self._reset()
+        lifecycle.reset_in_child(self._reset)
         handle.children.add(self)
 
-    def _begin(self) -> None:
-        """Reset to no batches and no transaction, initially and in a forked child."""
+    def _reset(self) -> None:
+        """Start without batches and without a transaction. A forked child calls this too: the parent commits those."""
         self._transaction: Transaction | None = None
         self._targets: dict[object, _SendTarget] = {}
+        """A cache, by the topic handle or name that was passed to `send`."""
         self._buffers: Recent[TopicState, _Buffer] = Recent(MAX_TARGETS)
-        """The one buffer of each topic. Its batches and targets refer to it."""
+        """The only buffer of each topic. It stays here at least while a batch or a target refers to it."""
         self._open_batches: dict[PendingBatch, _Buffer] = {}
-        """All of them, in order: a producer may have sent to far more topics than it has open batches."""
+        """The open batches of all buffers, oldest first. There may be far more buffers than open batches."""
+
         self._queue = CommitQueue(
             self._writer, self.settings, lambda topic: self._buffers[topic].encoder, is_remote=self._backend.is_remote
         )
         self._is_commit_scheduled = False
 
     def __repr__(self) -> str:
-        return f"<Producer of {self._backend.location!r}{', closed' if self._closed else ''}>"
+        suffix = ", closed" if self._closed else ""
+        return f"<Producer of {self._backend.location!r}{suffix}>"
 
     def __enter__(self) -> Self:
         self._check_open()
@@ -210,7 +235,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         try:
             self._writer.claim(self._max_block)
         except BaseException:
-            self._closed = True
+            self._closed = True  # The user never gets this producer, so it must not be reported as leaked.
             raise
 
     def _check_open(self) -> None:
@@ -269,137 +294,197 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
-        if not _same_process[0] or _main.call is not None:
+        # Notice a fork, and refuse a signal handler that has interrupted another call of kafkalite.
+        if not _same_process[0] or _main_thread.call is not None:
             lifecycle.refuse_handler()
-        target = self._targets.get(topic) or self._target(topic)
+        target = self._targets.get(topic)
+        if target is None:
+            target = self._target(topic)
+
+        # Serialize the value and the key.
         if value.__class__ is bytes and target.value_is_plain:
             size = len(value) + RECORD_OVERHEAD
         else:
             value = target.serialize_value(value)
-            size = (len(value) if value is not None else 0) + RECORD_OVERHEAD
+            size = RECORD_OVERHEAD if value is None else len(value) + RECORD_OVERHEAD
         if key is not None:
             if key.__class__ is not bytes or not target.key_is_plain:
                 key = target.serialize_key(key)
-            size += len(key) if key is not None else 0
+            if key is not None:
+                size += len(key)
+
+        # The formats need no check while the topic has the settings that are known to accept them.
         if target.has_formats and target.encoder.accepting_settings is not target.buffer.topic.settings:
             target.encoder.check_formats((key,), (value,), self._max_block)
         if key is None and target.buffer.topic.is_compacted:
             target.encoder.refuse_missing_key(self._max_block)
+
+        # The token identifies the record in its batch. With a delay, it is the record's schedule id.
         token: object = next(tokens)
         batches = target.open
         due_ms = 0
         if delay is not None or deliver_at is not None:
-            token = new_id(due_ms := due_time(delay, deliver_at, self._writer) or 0)
-            if due_ms:
-                batches, timestamp_ms = target.buffer.scheduled, due_ms if timestamp_ms is None else timestamp_ms
+            due_ms = due_time(delay, deliver_at, self._writer) or 0
+            token = new_id(due_ms)
+            if due_ms:  # A record that is already due has 0, and bypasses the schedule.
+                batches = target.buffer.scheduled
+                if timestamp_ms is None:
+                    timestamp_ms = due_ms
+
         if timestamp_ms is None:
-            now = clock.wall_ns() // 1_000_000
+            timestamp_ms = clock.wall_ns() // 1_000_000
         else:
-            now = target.encoder.checked_timestamp(timestamp_ms, due_ms, self._max_block)
-        pairs = header_tuple(headers) if headers else None
-        if pairs or size > target.max_bytes or not now:
-            size = self._checked_size(target, record_size(key, value, pairs), now, pairs)
+            timestamp_ms = target.encoder.checked_timestamp(timestamp_ms, due_ms, self._max_block)
+
+        # Only unusual records need the full check. Apache Kafka's client cannot send a timestamp of 0.
+        header_pairs = header_tuple(headers) if headers else None
+        if header_pairs or size > target.max_bytes or not timestamp_ms:
+            size = self._checked_size(target, record_size(key, value, header_pairs), timestamp_ms, header_pairs)
+
         if partition is not None:
             try:
                 target.buffer.topic.log_id(partition)
             except UnknownPartitionError:
-                target.encoder.check_partition(partition := plain(partition), self._max_block)
+                # The partition may be a NumPy integer, or newer than the topic's state, which this check refreshes.
+                partition = plain(partition)
+                target.encoder.check_partition(partition, self._max_block)
+
+        # Add the record to the open batch of its partition. Repeat if the topic or the batch changes meanwhile.
         while True:
-            if (chosen := partition) is None:
-                chosen = target.buffer.sticky if key is None else target.partitions[key]
-            batch = batches.get(chosen)
+            if partition is not None:
+                chosen_partition = partition
+            elif key is None:
+                chosen_partition = target.buffer.sticky_partition
+            else:
+                chosen_partition = target.partitions[key]
+
+            batch = batches.get(chosen_partition)
             if batch is None:
                 try:
-                    if self._has_new_partitions(target):
+                    if self._refresh_partitions(target):
                         continue
-                    target.encoder.check_formats((key,), (value,), self._max_block)  # the topic was just refreshed
-                    batch = self._open(target.buffer, batches, chosen)
+                    # That refresh may also have changed the topic's formats.
+                    target.encoder.check_formats((key,), (value,), self._max_block)
+                    batch = self._open_batch(target.buffer, batches, chosen_partition)
                 except UnknownTopicError:
-                    is_scheduled, target = batches is not target.open, self._refresh_target(topic)
+                    is_scheduled = batches is not target.open
+                    target = self._refresh_target(topic)
                     batches = target.buffer.scheduled if is_scheduled else target.open
                     continue
-            if pairs:
+
+            # Set the flag first, because another thread may seal and encode the batch as soon as it has the row.
+            if header_pairs:
                 batch.has_headers = True
+            # Extending the list is atomic, because it runs no Python code. So it needs no lock.
             rows = batch.rows
-            rows += (value, key, now, pairs, token)  # one atomic call: it runs no other Python code
+            rows += (value, key, timestamp_ms, header_pairs, token)
             if not batch.is_sealed or self._was_counted(batch, token):
                 break
-        batch.size = size = batch.size + size
-        if size >= self._full_at:
+
+        batch_size = batch.size + size
+        batch.size = batch_size
+        if batch_size >= self._full_batch_bytes:
             self._seal(target.buffer, batch)
             self._hooks.on_full()
+
+        # This is `delivery_of`, inlined for speed.
         delivery: Delivery[RecordMetadata] = Delivery()
         delivery._pending = batch
         delivery._token = token
         return delivery
 
     @lifecycle.call
-    def _has_new_partitions(self, target: _SendTarget) -> bool:
-        """Return whether a topic has new partitions, so that the record's partition must be chosen again."""
+    def _refresh_partitions(self, target: _SendTarget) -> bool:
+        """Refresh the topic's state. Return True if it has new partitions, so that `send` must choose again."""
         self._refresh_topic(target)
         if not target.adopt_new_partitions():
             return False
-        self._targets.clear()  # other handles of this topic share its open batches
+
+        # Other handles of the topic share its open batches, so they may never open one, and would not get here.
+        self._targets.clear()
         return True
 
     def _refresh_topic(self, target: _SendTarget) -> None:
+        """Update the topic's state in place, within `max_block_ms`. A remote backend does so only periodically."""
         calls.within(Deadline(self._max_block), self._backend.topics.recent, target.buffer.topic)
 
     @lifecycle.call
     def _target(self, topic: object) -> _SendTarget:
-        """Return the target for a topic handle or name, creating it on first use."""
+        """Create and cache the target for a topic handle or name.
+
+        `send` does not check whether the producer is closed or in a transaction. Instead, both events empty the cache,
+        so that the next `send` gets here.
+        """
         self._check_open()
         self._refuse_transactional()
-        handle: Any = topic
-        if isinstance(topic, str):
-            handle = self._handles.get(topic) or self._handles.setdefault(
-                topic, calls.within(Deadline(self._max_block), self._topics, topic)
-            )
+        handle: Any = self._topic_named(topic) if isinstance(topic, str) else topic
         encoder = encoder_of(handle, self._backend)
+
         with self._queue.lock:
-            buffer = self._buffers.get(encoder.state) or self._buffers.add(encoder.state, _Buffer(encoder))
-            if len(self._targets) >= MAX_TARGETS:  # the program may create a handle for each record
+            buffer = self._buffers.get(encoder.state)
+            if buffer is None:
+                buffer = self._buffers.add(encoder.state, _Buffer(encoder))
+
+            # Limit the caches: a program may create a handle, or even a topic, for each record.
+            if len(self._targets) >= MAX_TARGETS:
                 self._targets.clear()
-            if len(self._handles) > MAX_TARGETS:  # or a topic
-                self._handles.clear()
-            target = self._targets[topic] = _SendTarget(handle, buffer)
+            if len(self._topics_by_name) > MAX_TARGETS:
+                self._topics_by_name.clear()
+
+            target = _SendTarget(handle, buffer)
+            self._targets[topic] = target
         return target
+
+    def _topic_named(self, name: str) -> Topic[bytes, Raw]:
+        """Return the cached handle for a topic name, or look the topic up within `max_block_ms`."""
+        topic = self._topics_by_name.get(name)
+        if topic is not None:
+            return topic
+
+        topic = calls.within(Deadline(self._max_block), self._open_topic, name)
+        return self._topics_by_name.setdefault(name, topic)
 
     @lifecycle.call
     def _refresh_target(self, topic: object) -> _SendTarget:
         """Look up a deleted topic again. Its name may now refer to a new topic, but its handle is no longer valid."""
         if not isinstance(topic, str):
-            raise UnknownTopicError(
-                f"topic {getattr(topic, 'name', topic)!r} was deleted: get it again with store.topic()"
-            )
+            name = getattr(topic, "name", topic)
+            raise UnknownTopicError(f"topic {name!r} was deleted: get it again with store.topic()")
+
         with self._queue.lock:
             self._targets.pop(topic, None)
-            self._handles.pop(topic, None)
+            self._topics_by_name.pop(topic, None)
         return self._target(topic)
 
-    def _checked_size(self, target: _SendTarget, size: int, timestamp_ms: int, pairs: HeaderTuple | None) -> int:
-        """Validate a record, and return what it adds to the size of its batch."""
-        self._writer.validate((timestamp_ms,), (pairs or (),), False)
+    def _checked_size(self, target: _SendTarget, size: int, timestamp_ms: int, headers: HeaderTuple | None) -> int:
+        """Validate a record of this size, and return what it adds to the size of its batch."""
+        self._writer.validate((timestamp_ms,), (headers or (),), False)
         target.encoder.check_size(size, self._max_block)
-        target.max_bytes = target.buffer.topic.max_record_bytes
+        target.max_bytes = target.buffer.topic.max_record_bytes  # `check_size` may have refreshed the topic's limit.
         return size + RECORD_OVERHEAD
 
     @lifecycle.call
-    def _open(self, buffer: _Buffer, batches: dict[int, PendingBatch], partition: int) -> PendingBatch:
+    def _open_batch(self, buffer: _Buffer, batches: dict[int, PendingBatch], partition: int) -> PendingBatch:
         """Open a new batch for a partition in `batches`, unless another thread has just done so."""
         self._hooks.wait_for_memory()
         with self._queue.lock:
             self._check_open()
             batch = batches.get(partition)
-            if batch is None:
-                self._hooks.on_open()  # do this first: an interrupt must not leave an open batch that nobody commits
-                expires = clock.monotonic() + self._delivery_timeout
-                batch = PendingBatch(self._queue, partial(self._deliver, buffer), buffer.topic, partition, expires)
-                batch.is_done = not self._waits_for_acks
-                batch.is_scheduled = batches is buffer.scheduled
-                self._open_batches[batch] = buffer
-                self._hold_back_groups(buffer, batch)
-                batches[partition] = batch  # last: from now on, threads add records without the lock
+            if batch is not None:
+                return batch
+
+            # Arrange the commit first, so that an interrupt cannot leave an open batch that nobody commits.
+            self._hooks.on_open()
+
+            expires = clock.monotonic() + self._delivery_timeout
+            batch = PendingBatch(self._queue, partial(self._deliver, buffer), buffer.topic, partition, expires)
+            batch.is_done = not self._waits_for_acks
+            batch.is_scheduled = batches is buffer.scheduled
+            self._open_batches[batch] = buffer
+            self._hold_back_groups(buffer, batch)
+
+            # This comes last, because other threads can then add records to the batch without the lock.
+            batches[partition] = batch
         return batch
 
     def _hold_back_groups(self, buffer: _Buffer, batch: PendingBatch) -> None:
@@ -411,9 +496,10 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     @lifecycle.call
     def _was_counted(self, batch: PendingBatch, token: object) -> bool:
-        """Whether the batch has a record that was added while it was being sealed."""
+        """Return whether a record that was added while another thread sealed the batch is part of that batch."""
+        # The sealing thread holds the lock until it has counted the rows.
         with self._queue.lock:
-            return batch.holds(token)
+            return batch.was_counted(token)
 
     @lifecycle.call
     def _seal(self, buffer: _Buffer, batch: PendingBatch) -> None:
@@ -422,27 +508,32 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             self._seal_locked(buffer, batch)
 
     def _seal_locked(self, buffer: _Buffer, batch: PendingBatch) -> None:
+        """Do the work of `_seal`. The caller must hold `_queue.lock`."""
         if batch.is_sealed:
             return
         try:
             self._move_to_queue(buffer, batch)
-        except BaseException:  # Ctrl-C: finish this, since only this call knows the batch by now
+        except BaseException:
+            # After Ctrl-C, the batch may be neither open nor queued, and nobody would commit it. Finish the move.
             if batch.queued_size == NOT_QUEUED:
                 self._move_to_queue(buffer, batch)
             raise
 
     def _move_to_queue(self, buffer: _Buffer, batch: PendingBatch) -> None:
+        """Seal and queue an open batch, under `_queue.lock`. This can be repeated until the batch is queued."""
         batches = buffer.scheduled if batch.is_scheduled else buffer.open
         if batches.get(batch.partition) is batch:
             del batches[batch.partition]
         self._open_batches.pop(batch, None)
+
         batch.seal()
-        if buffer.sticky == batch.partition:
-            buffer.sticky = buffer.encoder.next_keyless_partition()
+        if buffer.sticky_partition == batch.partition:
+            buffer.sticky_partition = buffer.encoder.next_keyless_partition()
+
         if batch.count:
             self._queue.add([batch])
         else:
-            batch.set_outcome()
+            batch.set_outcome()  # The thread that opened the batch has not added its record, so there is no commit.
 
     def _seal_all(self) -> None:
         with self._queue.lock:
@@ -513,68 +604,96 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         """
         target = self._recent_target(topic)
         if partition is not None:
-            target.encoder.check_partition(partition := plain(partition), self._max_block)
+            partition = plain(partition)
+            target.encoder.check_partition(partition, self._max_block)
         due_ms = due_time(delay, deliver_at, self._writer)
-        streams = [
-            None if column is None else iter(checked_column(column))
-            for column in (values, keys, headers, timestamps_ms)
-        ]
-        chunks = []
-        for first in range(0, sys.maxsize, STREAM_RECORDS):
-            taken = [None if stream is None else list(islice(stream, STREAM_RECORDS)) for stream in streams]
-            if not taken[0]:
-                break
-            chunks.append(self._send_columns(target, taken, partition, due_ms, first))
+        columns = [_iterate_column(column) for column in (values, keys, headers, timestamps_ms)]
+
+        # The iterables may be larger than memory, so they are sent in chunks.
+        batches_by_chunk: list[list[PendingBatch]] = []
+        first_index = 0
+        while True:
+            chunk = [_next_entries(column) for column in columns]
+            chunk_values, *other_columns = chunk
+            if not chunk_values:
+                _refuse_extra_entries(other_columns)
+                return delivery_of(PendingGroup(batches_by_chunk))
+
+            batches_by_chunk.append(self._send_chunk(target, chunk, partition, due_ms, first_index))
             self._hooks.on_full()
-        if any(taken):
-            raise ConfigError(
-                "keys=, headers= or timestamps_ms= has more entries than there are values: pass one per value"
-            )
-        return delivery_of(PendingGroup(chunks))
+            first_index += RECORDS_PER_CHUNK
 
     @lifecycle.call
     def _recent_target(self, topic: object) -> _SendTarget:
-        target = self._targets.get(topic) or self._target(topic)
+        """Return the target for a topic handle or name, after refreshing the topic's state."""
+        target = self._targets.get(topic)
+        if target is None:
+            target = self._target(topic)
+
         try:
             self._refresh_topic(target)
         except UnknownTopicError:
-            if isinstance(topic, str):  # the name may now belong to another topic
+            # A name may now belong to a new topic. For a handle, the commit will report that its topic was deleted.
+            if isinstance(topic, str):
                 target = self._refresh_target(topic)
         return target
 
     @lifecycle.call
-    def _send_columns(
-        self, target: _SendTarget, taken: Sequence[Any], partition: int | None, due_ms: int | None, first: int
+    def _send_chunk(
+        self,
+        target: _SendTarget,
+        chunk: Sequence[list[Any] | None],
+        partition: int | None,
+        due_ms: int | None,
+        first_index: int,
     ) -> list[PendingBatch]:
-        encoder, buffer = target.encoder, target.buffer
-        values, keys, headers, stamps = taken
-        columns = encoder.columns(values, keys, headers, stamps, due_ms, first=first, max_block=self._max_block)
+        """Serialize one chunk of `send_many`, queue it as sealed batches, and return these.
+
+        `first_index` is the index of the chunk's first record among all values, for error messages.
+        """
+        encoder = target.encoder
+        buffer = target.buffer
+        values, keys, headers, timestamps_ms = chunk
+        assert values is not None
+        columns = encoder.columns(
+            values, keys, headers, timestamps_ms, due_ms, first=first_index, max_block=self._max_block
+        )
         self._writer.validate(columns.stamps or (), columns.headers or (), False)
+
         expires = clock.monotonic() + self._delivery_timeout
+        deliver = partial(self._deliver, buffer)
         batches: list[PendingBatch] = []
         with self._queue.lock:
             self._check_open()
-            for number, part in encoder.by_partition(columns, partition):
-                earlier = (buffer.scheduled if due_ms else buffer.open).get(number)
-                if earlier is not None:
-                    self._seal_locked(buffer, earlier)
-                for run in part.split(self._full_at):
-                    batch = PendingBatch(self._queue, partial(self._deliver, buffer), buffer.topic, number, expires)
-                    batch.seal(run)
+            open_batches = buffer.scheduled if due_ms else buffer.open
+            for chosen_partition, partition_columns in encoder.by_partition(columns, partition):
+                # Queue the records of earlier `send` calls first, to keep the partition's order.
+                earlier_batch = open_batches.get(chosen_partition)
+                if earlier_batch is not None:
+                    self._seal_locked(buffer, earlier_batch)
+
+                for batch_columns in partition_columns.split(self._full_batch_bytes):
+                    batch = PendingBatch(self._queue, deliver, buffer.topic, chosen_partition, expires)
+                    batch.seal(batch_columns)
                     batch.is_scheduled = bool(due_ms)
-                    batch.size = run.size
+                    batch.size = batch_columns.size
                     batch.is_done = not self._waits_for_acks
                     batches.append(batch)
-            try:
-                for batch in batches:
-                    self._hold_back_groups(buffer, batch)
-                self._queue.add(batches)
-            except BaseException:  # Ctrl-C: a batch that was not queued would never have an outcome
-                unstored_sends.remove(
-                    [batch.send for batch in batches if batch.send and batch.queued_size == NOT_QUEUED]
-                )
-                raise
+
+            self._queue_new_batches(buffer, batches)
         return batches
+
+    def _queue_new_batches(self, buffer: _Buffer, batches: Sequence[PendingBatch]) -> None:
+        """Queue sealed batches that were never open. The caller must hold `_queue.lock`."""
+        try:
+            for batch in batches:
+                self._hold_back_groups(buffer, batch)
+            self._queue.add(batches)
+        except BaseException:
+            # After Ctrl-C, a batch that was not queued never gets an outcome, and would hold back the groups forever.
+            unqueued_sends = [batch.send for batch in batches if batch.send and batch.queued_size == NOT_QUEUED]
+            unstored_sends.remove(unqueued_sends)
+            raise
 
     # Transactions
 
@@ -594,21 +713,28 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         Raises:
             ConfigError: `group` is not a consumer group.
         """
-        from kafkalite.api.transaction import Transaction  # noqa: PLC0415  (imported when the first one is made)
+        from kafkalite.api.transaction import Transaction  # noqa: PLC0415  (slow to import)
 
         self._check_open()
         return Transaction(
-            self._handle, self._writer, self._topics, self.settings, group,
-            on_begin=self._begin_transaction, on_end=self._end_transaction,
-        )  # fmt: skip
+            self._handle,
+            self._writer,
+            self._open_topic,
+            self.settings,
+            group,
+            on_begin=self._begin_transaction,
+            on_end=self._end_transaction,
+        )
 
     def _begin_transaction(self, transaction: "Transaction") -> None:
+        """Refuse plain sends from now on, and commit the earlier ones, so that they precede the transaction."""
         with self._queue.lock:
             self._check_open()
             if self._transaction is not None:
                 raise TransactionStateError("this producer already has an open transaction: it can have one at a time")
             self._transaction = transaction
-            self._targets = {}  # so that `send` must look up its target, and notices the transaction
+            self._targets = {}  # Without a cached target, `send` calls `_target`, which notices the transaction.
+
         try:
             self._flush(Deadline(self._max_block))
         except BaseException:
@@ -619,18 +745,21 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._transaction = None
 
     def _refuse_transactional(self) -> None:
+        """Raise `TransactionStateError` if records may now be sent only through a transaction."""
         if self._transaction is not None:
             raise TransactionStateError("a transaction of this producer is open: send through it, or end it first")
-        if (name := self.settings["transactional_id"]) is not None:
+
+        transactional_id = self.settings["transactional_id"]
+        if transactional_id is not None:
             raise TransactionStateError(
-                f"a producer with transactional_id={name!r} sends in transactions only: "
+                f"a producer with transactional_id={transactional_id!r} sends in transactions only: "
                 "with producer.transaction() as tx: tx.send(…)"
             )
 
     # Committing
 
     def _commit(self, deadline: Deadline) -> KafkaliteError | None:
-        """Commit the sealed batches. The background thread retries those that a retriable failure keeps back."""
+        """Commit the sealed batches. If a retriable error leaves some queued, schedule a retry and return the error."""
         error = self._queue.commit_all(deadline)
         if error is not None:
             self._linger_from_now(RETRY_SECONDS)
@@ -638,25 +767,30 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     @lifecycle.call
     def _commit_sealed(self) -> None:
-        """Commit the sealed batches; wait while `buffer_memory` is full."""
-        with suppress(InterruptedCallError):  # a finalizer is sending: the interrupted commit takes this batch too
+        """Commit the sealed batches, or have the queue's thread do it. Then wait while `buffer_memory` is full."""
+        # A finalizer may send while its thread is committing. The interrupted commit then takes the new batch too.
+        with suppress(InterruptedCallError):
             if not self._queue.start():
                 self._commit(Deadline(None))
         self._wait_for_memory()
 
     def _has_memory(self) -> bool:
-        """Whether at most `buffer_memory` is uncommitted."""
-        left: int = self.settings["buffer_memory"] - self._queue.bytes
-        return left >= len(self._open_batches) * self._full_at or left >= self._open_bytes()
+        """Return whether the queued and the open batches together fit in `buffer_memory`."""
+        available_bytes: int = self.settings["buffer_memory"] - self._queue.bytes
+        # Usually there is room even if all open batches are full, which saves adding up their sizes under the lock.
+        max_open_bytes = len(self._open_batches) * self._full_batch_bytes
+        return available_bytes >= max_open_bytes or available_bytes >= self._open_bytes()
 
     def _wait_for_memory(self) -> None:
-        """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` after `max_block_ms`."""
+        """Commit until the queued batches fit in `buffer_memory`. Raises `KafkaTimeoutError` after `max_block_ms`."""
         if self._has_memory():
             return
+
         limit: int = self.settings["buffer_memory"]
         deadline = Deadline(self._max_block)
         self._seal_all()
         error = self._queue.commit_until(lambda: self._queue.bytes <= limit, deadline)
+
         if self._queue.bytes > limit:
             raise KafkaTimeoutError(
                 f"{self._queue.bytes} bytes, more than buffer_memory={limit}, still wait to be committed after "
@@ -669,7 +803,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     def _deliver(self, buffer: _Buffer, batch: PendingBatch, deadline: Deadline) -> None:
         """Commit a batch now, because a caller is waiting for it. Returns when it is done or the deadline passes."""
-        if batch.queue is not self._queue:
+        if batch.queue is not self._queue:  # A forked child has a new queue.
             raise ForkedError("this delivery belongs to the parent process, which commits it: send again in the child")
         self._seal(buffer, batch)
         self._queue.commit_until(lambda: batch.is_done, deadline)
@@ -677,20 +811,26 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
     # Lingering
 
     def _linger_from_now(self, seconds: float | None = None) -> None:
-        """Schedule a background commit for when the linger time expires, unless one is already scheduled."""
-        if not self._is_commit_scheduled:
-            self._is_commit_scheduled = True
-            try:
-                background.after(self._linger if seconds is None else seconds, self._on_linger_expired)
-            except BaseException:  # Ctrl-C: perhaps there is no task
-                self._is_commit_scheduled = False
-                raise
+        """Schedule a background commit after `seconds`, or else the linger time, unless one is already scheduled."""
+        if self._is_commit_scheduled:
+            return
+
+        delay = self._linger if seconds is None else seconds
+        self._is_commit_scheduled = True
+        try:
+            background.after(delay, self._on_linger_expired)
+        except BaseException:
+            # After Ctrl-C, the task may not exist. A second task is harmless, but without one, batches linger forever.
+            self._is_commit_scheduled = False
+            raise
 
     def _on_linger_expired(self) -> None:
-        """The background thread's task. It keeps the producer alive while there are batches to commit."""
+        """Commit all batches, in the background thread. While this is scheduled, it keeps the producer alive."""
+        # Clear the flag before sealing, so that a batch that is opened afterward schedules another commit.
         self._is_commit_scheduled = False
         if not self._backend.is_open:
             return
+
         try:
             self._seal_all()
             if not self._queue.start():
@@ -699,7 +839,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             self._linger_from_now(UNEXPECTED_RETRY_SECONDS)
             raise
 
-    # Ending
+    # Flushing and closing
 
     def flush(self, timeout: float | None = None) -> None:
         """Commit all records sent so far, and wait for their outcome.
@@ -721,14 +861,16 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._queue.flush(deadline)
 
     def __del__(self) -> None:
+        # `_closed` is missing if the constructor has raised.
         if not getattr(self, "_closed", True) and self._backend.is_open:
-            lifecycle.leaked(self, None)  # it has no pending batches, or the background thread would refer to it
+            # Only warn. No batch is pending, or the background thread would still refer to the producer.
+            lifecycle.leaked(self, None)
 
     def _mark_closed(self) -> None:
         """Mark the producer as closed, even if batches are pending."""
         with self._queue.lock:
             self._closed = True
-            self._targets = {}
+            self._targets = {}  # Without a cached target, `send` calls `_target`, which raises `ClosedError`.
 
     def close(self) -> None:
         """Abort any open transaction, commit pending records and close the producer. Calling it again does nothing.
@@ -747,22 +889,67 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             return
         if self._transaction is not None:
             self._transaction.close()
+
+        # The producer stays open during the first flush, because the callbacks that it waits for may send. The second
+        # flush commits what they and other threads have sent meanwhile.
         deadline = Deadline(timeout)
         try:
             self._flush(deadline)
         finally:
             self._mark_closed()
-        self._flush(deadline)  # what callbacks and other threads sent meanwhile; from now on `send` raises
-        self._writer.close()
-        failures = tuple(failure for batch in self._queue.failed for failure in batch.failures())
-        if failures:
-            for batch in self._queue.failed:
-                if batch.send is not None:
-                    batch.send.mark_raised_by_close()
+        self._flush(deadline)
 
-            shown = "; ".join(dict.fromkeys(str(error) for _, error in failures[:SHOWN_FAILURES]))
-            # After a failed flush, the records are in the journal, and a later flush publishes them.
-            unknown = sum(isinstance(error, OutcomeUnknownError | StoreFailedError) for _, error in failures)
-            counts = {"were not committed": len(failures) - unknown, "may or may not be committed": unknown}
-            summary = ", and ".join(f"{count} records {outcome}" for outcome, count in counts.items() if count)
-            raise DeliveryError(f"{summary}: {shown}", failures)
+        self._writer.close()
+        self._raise_unreported_failures()
+
+    def _raise_unreported_failures(self) -> None:
+        """Raise `DeliveryError` if records have failed, and the user has not asked their deliveries for the error."""
+        failures: list[Failure] = []
+        for batch in self._queue.failed:
+            failures += batch.failures()
+        if not failures:
+            return
+
+        for batch in self._queue.failed:
+            if batch.send is not None:
+                batch.send.mark_raised_by_close()
+        raise DeliveryError(_describe_failures(failures), tuple(failures))
+
+
+def _describe_failures(failures: Sequence[Failure]) -> str:
+    """Return the message of a `DeliveryError`: how many records have failed, and the first causes."""
+    errors = [error for _, error in failures]
+    # After a failed flush (`StoreFailedError`), the records are in the journal, and a later flush makes them visible.
+    uncertain_count = sum(1 for error in errors if isinstance(error, OutcomeUnknownError | StoreFailedError))
+    uncommitted_count = len(errors) - uncertain_count
+
+    outcomes = []
+    if uncommitted_count:
+        outcomes.append(f"{uncommitted_count} records were not committed")
+    if uncertain_count:
+        outcomes.append(f"{uncertain_count} records may or may not be committed")
+
+    distinct_causes = dict.fromkeys(str(error) for error in errors[:SHOWN_FAILURES])
+    return f"{', and '.join(outcomes)}: {'; '.join(distinct_causes)}"
+
+
+def _iterate_column(column: Iterable[Any] | None) -> Iterator[Any] | None:
+    """Validate an iterable argument of `send_many`, and return its iterator, or None if it was omitted."""
+    if column is None:
+        return None
+    return iter(checked_column(column))
+
+
+def _next_entries(column: Iterator[Any] | None) -> list[Any] | None:
+    """Return a column's entries for the next chunk of `send_many`, or None if the column was omitted."""
+    if column is None:
+        return None
+    return list(islice(column, RECORDS_PER_CHUNK))
+
+
+def _refuse_extra_entries(columns: Sequence[list[Any] | None]) -> None:
+    """Raise `ConfigError` if the other columns of `send_many` still have entries after its last value."""
+    if any(columns):
+        raise ConfigError(
+            "keys=, headers= or timestamps_ms= has more entries than there are values: pass one per value"
+        )

@@ -15,11 +15,13 @@ class Callbacks:
     def __init__(self) -> None:
         self._thread: BackgroundThread | None = None
         self._unfinished: set[object] = set()
+        """A token for each callback that was submitted, and has not returned."""
 
     def submit(self, call: Callable[[], object]) -> None:
         """Schedule a callback."""
         if self._thread is None:
             self._thread = BackgroundThread("kafkalite-callbacks")
+
         token = object()
         self._unfinished.add(token)
         self._thread.after(0, partial(self._run, call, token))
@@ -41,5 +43,7 @@ class Callbacks:
             KafkaTimeoutError: A callback has not returned.
         """
         timed_out = self._thread is not None and not self._thread.finish(deadline.timeout())
-        if (timed_out and self._unfinished) or any(batch.has_callbacks for batch in completing):
+        # With a short timeout, even an idle thread may not respond in time. That alone is no error.
+        has_running_callback = timed_out and bool(self._unfinished)
+        if has_running_callback or any(batch.has_callbacks for batch in completing):
             raise KafkaTimeoutError("a delivery's callback is still running: allow more time")

@@ -38,7 +38,9 @@ from kafkalite.system.locks import ProcessLock
 
 COMMIT_BYTES: Final = 16 * 1024 * 1024
 RETRY_SECONDS: Final = 0.1
+"""The pause after a retriable error."""
 MIN_PRUNE_THRESHOLD: Final = 16
+"""`CommitQueue.failed` is not pruned while it has fewer batches than this."""
 
 
 class CommitQueue:
@@ -55,27 +57,37 @@ class CommitQueue:
         *,
         is_remote: bool = False,
     ) -> None:
-        self.lock = threading.RLock()
-        self._bytes_added = self._bytes_completed = 0
-        self.failed: list[PendingBatch] = []
-        self._prune_threshold = MIN_PRUNE_THRESHOLD
         self._writer = writer
-        self._thread = BackgroundThread("kafkalite-sender") if is_remote else None
-        self._is_scheduled = False
-        self._error: KafkaliteError | None = None
-        """Why the last attempt of that thread left batches in the queue."""
         self._encoder_of = encoder_of
         self._waits_for_acks = str(settings["acks"]) != "0"
         self._max_block: float = settings["max_block_ms"] / 1000
+
+        self.lock = threading.RLock()
         self._batches: deque[PendingBatch] = deque()
+        # Senders and the committing thread share no lock, so each side has a counter of its own.
+        self._bytes_added = 0
+        self._bytes_completed = 0
+        self.failed: list[PendingBatch] = []
+        """The failed batches that `Producer.close` may still have to report."""
+        self._prune_threshold = MIN_PRUNE_THRESHOLD
+
+        self._thread = BackgroundThread("kafkalite-sender") if is_remote else None
+        self._is_scheduled = False
+        """Whether a call of `_commit_next` is waiting to start in `_thread`."""
+        self._error: KafkaliteError | None = None
+        """Why the last commit in `_thread` left batches in the queue."""
         self._committing = ProcessLock("producer's commit")
+        """Held by the thread that commits to a local store."""
+
         self._callbacks = Callbacks()
         self._outage = Outage("committing a producer's records")
+
+        # A `close()` from a finalizer or a signal handler is deferred while its thread holds one of these locks.
         lifecycle.register_lock(self.lock)
         lifecycle.register_lock(self._committing.threads)
 
     def add(self, batches: Iterable[PendingBatch]) -> None:
-        """Add sealed batches to the end of the queue; under `lock`."""
+        """Add sealed batches to the end of the queue. The caller must hold `lock`."""
         for batch in batches:
             batch.queued_size = batch.size
             self._bytes_added += batch.queued_size
@@ -83,19 +95,23 @@ class CommitQueue:
 
     @property
     def bytes(self) -> int:
-        """Size of the batches whose outcome is not known."""
+        """The total size of the batches whose outcome is not known."""
         return self._bytes_added - self._bytes_completed
 
     def waiting(self) -> list[PendingBatch]:
-        """The queued batches, in order. The first ones may be completed already."""
+        """Return a copy of the queue. Its first batches may already be completed."""
         return list(self._batches)
 
     def commit_all(self, deadline: Deadline) -> KafkaliteError | None:
-        """Commit the queue; return the retriable error that keeps some batches in it."""
+        """Commit the queued batches. Return the retriable error that keeps some of them queued, if there is one.
+
+        On a remote store, this waits for just the next commit of the queue's thread, so batches may remain in any case.
+        """
         if self._thread is not None:
             self.start()
             self._thread.finish(deadline.timeout())
             return self._error
+
         try:
             return self._committing.holding(deadline.timeout(), self._commit_queued)
         except StoreBusyError:
@@ -103,19 +119,24 @@ class CommitQueue:
 
     def start(self) -> bool:
         """Start a commit in the queue's own thread, without waiting. Return False if it has no thread."""
-        if self._thread is not None and not self._is_scheduled:
+        if self._thread is None:
+            return False
+
+        if not self._is_scheduled:
             self._is_scheduled = True
             self._thread.after(0, self._commit_next)
-        return self._thread is not None
+        return True
 
     def _commit_next(self) -> None:
-        """The task of the queue's thread. It makes one commit, so that `commit_all` does not wait for later ones."""
+        """Make one commit in the queue's thread, and schedule the next. A loop would keep `commit_all` waiting."""
         assert self._thread is not None
         self._is_scheduled = False
+
         delay = RETRY_SECONDS
         try:
-            self._error = self._commit(self._next())
-            delay = 0 if self._error is None else RETRY_SECONDS
+            self._error = self._commit(self._next_batches())
+            if self._error is None:
+                delay = 0
         finally:
             if self._batches and not self._is_scheduled:
                 self._is_scheduled = True
@@ -133,100 +154,137 @@ class CommitQueue:
         return error
 
     def flush(self, deadline: Deadline) -> None:
-        """Commit the batches queued so far, and wait for their callbacks; raises `KafkaTimeoutError`."""
+        """Commit the batches queued so far, and wait for their callbacks. Raises `KafkaTimeoutError`."""
         batches = set(self.waiting())
         error = self.commit_until(lambda: batches.isdisjoint(self.waiting()), deadline)
-        queued = batches.intersection(self.waiting())
-        pending = sum(batch.count for batch in queued if not batch.has_outcome)
-        if pending:
+
+        # A batch that is still queued at the deadline is not late if another thread has already set its outcome.
+        queued_batches = batches.intersection(self.waiting())
+        pending_count = sum(batch.count for batch in queued_batches if not batch.has_outcome)
+        if pending_count:
             raise KafkaTimeoutError(
-                f"{pending} records were not committed in the time allowed, and may still be: allow more time, or fix "
-                f"the cause ({error})"
+                f"{pending_count} records were not committed in the time allowed, and may still be: allow more time, "
+                f"or fix the cause ({error})"
             ) from error
-        self._callbacks.wait(deadline, queued)
+
+        self._callbacks.wait(deadline, queued_batches)
 
     def _commit_queued(self) -> KafkaliteError | None:
-        while batches := self._next():
+        """Commit until the queue is empty, or return the first retriable error. The caller must hold `_committing`."""
+        while batches := self._next_batches():
             error = self._commit(batches)
             if error is not None:
                 return error
         return None
 
-    def _next(self) -> list[PendingBatch]:
-        """Return as many batches from the head of the queue as fit in one commit."""
-        chosen: list[PendingBatch] = []
+    def _next_batches(self) -> list[PendingBatch]:
+        """Return as many batches from the head of the queue as fit in `COMMIT_BYTES`. The first one always fits."""
+        batches: list[PendingBatch] = []
         size = 0
         for batch in self.waiting():
-            if chosen and size + batch.queued_size > COMMIT_BYTES:
+            if batches and size + batch.queued_size > COMMIT_BYTES:
                 break
-            chosen.append(batch)
+            batches.append(batch)
             size += batch.queued_size
-        return chosen
+        return batches
 
     def _commit(self, batches: Sequence[PendingBatch]) -> KafkaliteError | None:
-        """Commit batches, each with its own outcome; returns the error that keeps some of them in the queue."""
-        operations = [batch.operation or self._sealed(batch) for batch in batches]
+        """Commit batches, each with its own outcome. Return the retriable error that keeps some of them queued."""
+        operations = [batch.operation or self._create_operation(batch) for batch in batches]
         operations = [operation for operation in operations if operation.error is None]
+
         try:
             if operations:
-                self._writer.commit_all(operations, min(self._max_block, calls.allowance()))
+                timeout = min(self._max_block, calls.allowance())
+                self._writer.commit_all(operations, timeout)
         except InterruptedCallError:
+            # A finalizer or a signal handler made this call at a bad moment. The batches have not failed.
             raise
         except KafkaliteError as error:
-            appended = [batch for batch in batches if batch.operation and batch.operation.is_done]
-            if not 0 < len(appended) < len(batches):
+            processed_batches = _processed_by_writer(batches)
+            if not processed_batches or len(processed_batches) == len(batches):
                 return self._complete(batches, error)
-            unflushed = self._commit(appended)  # the error is that of the others
-            return self._complete([batch for batch in batches if batch not in appended], error) or unflushed
+
+            # The error belongs to the batches that the writer did not get to. The others may still lack their flush, so
+            # they are committed again, which does not append them twice.
+            flush_error = self._commit(processed_batches)
+            other_batches = [batch for batch in batches if batch not in processed_batches]
+            return self._complete(other_batches, error) or flush_error
         except BaseException as interrupt:
-            unknown = interrupt.__cause__ if isinstance(interrupt.__cause__, OutcomeUnknownError) else None
-            self._complete([batch for batch in batches if batch.operation and batch.operation.is_done], unknown)
+            # After Ctrl-C, the batches that the writer did not get to stay queued. If it cannot vouch for the others,
+            # it says so through the interrupt's cause.
+            cause = interrupt.__cause__
+            shared_error = cause if isinstance(cause, OutcomeUnknownError) else None
+            self._complete(_processed_by_writer(batches), shared_error)
             raise
+
         return self._complete(batches, None)
 
-    def _sealed(self, batch: PendingBatch) -> Commit:
-        """Return the batch as an operation. Retries reuse it, so that it is appended only once."""
+    def _create_operation(self, batch: PendingBatch) -> Commit:
+        """Encode a batch, and set and return its `operation`. Retries reuse that, so that it is appended only once."""
         operation = Commit()
         operation.is_atomic = False
         try:
-            operation.appends = [batch.to_append(self._encoder_of(batch.topic), self._writer.codec)]
+            encoder = self._encoder_of(batch.topic)
+            operation.appends = [batch.to_append(encoder, self._writer.codec)]
         except KafkaliteError as error:
-            operation.error, operation.is_done = error, True
+            operation.error = error
+            operation.is_done = True
+
         batch.operation = operation
         return operation
 
-    def _complete(self, batches: Sequence[PendingBatch], failure: BaseException | None) -> KafkaliteError | None:
-        """Complete the deliveries whose outcome is known. Return the error of the first batch that stays queued."""
-        kept: KafkaliteError | None = None
-        known: list[tuple[PendingBatch, Sequence[int], BaseException | None]] = []
+    def _complete(self, batches: Sequence[PendingBatch], shared_error: BaseException | None) -> KafkaliteError | None:
+        """Set the outcomes of batches after a commit, and remove them from the queue, unless they are to be retried.
+
+        Args:
+            batches: The batches of the commit.
+            shared_error: What the writer raised. It applies to each batch without an error of its own.
+
+        Returns:
+            `shared_error` if some batches stay queued for a retry, and otherwise None.
+        """
+        retriable_error: KafkaliteError | None = None
+        outcomes: list[tuple[PendingBatch, Sequence[int], BaseException | None]] = []
         now = clock.monotonic()
         for batch in batches:
             operation = batch.operation
             assert operation is not None
-            error = operation.error or failure
-            if error is failure and isinstance(error, KafkaliteError) and error.retriable and now < batch.expires:
-                kept = kept or error
+            error = operation.error or shared_error
+            if error is None:
+                offsets = operation.offsets_of(0) if self._waits_for_acks else ()
+                outcomes.append((batch, offsets, None))
+                batch.append = operation.appends[0]  # The writer may have replaced it, to add the broker's timestamp.
+            elif (
+                error is shared_error and isinstance(error, KafkaliteError) and error.retriable and now < batch.expires
+            ):
+                retriable_error = error
             else:
-                known.append((batch, operation.offsets_of(0) if error is None and self._waits_for_acks else (), error))
-                batch.append = operation.appends[0] if error is None else batch.append  # with the broker's timestamp
-        for batch, offsets, error in known:
-            # Release the memory first: a caller who sees the outcome may send again immediately.
+                outcomes.append((batch, (), error))
+
+        # If this loop is interrupted, its batches stay queued, and are completed a second time.
+        for batch, offsets, error in outcomes:
+            # Release the memory first: a caller who sees the outcome may send again immediately. This is one statement,
+            # so that an interrupt cannot cause the bytes to be released twice.
             self._bytes_completed, batch.queued_size = self._bytes_completed + batch.queued_size, 0
-            if error is not None and batch not in self.failed:  # an interrupted batch is completed twice
+            if error is not None and batch not in self.failed:
                 self._keep_failed(batch)
             batch.set_outcome(offsets, error)
-        for batch, _, _ in known:  # last: `flush` returns when they are gone
+
+        # Remove the batches only now, because `flush` returns as soon as they have left the queue.
+        for batch, _, _ in outcomes:
             self._batches.remove(batch)
-        if kept is not None:
-            self._outage.fail(kept)
-        elif known and failure is None:
+
+        if retriable_error is not None:
+            self._outage.fail(retriable_error)
+        elif outcomes and shared_error is None:
             self._outage.end()
-        return kept
+        return retriable_error
 
     def _keep_failed(self, batch: PendingBatch) -> None:
-        """Keep a failed batch for `close`, and periodically prune those that were already reported."""
+        """Keep a failed batch for `Producer.close`. Whenever the list has doubled, drop those that were reported."""
         if len(self.failed) >= self._prune_threshold:
-            self.failed = [one for one in self.failed if not one.is_reported()]
+            self.failed = [failed_batch for failed_batch in self.failed if not failed_batch.is_reported()]
             self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.failed))
         self.failed.append(batch)
 
@@ -235,3 +293,8 @@ class CommitQueue:
     def call_back(self, call: Callable[[], object]) -> None:
         """Run a user's callback soon, in the thread for callbacks."""
         self._callbacks.submit(call)
+
+
+def _processed_by_writer(batches: Sequence[PendingBatch]) -> list[PendingBatch]:
+    """Return the batches whose operations were appended or refused."""
+    return [batch for batch in batches if batch.operation and batch.operation.is_done]

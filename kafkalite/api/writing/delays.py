@@ -4,7 +4,7 @@ import math
 import re
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, Final
 
 from kafkalite.api.batches import decode_records
 from kafkalite.api.positions import timestamp_of
@@ -20,34 +20,57 @@ from kafkalite.model import ScheduledRecord
 from kafkalite.scalars import plain
 from kafkalite.system import clock
 
+NS_PER_MS: Final = 1_000_000
+NS_PER_SECOND: Final = 1e9
+
 
 def due_time(delay: float | timedelta | None, deliver_at: datetime | None, writer: Writer) -> int | None:
-    """Return when a record is due, in milliseconds since the Unix epoch; 0 if it is due now; None without a delay.
+    """Validate the arguments `delay` and `deliver_at`, and return when their record is due.
 
-    Raises `ConfigError`, `UnsupportedError`.
+    Returns:
+        A future time in milliseconds since the Unix epoch, 0 if the record is already due, or None if neither argument
+        was passed.
+
+    Raises:
+        ConfigError: An argument is invalid, or both were passed.
+        UnsupportedError: The writer cannot schedule records.
     """
     if delay is None and deliver_at is None:
         return None
+
     now_ns = clock.wall_ns()
     if deliver_at is None:
-        seconds = delay.total_seconds() if isinstance(delay, timedelta) else plain(delay)
-        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
-            raise ConfigError(
-                f"delay={delay!r} is not valid: pass seconds or a timedelta, 0 or more; deliver_at= may be in the past"
-            )
+        seconds = _delay_seconds(delay)
         if not seconds:
             return 0
-        due_ms = -(-(now_ns + round(min(seconds, MAX_DUE_MS) * 1e9)) // 1_000_000)
+        # The cap only keeps the product finite. A delay that reaches it is refused below.
+        due_ns = now_ns + round(min(seconds, MAX_DUE_MS) * NS_PER_SECOND)
+        due_ms = (due_ns + NS_PER_MS - 1) // NS_PER_MS  # Round up, so that no record is delivered early.
     elif delay is not None:
         raise ConfigError(f"delay={delay!r} and deliver_at={deliver_at!r} were both passed: remove one")
     elif isinstance(deliver_at, datetime):
         due_ms = timestamp_of(deliver_at, "deliver_at")
     else:
         raise ConfigError(f"deliver_at={deliver_at!r} is not valid: pass an aware datetime, such as datetime.now(UTC)")
+
     if due_ms > MAX_DUE_MS:
-        raise ConfigError(f"{deliver_at or f'delay={delay!r}'} is after the year 9999: pass an earlier time")
+        argument = f"delay={delay!r}" if deliver_at is None else deliver_at
+        raise ConfigError(f"{argument} is after the year 9999: pass an earlier time")
     writer.check_delay()
-    return due_ms if due_ms * 1_000_000 > now_ns else 0
+
+    if due_ms * NS_PER_MS <= now_ns:
+        return 0
+    return due_ms
+
+
+def _delay_seconds(delay: object) -> float:
+    """Return the argument `delay` in seconds. Raises `ConfigError` unless it is finite, and 0 or more."""
+    seconds: Any = delay.total_seconds() if isinstance(delay, timedelta) else plain(delay)
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
+        raise ConfigError(
+            f"delay={delay!r} is not valid: pass seconds or a timedelta, 0 or more; deliver_at= may be in the past"
+        )
+    return seconds
 
 
 def cancellation(topic: TopicState, schedule_id: object, writer: Writer, *, missing_ok: bool = False) -> Cancellation:
@@ -65,8 +88,21 @@ def scheduled_records(encoder: TopicEncoder[Any, Any], rows: Sequence[Row]) -> I
     """Deserialize rows of scheduled records. Raises `DeserializationError`."""
     source = Source(encoder.state, encoder.key_serde, encoder.value_serde)
     for row_key, row_value in rows:
-        found = Scheduled.decode(row_value)
-        columns = Columns((NO_OFFSET,), (found.timestamp_ms,), (found.key,), (found.value,), (found.headers,))
-        partition = found.partition_in(encoder.key_partitions())
-        record = next(decode_records(Fetched(source, partition, columns, -1, is_log_append_time=False)))
-        yield ScheduledRecord(record.topic, partition, due_of(row_key), *record[3:], id_of(row_key, row_value).hex())
+        raw = Scheduled.decode(row_value)
+        partition = raw.partition_in(encoder.key_partitions())
+
+        # Deserialize the record as a batch of one. It has neither an offset nor a leader epoch yet.
+        columns = Columns((NO_OFFSET,), (raw.timestamp_ms,), (raw.key,), (raw.value,), (raw.headers,))
+        fetched = Fetched(source, partition, columns, leader_epoch=-1, is_log_append_time=False)
+        record = next(decode_records(fetched))
+
+        yield ScheduledRecord(
+            topic=record.topic,
+            partition=partition,
+            deliver_at_ms=due_of(row_key),
+            timestamp_ms=record.timestamp_ms,
+            key=record.key,
+            value=record.value,
+            headers=record.headers,
+            schedule_id=id_of(row_key, row_value).hex(),
+        )

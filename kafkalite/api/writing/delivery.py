@@ -1,7 +1,12 @@
 """Delivery: what `send` returns, a light future of the record's offset.
 
-A `Delivery` is two words: the batch that has its record, and a token that marks the record there. All records of a
-batch share its outcome: they are committed together, or fail together.
+A `Delivery` has only two fields: the `PendingBatch` that has its record, and a *token* that identifies it there.
+All records of a batch share its outcome: they are committed together, or fail together. The delivery of `send_many`
+has a `PendingGroup` of batches instead, and no token.
+
+The failure of a record is *reported* once its delivery has returned the error, so that `Producer.close` need not raise
+it. The error is also *taken* if that happened outside a callback. Until then, the failure keeps the groups of this
+process from storing their progress (`common.unstored_sends`).
 """
 
 import itertools
@@ -26,8 +31,13 @@ from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
 T = TypeVar("T")
+Failure = tuple[Record[Any, Any], BaseException]
+"""A record whose commit has failed, and the error."""
+
 NO_OFFSET: Final = -1
+"""Stands for the offset of a record that has none yet, or whose offset is unknown."""
 NOT_QUEUED: Final = -1
+"""The `queued_size` of a batch that has not entered a commit queue."""
 
 _is_in_callback: Final = ContextVar("kafkalite.is_in_callback", default=False)
 """Whether a delivery's callback is running."""
@@ -37,13 +47,26 @@ class Pending(Protocol):
     """The work that a delivery waits for. Once it is done, it has an outcome for each record."""
 
     @property
-    def is_done(self) -> bool: ...
-    def wait(self, deadline: Deadline) -> None: ...
-    def error_of(self, token: Any) -> BaseException | None: ...
-    def take_error(self, token: Any) -> None: ...
-    def outcome_of(self, token: Any) -> Any: ...
-    def when_done(self, call: Callable[[], None]) -> None: ...
-    def call_back(self, call: Callable[[], None]) -> None: ...
+    def is_done(self) -> bool:
+        """Whether a delivery has nothing more to wait for."""
+
+    def wait(self, deadline: Deadline) -> None:
+        """Commit now. Return when the work is done, or when the deadline passes."""
+
+    def error_of(self, token: Any) -> BaseException | None:
+        """Return a record's error, if it has one, and mark its failure as reported."""
+
+    def take_error(self, token: Any) -> None:
+        """Record that the program has a record's error, so that its groups may continue."""
+
+    def outcome_of(self, token: Any) -> Any:
+        """Return what `Delivery.result` returns after a success."""
+
+    def when_done(self, call: Callable[[], None]) -> None:
+        """Call an internal function in the thread that completes the work, or at once if it is done."""
+
+    def call_back(self, call: Callable[[], None]) -> None:
+        """Like `when_done`, for a user's callback. A producer runs those in a thread of their own."""
 
 
 @final
@@ -58,7 +81,8 @@ class Delivery(Generic[T], metaclass=AnswersHabits):
     # The two attributes are set by `send` or `delivery_of`: an `__init__` would take longer than setting both.
 
     def __repr__(self) -> str:
-        return f"<Delivery, {'done' if self._pending.is_done else 'pending'}>"
+        state = "done" if self._pending.is_done else "pending"
+        return f"<Delivery, {state}>"
 
     @property
     def schedule_id(self) -> str:
@@ -66,14 +90,18 @@ class Delivery(Generic[T], metaclass=AnswersHabits):
 
         It is known at once, so a transaction can store it. Other calls can cancel the record once it is committed.
         """
-        return self._token.hex() if isinstance(self._token, bytes) else ""
+        if isinstance(self._token, bytes):
+            return self._token.hex()
+        return ""
 
     @property
     def schedule_ids(self) -> Sequence[str]:
         """The same as `schedule_id` for the records of `send_many`, in their order. Empty if they have no delay."""
         if isinstance(self._pending, PendingGroup):
             return self._pending.schedule_ids
-        return (self.schedule_id,) if self.schedule_id else ()
+        if self.schedule_id:
+            return (self.schedule_id,)
+        return ()
 
     def done(self) -> bool:
         """Check for the outcome without waiting.
@@ -99,7 +127,9 @@ class Delivery(Generic[T], metaclass=AnswersHabits):
         """
         pending = self._pending
         if timeout is not None:
-            check_timeout(timeout := plain(timeout))
+            timeout = plain(timeout)
+            check_timeout(timeout)
+
         if not pending.is_done:
             _wait(pending, Deadline(timeout))
             if not pending.is_done:
@@ -109,7 +139,8 @@ class Delivery(Generic[T], metaclass=AnswersHabits):
                 )
 
         error = pending.error_of(self._token)
-        if error is not None and not _is_in_callback.get():  # a callback usually just logs the error
+        # A callback usually just logs the error, which is no reason to let groups continue past the lost record.
+        if error is not None and not _is_in_callback.get():
             pending.take_error(self._token)
         return error
 
@@ -147,20 +178,21 @@ class Delivery(Generic[T], metaclass=AnswersHabits):
             fn: Called with this delivery. It may send records and wait for them. Exceptions that it raises are logged.
         """
 
-        def call() -> None:
-            outer = _is_in_callback.set(True)
+        def run_callback() -> None:
+            reset_token = _is_in_callback.set(True)
             try:
                 fn(self)
             except Exception:  # noqa: BLE001  (a user's callback may raise anything; the others still run)
                 rarely.exception("a delivery's callback failed")
             finally:
-                _is_in_callback.reset(outer)
+                _is_in_callback.reset(reset_token)
 
-        self._pending.call_back(call)
+        self._pending.call_back(run_callback)
 
 
 @lifecycle.call
 def _wait(pending: Pending, deadline: Deadline) -> None:
+    """Wait under the guard against signal handlers, whose cost a delivery that is already done avoids."""
     pending.wait(deadline)
 
 
@@ -180,12 +212,20 @@ A record with a delay has its schedule id instead.
 
 
 def in_sent_order(schedule_ids: Iterable[bytes]) -> Sequence[str]:
-    """Return the ids of one `TopicEncoder.columns`, which were ascending until they were split by partition."""
+    """Return the schedule ids from one call of `TopicEncoder.columns` as text, in the order of their records.
+
+    Sorting restores that order, because the ids were ascending until the records were split by partition.
+    """
     return tuple(map(bytes.hex, sorted(schedule_ids)))
 
 
 ROW: Final = 5
-"""Entries of a record in `PendingBatch.rows`: value, key, timestamp, headers, and a token."""
+"""The number of entries that each record has in `PendingBatch.rows`. Their indexes within a row follow."""
+_VALUE: Final = 0
+_KEY: Final = 1
+_TIMESTAMP: Final = 2
+_HEADERS: Final = 3
+_TOKEN: Final = 4
 
 Deliver = Callable[["PendingBatch", Deadline], None]
 """A producer's function that commits a batch now, and returns when it is done or the deadline passes."""
@@ -207,10 +247,32 @@ class PendingBatch:
     """
 
     __slots__ = (
-        "_calls", "_deliver", "_indexes", "_reported", "append", "columns", "count", "error", "expires",
-        "has_callbacks", "has_headers", "has_outcome", "is_done", "is_scheduled", "is_sealed", "log_id", "offsets",
-        "operation", "partition", "queue", "queued_size", "rows", "send", "size", "topic",
-    )  # fmt: skip
+        "_deliver",
+        "_indexes_by_token_id",
+        "_reported",
+        "_waiters",
+        "append",
+        "columns",
+        "count",
+        "error",
+        "expires",
+        "has_callbacks",
+        "has_headers",
+        "has_outcome",
+        "is_done",
+        "is_scheduled",
+        "is_sealed",
+        "log_id",
+        "offsets",
+        "operation",
+        "partition",
+        "queue",
+        "queued_size",
+        "rows",
+        "send",
+        "size",
+        "topic",
+    )
 
     def __init__(
         self, queue: "CallsBack", deliver: "Deliver", topic: TopicState, partition: int, expires: float
@@ -221,16 +283,29 @@ class PendingBatch:
         self.partition = partition
         self.log_id = topic.log_ids[partition]
         self.expires = expires
+        """The monotonic time after which a failed commit is no longer retried (`delivery_timeout_ms`)."""
+
+        # The records
         self.rows: list[Any] = []
         self.columns: RawColumns | None = None
+        """The records of a sealed batch. A batch from `send_many` has only these, and no rows."""
         self.count = 0
+        """The number of records, once the batch is sealed."""
         self.size = 0
-        self.queued_size = NOT_QUEUED
         self.has_headers = False
         self.is_scheduled = False
+        self._indexes_by_token_id: dict[int, int] | None = None
+
+        # The commit
+        self.is_sealed = False
+        self.queued_size = NOT_QUEUED
+        """The bytes that the commit queue counts for the batch. A racing sender may still add to `size` after that."""
         self.append: Append | None = None
         self.operation: Commit | None = None
-        self.is_sealed = False
+        self.send: BatchSend | None = None
+        """What holds back the groups of this process. None once the batch is stored, and if it holds back none."""
+
+        # The outcome
         self.is_done = False
         self.has_outcome = False
         """Whether the outcome is known. Differs from `is_done` with `acks=0`, where a delivery does not wait for it."""
@@ -238,48 +313,69 @@ class PendingBatch:
         self.offsets: Sequence[int] = ()
         """The offset of each record, once they are committed and their offsets are known."""
         self.error: BaseException | None = None
-        self.send: BatchSend | None = None
-        """What holds back the groups of this process. None once the batch is stored, and if it holds back none."""
         self._reported: set[int] = set()
-        self._indexes: dict[int, int] | None = None
-        self._calls: list[Callable[[], None]] | None = None
+        """The indexes of the records whose failure the user has seen."""
+        self._waiters: list[Callable[[], None]] | None = None
+        """The functions to call when the batch is done."""
 
     def seal(self, columns: RawColumns | None = None) -> None:
-        """Seal the batch with its rows, or with `columns` instead. Under the producer's lock."""
+        """Seal the batch with its rows, or with `columns` instead. The caller must hold the producer's lock."""
+        # Set the flag before counting: a sender that finds it clear after adding a row relies on being counted.
         self.is_sealed = True
         self.columns = columns
-        self.count = len(columns.values) if columns else len(self.rows) // ROW
+        if columns:
+            self.count = len(columns.values)
+        else:
+            self.count = len(self.rows) // ROW
 
     def sealed_columns(self) -> RawColumns:
         """Return the records of a sealed batch as columns."""
-        if self.columns is None:
-            rows, end = self.rows, self.count * ROW
-            values, keys, stamps, headers = rows[0:end:ROW], rows[1:end:ROW], rows[2:end:ROW], rows[3:end:ROW]
-            has_keys = keys.count(None) < len(keys)
-            pairs = [one or NO_HEADERS for one in headers] if self.has_headers else None
-            self.columns = RawColumns(values, keys if has_keys else None, pairs, stamps)
+        if self.columns is not None:
+            return self.columns
+
+        rows = self.rows
+        end = self.count * ROW  # Any later rows were added after the sealing, and are sent again in another batch.
+        values = rows[_VALUE:end:ROW]
+        timestamps_ms = rows[_TIMESTAMP:end:ROW]
+        keys = rows[_KEY:end:ROW]
+        has_keys = keys.count(None) < len(keys)
+        headers = None
+        if self.has_headers:
+            headers = [pairs or NO_HEADERS for pairs in rows[_HEADERS:end:ROW]]
+
+        self.columns = RawColumns(values, keys if has_keys else None, headers, timestamps_ms)
         return self.columns
 
-    def to_append(self, encoder: TopicEncoder[Any, Any], codec: int, expected: int | None = None) -> Append:
-        """Encode a sealed batch, and set `append`."""
+    def to_append(self, encoder: TopicEncoder[Any, Any], codec: int, expected_end: int | None = None) -> Append:
+        """Encode a sealed batch. Return the result, and also keep it in `append`."""
         if self.count == 1 and self.columns is None and not self.is_scheduled:
-            value, key, stamp, headers = self.rows[: ROW - 1]
-            self.append = Append(self.log_id, encoder.seal_one(value, key, stamp, headers, codec), self.topic, expected)
+            # A single record is faster to encode without building columns.
+            value, key, timestamp_ms, headers = self.rows[:_TOKEN]
+            encoded_batch = encoder.seal_one(value, key, timestamp_ms, headers, codec)
+            self.append = Append(self.log_id, encoded_batch, self.topic, expected_end)
             return self.append
+
         columns = self.sealed_columns()
-        ids = columns.schedule_ids or self.rows[ROW - 1 : self.count * ROW : ROW] if self.is_scheduled else ()
-        self.append = Append(self.log_id, encoder.seal(columns, codec=codec), self.topic, expected, ids)
+        schedule_ids: Sequence[bytes] = ()
+        if self.is_scheduled:
+            # `send_many` puts the schedule ids in the columns, and `send` uses them as tokens.
+            schedule_ids = columns.schedule_ids or self.rows[_TOKEN : self.count * ROW : ROW]
+
+        encoded_batch = encoder.seal(columns, codec=codec)
+        self.append = Append(self.log_id, encoded_batch, self.topic, expected_end, schedule_ids)
         return self.append
 
-    def holds(self, token: object) -> bool:
-        """Whether a record was counted when the batch was sealed."""
-        return not any(one is token for one in self.rows[self.count * ROW :])
+    def was_counted(self, token: object) -> bool:
+        """Return whether a record in `rows` was added in time to be counted when the batch was sealed."""
+        late_entries = self.rows[self.count * ROW :]
+        return not any(entry is token for entry in late_entries)
 
     def index_of(self, token: object) -> int:
         """Return a record's index in the batch."""
-        if self._indexes is None:
-            self._indexes = {id(one): index for index, one in enumerate(self.rows[ROW - 1 :: ROW])}
-        return self._indexes[id(token)]
+        if self._indexes_by_token_id is None:
+            row_tokens = self.rows[_TOKEN::ROW]
+            self._indexes_by_token_id = {id(row_token): index for index, row_token in enumerate(row_tokens)}
+        return self._indexes_by_token_id[id(token)]
 
     def wait(self, deadline: Deadline) -> None:
         self._deliver(self, deadline)
@@ -297,10 +393,11 @@ class PendingBatch:
     def outcome_of(self, token: object) -> RecordMetadata:
         index = self.index_of(token)
         offset = self.offsets[index] if self.offsets else NO_OFFSET
-        timestamp = self.rows[index * ROW + 2]
+        timestamp_ms = self.rows[index * ROW + _TIMESTAMP]
         if self.append is not None and self.topic.settings["message_timestamp_type"] == "LogAppendTime":
-            timestamp = self.append.batch.max_timestamp
-        metadata = RecordMetadata(self.topic.name, self.partition, offset, timestamp)
+            timestamp_ms = self.append.batch.max_timestamp
+
+        metadata = RecordMetadata(self.topic.name, self.partition, offset, timestamp_ms)
         if isinstance(token, bytes):
             metadata.schedule_id = token.hex()
         return metadata
@@ -318,15 +415,18 @@ class PendingBatch:
             self.send = None
 
         with _outcome_lock:
-            self.has_outcome = self.is_done = True
-            calls, self._calls = self._calls, None
-        for call in calls or ():
-            call()
+            self.has_outcome = True
+            self.is_done = True
+            waiters = self._waiters or ()
+            self._waiters = None
+        for waiter in waiters:
+            waiter()
 
     def when_done(self, call: Callable[[], None]) -> None:
         with _outcome_lock:
             if not self.is_done:
-                self._calls = [*(self._calls or ()), call]
+                earlier_waiters = self._waiters or ()
+                self._waiters = [*earlier_waiters, call]
                 return
         call()
 
@@ -340,24 +440,26 @@ class PendingBatch:
         self._reported.update(range(self.count))
 
     def is_reported(self) -> bool:
-        """Whether the user has seen the failure of every record."""
+        """Return whether the user has seen the failure of every record."""
         return len(self._reported) >= self.count
 
-    def failures(self) -> list[tuple[Record[Any, Any], BaseException]]:
+    def failures(self) -> list[Failure]:
         """Return the failed records that have not been reported to the user, with offset -1."""
         return self.failures_except(self._reported)
 
-    def failures_except(self, indexes: Container[int]) -> list[tuple[Record[Any, Any], BaseException]]:
+    def failures_except(self, indexes: Container[int]) -> list[Failure]:
         """Return the failed records, without those at these indexes."""
         if self.error is None:
             return []
+
         columns = self.sealed_columns()
-        name, partition, error = self.topic.name, self.partition, self.error
-        return [
-            (Record(name, partition, NO_OFFSET, stamp, key, value, headers), error)
-            for index, (stamp, key, value, headers) in enumerate(columns.rows())
-            if index not in indexes
-        ]
+        error = self.error
+        failures: list[Failure] = []
+        for index, (timestamp_ms, key, value, headers) in enumerate(columns.rows()):
+            if index not in indexes:
+                record = Record(self.topic.name, self.partition, NO_OFFSET, timestamp_ms, key, value, headers)
+                failures.append((record, error))
+        return failures
 
 
 class BatchSend:
@@ -392,51 +494,62 @@ class BatchSend:
             unstored_sends.alert_members()
 
     def mark_raised_by_close(self) -> None:
-        """Record that `Producer.close` raises the error. If that tells the sender, other threads' groups continue."""
+        """Record that `Producer.close` raises the batch's error.
+
+        If it does so in the thread that sent the batch, the error counts as taken for the groups of other threads.
+        """
         self._is_raised_by_close = self._is_sender()
         unstored_sends.alert_members()
 
     def is_error_taken(self) -> bool:
+        """Return whether the program has the error of every record, so that the calling thread's group may continue."""
         if len(self._taken) == self._batch.count:
             return True
         return self._is_raised_by_close and not self._is_sender()
 
     def is_error_ignored(self) -> bool:
+        """Return whether the calling thread is known to have sent a record whose error it has not taken."""
         # Threads may share a batch. Only its first record is known to be the sender's.
         return self._is_sender() and 0 not in self._taken
 
     def _is_sender(self) -> bool:
         return self._sender == threading.get_ident()
 
-    def untaken_failures(self) -> list[tuple[Record[Any, Any], BaseException]]:
+    def untaken_failures(self) -> list[Failure]:
         return self._batch.failures_except(self._taken)
 
 
 _outcome_lock = threading.RLock()
-"""Guards `is_done` and the list of functions to call. It is held for a few instructions, so one lock serves all
-batches.
-"""
+"""Guards `is_done` and `_waiters`. It is held for only a few instructions, so one lock serves all batches."""
 
 
-def _new_lock() -> None:
+def _replace_outcome_lock() -> None:
     """Make a new lock in a forked child, since another thread of the parent may have held the old one."""
     global _outcome_lock  # noqa: PLW0603  (one for a process, and this is a new process)
     _outcome_lock = threading.RLock()
 
 
-lifecycle.at_fork(in_child=_new_lock)
+lifecycle.at_fork(in_child=_replace_outcome_lock)
 
 
 class PendingGroup:
-    """The batches of one `send_many`."""
+    """The batches of one `send_many`, as a single `Pending`. Each chunk has the batches that were encoded together."""
 
     def __init__(self, chunks: Sequence[Sequence[PendingBatch]]) -> None:
-        self._chunks, self._batches = chunks, [batch for chunk in chunks for batch in chunk]
+        self._chunks = chunks
+        self._batches = list(itertools.chain.from_iterable(chunks))
 
     @cached_property
     def schedule_ids(self) -> Sequence[str]:
-        ids = ([one for batch in some if batch.columns for one in batch.columns.schedule_ids] for some in self._chunks)
-        return tuple(one for some in ids for one in in_sent_order(some))
+        """The schedule ids in the order of their records. Ids ascend only within a chunk, so each is sorted alone."""
+        schedule_ids: list[str] = []
+        for chunk in self._chunks:
+            chunk_ids: list[bytes] = []
+            for batch in chunk:
+                if batch.columns:
+                    chunk_ids += batch.columns.schedule_ids
+            schedule_ids += in_sent_order(chunk_ids)
+        return tuple(schedule_ids)
 
     @property
     def is_done(self) -> bool:
@@ -448,10 +561,14 @@ class PendingGroup:
                 batch.wait(deadline)
 
     def error_of(self, _token: None) -> BaseException | None:
-        failed = [batch for batch in self._batches if batch.error is not None]
-        for batch in failed:
+        """Return the error of the first failed batch, if there is one. It reports the failures of all batches."""
+        failed_batches = [batch for batch in self._batches if batch.error is not None]
+        if not failed_batches:
+            return None
+
+        for batch in failed_batches:
             batch.mark_reported()
-        return failed[0].error if failed else None
+        return failed_batches[0].error
 
     def take_error(self, _token: None) -> None:
         for batch in self._batches:
@@ -463,29 +580,34 @@ class PendingGroup:
         ranges = OffsetRanges()
         ranges.schedule_ids = self.schedule_ids
         for batch in self._batches:
-            if not batch.offsets:  # acks=0: the offset is not known
-                continue
+            if not batch.offsets:
+                continue  # The records are scheduled, or were sent with `acks=0`.
             start = ranges[batch.partition].start if batch.partition in ranges else batch.offsets[0]
             ranges[batch.partition] = range(start, batch.offsets[-1] + 1)
         return ranges
 
     def when_done(self, call: Callable[[], None]) -> None:
-        left = len(self._batches)
-        if not left:
+        pending_count = len(self._batches)
+        if not pending_count:
             call()
 
-        def one_done() -> None:
-            nonlocal left
+        def on_batch_done() -> None:
+            nonlocal pending_count
             with _outcome_lock:
-                left -= 1
-                is_last = left == 0
+                pending_count -= 1
+                is_last = pending_count == 0
             if is_last:
                 call()
 
         for batch in self._batches:
-            batch.when_done(one_done)
+            batch.when_done(on_batch_done)
 
     def call_back(self, call: Callable[[], None]) -> None:
+        if not self._batches:
+            call()
+            return
+
         for batch in self._batches:
             batch.has_callbacks = True
-        self.when_done(partial(self._batches[0].queue.call_back, call) if self._batches else call)
+        queue = self._batches[0].queue  # All batches have the same queue.
+        self.when_done(partial(queue.call_back, call))

@@ -1,14 +1,14 @@
 """`Topic.append_table`: turns the rows of a table into the arguments of `append_many`. Needs pyarrow (extra `sql`).
 
-JSON has fewer types than Arrow, so the columns' types are stored as the topic's starting types (see `declared`). SQL
-then returns a timestamp as a timestamp.
+JSON has fewer types than Arrow, so the columns' SQL types are stored in the topic's *declaration*
+(`formats.tables.declared`). SQL then returns a timestamp as a timestamp.
 """
 
 import re
 import sys
 import warnings
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -26,12 +26,13 @@ from kafkalite.formats.tables.kinds import MAX_DIGITS, UNKNOWN, as_text
 from kafkalite.formats.tables.layout import LATEST_MS
 
 COMMIT_ROWS: Final = 10_000
-COMMIT_BYTES: Final = 8 << 20
-"""In Arrow's format."""
+COMMIT_BYTES: Final = 8 * 1024 * 1024
+"""The approximate limit on the rows of one commit, measured in Arrow's format."""
 
-NULL: Final = UNKNOWN.name
+UNKNOWN_TYPE: Final = UNKNOWN.name
+"""The stored type of a column whose type SQL must infer from the values."""
 
-_TIME: Final = pa.timestamp("us", tz="UTC")
+_UTC_TIMESTAMP: Final = pa.timestamp("us", tz="UTC")
 _SQL_TYPES: Final = {
     **{kind.arrow: name for name, kind in declared.SCALARS.items() if not kind.needs_cast},
     **dict.fromkeys((pa.float16(), pa.float32()), "DOUBLE"),
@@ -40,6 +41,7 @@ _SQL_TYPES: Final = {
     pa.date64(): "DATE",
     pa.uuid(): "UUID",
 }
+"""The name of the SQL type, by Arrow type."""
 
 
 class Rows(NamedTuple):
@@ -51,17 +53,19 @@ class Rows(NamedTuple):
 
 
 class TableRows:
-    """The rows of a table, as the keys and values that a topic's serdes take."""
+    """The rows of a table, as the keys and values that a topic's serdes take. Iteration yields one commit at a time."""
 
     def __init__(
         self, table: Any, key: str | None, timestamp: str | None, serdes: Sequence[BatchSerde[Any]], topic: TopicState
     ) -> None:
         self._topic_name = topic.name
         self._key_format, self._value_format = topic.formats
-        self._reader = _reader(table)
-        self._key, self._timestamp = key, timestamp
-        self._key_serde, self._value_serde = (one.inner if isinstance(one, OptionalSerde) else one for one in serdes)
-        self._types = {field.name: _supported(field.type) for field in self._reader.schema}
+        self._reader = _open_table(table)
+        self._key_column = key
+        self._timestamp_column = timestamp
+        self._key_serde, self._value_serde = map(_without_optional, serdes)
+        self._types = {field.name: _representable_type(field.type) for field in self._reader.schema}
+
         for name, count in Counter(self._reader.schema.names).items():
             if count > 1:
                 raise ConfigError(f"the table has {count} columns named {name!r}: rename them")
@@ -71,17 +75,25 @@ class TableRows:
 
     def __iter__(self) -> Iterator[Rows]:
         for batch in self._reader:
-            count = max(1, min(COMMIT_ROWS, COMMIT_BYTES * len(batch) // max(1, batch.nbytes)))
-            for start in range(0, len(batch), count):
-                yield self._rows(batch.slice(start, count))
+            rows_within_size = COMMIT_BYTES * len(batch) // max(1, batch.nbytes)
+            rows_per_commit = max(1, min(COMMIT_ROWS, rows_within_size))
+            for start in range(0, len(batch), rows_per_commit):
+                yield self._convert(batch.slice(start, rows_per_commit))
 
-    def _rows(self, batch: pa.RecordBatch) -> Rows:
-        columns = {name: _column(name, batch[name], kind) for name, kind in self._types.items()}
-        keys = None if self._key is None else _without_nan(columns[self._key])
-        if keys is not None and isinstance(self._key_serde, BytesSerde):
-            keys = self._raw_keys(keys)
-        times = None if self._timestamp is None else _milliseconds(self._timestamp, batch[self._timestamp])
-        return Rows(self._values(columns), keys, times)
+    def _convert(self, batch: pa.RecordBatch) -> Rows:
+        columns = {name: _python_values(name, batch[name], arrow_type) for name, arrow_type in self._types.items()}
+
+        keys = None
+        if self._key_column is not None:
+            keys = _without_nan(columns[self._key_column])
+            if isinstance(self._key_serde, BytesSerde):
+                keys = self._raw_keys(keys)
+
+        timestamps_ms = None
+        if self._timestamp_column is not None:
+            timestamps_ms = _timestamps_ms(self._timestamp_column, batch[self._timestamp_column])
+
+        return Rows(self._values(columns), keys, timestamps_ms)
 
     def _raw_keys(self, keys: list[Any]) -> list[bytes | None]:
         """Encode keys for a handle without a key type, in the topic's format."""
@@ -89,64 +101,104 @@ class TableRows:
             encode = resolve_key(recorded.serde_of(self._key_format)).serialize
         else:
             encode = self._key_from_text
-        return [key if key is None or isinstance(key, bytes) else encode(key) for key in keys]
+
+        raw_keys = []
+        for key in keys:
+            if key is None or isinstance(key, bytes):
+                raw_keys.append(key)
+            else:
+                raw_keys.append(encode(key))
+        return raw_keys
 
     def _key_from_text(self, key: Any) -> bytes:
         return recorded.from_text(self._topic_name, "key", self._key_format, as_text(key).encode())
 
     def _values(self, columns: dict[str, list[Any]]) -> Sequence[Any]:
+        """Return each row in the form that the handle's value serde takes: bytes, a dict, or an object of its type."""
         serde = self._value_serde
-        is_raw, is_json = isinstance(serde, BytesSerde), isinstance(serde, TypedSerde) and serde.format == "json"
+        is_raw = isinstance(serde, BytesSerde)
+        is_json = isinstance(serde, TypedSerde) and serde.format == "json"
+        if not is_raw and not is_json:
+            return _as_rows(columns)
+
+        # For a handle without a value type, the rows are serialized here, in the topic's format.
         if is_raw and self._value_format == "msgpack":
             return recorded.serde_of("msgpack").serialize_many(_as_rows(columns))
         if is_raw:
             recorded.check_format(self._topic_name, "value", self._value_format, "json")
 
-        for name, kind in self._types.items():
-            if (is_raw or is_json) and re.search("float|double", str(kind)):
+        # JSON has no NaN. Searching the name of a type also finds the floats inside lists and structs.
+        for name, arrow_type in self._types.items():
+            if re.search("float|double", str(arrow_type)):
                 columns[name] = _without_nan(columns[name])
         rows = _as_rows(columns)
-        if serde == JSON or not (is_raw or is_json):
+        if serde == JSON:
             return rows
-        texts = JSON.serialize_many(rows)  # type: ignore[attr-defined]  # users see only a `Serde`
+
+        documents: Sequence[Any] = JSON.serialize_many(rows)  # type: ignore[attr-defined]  # users see only a `Serde`
+        if is_raw:
+            return documents
+
+        # Reading the JSON back validates the rows, and converts them to the handle's type.
         try:
-            return texts if is_raw else serde.deserialize_many(texts)
+            return serde.deserialize_many(documents)
         except DeserializationError as error:
             raise SerializationError(f"a row does not have the topic's type: {error}") from error
 
     def store_types(self, store: Any, topic: Any) -> None:
-        """Add the columns that the topic has no stored type for."""
-        found = declared.read_declaration(store, topic.name, topic.topic_id)
-        known = {} if found is None else found.types
-        types = known | {name: _sql_type(kind) for name, kind in self._types.items() if known.get(name, NULL) == NULL}
-        wanted = declared.Declaration(topic.topic_id, types, fixed=False, imported=True)
-        if found != wanted and not (found and found.fixed):
-            try:
-                catalog = store.topic(declared.TOPIC, partitions=1, cleanup_policy="compact")
-                catalog.append(msgspec.json.encode(wanted), key=declared.KEY_PREFIX + topic.name.encode())
-            except StorePermissionError as error:
-                message = (
-                    f"SQL will read the times and decimals of {topic.name!r} as text: their types cannot be stored"
-                )
-                warnings.warn(f"{message} ({error})", RuntimeWarning, stacklevel=4)
+        """Add the types that the topic's declaration lacks, unless it is fixed. Only warn if that is not permitted."""
+        old_declaration = declared.read_declaration(store, topic.name, topic.topic_id)
+        types = {} if old_declaration is None else dict(old_declaration.types)
+        for name, arrow_type in self._types.items():
+            if types.get(name, UNKNOWN_TYPE) == UNKNOWN_TYPE:
+                types[name] = _sql_type(arrow_type)
+
+        declaration = declared.Declaration(topic.topic_id, types, fixed=False, imported=True)
+        if old_declaration is not None and (old_declaration.fixed or old_declaration == declaration):
+            return
+
+        try:
+            catalog = store.topic(declared.TOPIC, partitions=1, cleanup_policy="compact")
+            catalog.append(msgspec.json.encode(declaration), key=declared.KEY_PREFIX + topic.name.encode())
+        except StorePermissionError as error:
+            message = f"SQL will read the times and decimals of {topic.name!r} as text: their types cannot be stored"
+            # The user's frame comes after this method, `Topic.append_table`, and its guard against signal handlers.
+            warnings.warn(f"{message} ({error})", RuntimeWarning, stacklevel=4)
+
+
+def _without_optional(serde: BatchSerde[Any]) -> BatchSerde[Any]:
+    """Return the serde of `T` for that of `T | None`, and any other serde unchanged."""
+    if isinstance(serde, OptionalSerde):
+        return serde.inner
+    return serde
 
 
 def _as_rows(columns: dict[str, list[Any]]) -> list[dict[str, Any]]:
-    return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
+    """Transpose columns into one dict for each row."""
+    rows = zip(*columns.values(), strict=True)
+    return [dict(zip(columns, row, strict=True)) for row in rows]
 
 
-def _sql_type(kind: pa.DataType) -> str:
-    """With NULL, the values decide. FLOAT and STRUCT are never stored: they would hide parts of later values."""
-    if pa.types.is_decimal(kind) and 0 <= kind.scale <= kind.precision <= MAX_DIGITS:
-        return f"DECIMAL({kind.precision},{kind.scale})"
-    if pa.types.is_list(kind) and (item := _sql_type(kind.value_type)) != NULL:
-        return f"{item}[]"
-    return _SQL_TYPES.get(kind, NULL)
+def _sql_type(arrow_type: pa.DataType) -> str:
+    """Return the SQL type to store for a column, or `UNKNOWN_TYPE` to let its values decide.
+
+    FLOAT and STRUCT are never stored, because they would hide digits or fields of later values.
+    """
+    if pa.types.is_decimal(arrow_type) and 0 <= arrow_type.scale <= arrow_type.precision <= MAX_DIGITS:
+        return f"DECIMAL({arrow_type.precision},{arrow_type.scale})"
+    if pa.types.is_list(arrow_type):
+        element_type = _sql_type(arrow_type.value_type)
+        if element_type != UNKNOWN_TYPE:
+            return f"{element_type}[]"
+    return _SQL_TYPES.get(arrow_type, UNKNOWN_TYPE)
 
 
-def _reader(table: Any) -> pa.RecordBatchReader:
+def _open_table(table: Any) -> pa.RecordBatchReader:
+    """Return any kind of table as an Arrow stream. Raises `SerializationError`."""
     try:
-        if isinstance(table, getattr(sys.modules.get("pandas"), "DataFrame", ())):
+        # pandas is optional, and need not be imported here: a user who has one of its frames has already done so.
+        pandas_frame_type = getattr(sys.modules.get("pandas"), "DataFrame", None)
+        if pandas_frame_type is not None and isinstance(table, pandas_frame_type):
             table = _from_pandas(table)
         return pa.RecordBatchReader.from_stream(table)
     except (TypeError, ValueError, OverflowError, pa.ArrowException) as error:
@@ -157,65 +209,101 @@ def _reader(table: Any) -> pa.RecordBatchReader:
 
 
 def _from_pandas(frame: Any) -> pa.Table:
-    """An index becomes columns, as with `reset_index`, unless it only numbers the rows or repeats a column."""
-    levels = [
-        number
-        for number, name in enumerate(frame.index.names)
-        if name not in frame.columns and (name is not None or frame.index.get_level_values(number).dtype.kind != "i")
-    ]
-    return pa.Table.from_pandas(frame.reset_index(levels) if levels else frame, preserve_index=False)
+    """Convert a pandas DataFrame. Each index level becomes a column, unless it repeats one or numbers the rows."""
+    levels = []
+    for level, name in enumerate(frame.index.names):
+        if name in frame.columns:
+            continue
+        is_row_number = name is None and frame.index.get_level_values(level).dtype.kind == "i"
+        if not is_row_number:
+            levels.append(level)
+
+    if levels:
+        frame = frame.reset_index(levels)
+    return pa.Table.from_pandas(frame, preserve_index=False)
 
 
-def _supported(kind: pa.DataType) -> pa.DataType:
-    """Return the type that Python's values can represent: without categories, nanoseconds and local times."""
+def _representable_type(arrow_type: pa.DataType) -> pa.DataType:
+    """Return the nearest type that Python's values can represent: without categories, nanoseconds and local times."""
     types = pa.types
-    if types.is_dictionary(kind):
-        return _supported(kind.value_type)
-    if types.is_timestamp(kind):
-        return _TIME if kind.tz else pa.timestamp("us")
-    if types.is_time(kind) or types.is_duration(kind):
-        return pa.time64("us") if types.is_time(kind) else pa.duration("us")
-    if types.is_list(kind) or types.is_large_list(kind) or types.is_fixed_size_list(kind):
-        return pa.list_(_supported(kind.value_type))
-    if types.is_struct(kind):
-        return pa.struct({field.name: _supported(field.type) for field in kind})
-    return kind
+    if types.is_dictionary(arrow_type):
+        return _representable_type(arrow_type.value_type)
+
+    if types.is_timestamp(arrow_type):
+        return _UTC_TIMESTAMP if arrow_type.tz else pa.timestamp("us")
+    if types.is_time(arrow_type):
+        return pa.time64("us")
+    if types.is_duration(arrow_type):
+        return pa.duration("us")
+
+    if types.is_list(arrow_type) or types.is_large_list(arrow_type) or types.is_fixed_size_list(arrow_type):
+        return pa.list_(_representable_type(arrow_type.value_type))
+    if types.is_struct(arrow_type):
+        return pa.struct({field.name: _representable_type(field.type) for field in arrow_type})
+    return arrow_type
 
 
-def _column(name: str, array: pa.Array, kind: pa.DataType) -> list[Any]:
-    maps = "strict" if pa.types.is_nested(kind) else None  # it disables Arrow's fast path
+def _python_values(name: str, array: pa.Array, arrow_type: pa.DataType) -> list[Any]:
+    """Convert a column to Python's values for `arrow_type`. Raises `SerializationError` if that would lose data."""
+    # Converting maps to dicts disables Arrow's fast path, so ask for it only if the column can contain a map.
+    maps_as_pydicts = "strict" if pa.types.is_nested(arrow_type) else None
+    type_name = str(arrow_type)  # This includes the names of nested types.
+
     try:
-        if found := re.search(r"extension<(pandas\.\w+)", str(kind)):  # Arrow has only its internal numbers
-            raise ValueError(f"{found[1]} is not supported")
-        array = array.cast(kind) if re.search(r"(timestamp|time\d\d|duration)\[", str(kind)) else array
-        values: list[Any] = array.to_pylist(maps_as_pydicts=maps)
+        # For the types of pandas itself, such as periods, Arrow has only the internal numbers.
+        if pandas_type := re.search(r"extension<(pandas\.\w+)", type_name):
+            raise ValueError(f"{pandas_type[1]} is not supported")
+        if re.search(r"(timestamp|time\d\d|duration)\[", type_name):
+            array = array.cast(arrow_type)
+        values: list[Any] = array.to_pylist(maps_as_pydicts=maps_as_pydicts)
     except (ValueError, KeyError, OverflowError, pa.ArrowException) as error:
-        fix = "Round it to microseconds" if "[ns" in str(array.type) else "Convert it first, as with astype(str)"
-        raise SerializationError(f"cannot send the column {name!r}: {error}. {fix}.") from error
-    if kind == pa.json_():
+        has_nanoseconds = "[ns" in str(array.type)
+        advice = "Round it to microseconds" if has_nanoseconds else "Convert it first, as with astype(str)"
+        raise SerializationError(f"cannot send the column {name!r}: {error}. {advice}.") from error
+
+    if arrow_type == pa.json_():
         return [None if text is None else msgspec.json.decode(text) for text in values]
     return values
 
 
-def _without_nan(value: Any) -> Any:
-    if type(value) is list:
-        return [None if one != one else _without_nan(one) if type(one) in (list, dict) else one for one in value]  # noqa: PLR0124
-    return dict(zip(value, _without_nan(list(value.values())), strict=True))
+def _without_nan(values: Iterable[Any]) -> list[Any]:
+    """Return the values with None in place of each NaN, also inside lists and dicts."""
+    clean_values: list[Any] = []
+    for value in values:
+        if value != value:  # noqa: PLR0124  (only NaN differs from itself)
+            clean_values.append(None)
+        elif type(value) is list:
+            clean_values.append(_without_nan(value))
+        elif type(value) is dict:
+            fields = zip(value.keys(), _without_nan(value.values()), strict=True)
+            clean_values.append(dict(fields))
+        else:
+            clean_values.append(value)
+    return clean_values
 
 
-def _milliseconds(name: str, array: pa.Array) -> list[int]:
-    """Integers are milliseconds already. A time without a zone is UTC, and a date is its midnight."""
+def _timestamps_ms(name: str, array: pa.Array) -> list[int]:
+    """Convert a column to milliseconds since the Unix epoch. Raises `ConfigError`.
+
+    Integers already are milliseconds. A time without a zone is UTC, and a date stands for its midnight.
+    """
     if array.null_count:
         raise ConfigError(f"timestamp={name!r} has nulls, but every record needs a time: fill or drop those rows")
+
     if pa.types.is_integer(array.type):
-        numbers: list[int] = array.to_pylist()
-        if max(numbers) > LATEST_MS:
-            raise ConfigError(f"timestamp={name!r} has {max(numbers)}, which is after the year 9999: pass milliseconds")
-        return numbers
-    for kind in (_TIME, pa.timestamp("us")):  # text either has a zone or not
+        timestamps_ms: list[int] = array.to_pylist()
+        latest_ms = max(timestamps_ms)
+        if latest_ms > LATEST_MS:
+            raise ConfigError(f"timestamp={name!r} has {latest_ms}, which is after the year 9999: pass milliseconds")
+        return timestamps_ms
+
+    # Arrow casts text with a zone only to a type with a zone, and text without one only to a type without. Try both.
+    may_drop_nanoseconds = pa.types.is_timestamp(array.type)
+    for timestamp_type in (_UTC_TIMESTAMP, pa.timestamp("us")):
         with suppress(pa.ArrowException):
-            times = array.cast(kind, safe=not pa.types.is_timestamp(array.type))
-            return [micros // 1000 for micros in times.cast(pa.int64()).to_pylist()]
+            times = array.cast(timestamp_type, safe=not may_drop_nanoseconds)
+            return [microseconds // 1000 for microseconds in times.cast(pa.int64()).to_pylist()]
+
     raise ConfigError(
         f"timestamp={name!r} is a column of {array.type}, such as {array[0].as_py()!r}: pass one of times, dates, "
         "ISO 8601 text, or milliseconds since 1970 as integers"

@@ -26,9 +26,10 @@ Written = tuple[bytes | None, int, HeaderTuple | None]
 
 
 class TopicView:
-    """Created by a transaction's first `get` on a topic.
+    """The reads and writes of one transaction in one topic. The transaction's first `get` on the topic creates it.
 
-    `batches` are those that it has for the topic by then, and `log_ids` are the partitions that they were routed among.
+    `batches` have the records that the transaction has sent to the topic by then. `log_ids` identify the partitions
+    that the topic had when those records were assigned to partitions.
     """
 
     def __init__(
@@ -37,9 +38,12 @@ class TopicView:
         self._backend = backend
         self._topic = topic
         self._log_ids = log_ids
-        self._read: dict[tuple[int, bytes], Fetched | None] = {}
-        self._written: dict[tuple[int, bytes | None], Written] = {}
-        """Like `_read`, by partition and key."""
+        self._reads: dict[tuple[int, bytes], Fetched | None] = {}
+        """By partition and key, the result of the first read from the backend. None if there was no record."""
+        self._writes: dict[tuple[int, bytes | None], Written] = {}
+        """By partition and key, the last record that the transaction has sent."""
+
+        # A batch from `send_many` has columns. One from `send` has a flat list, with `ROW` entries for each record.
         for batch in batches:
             if batch.columns is not None:
                 self.write_many(batch.partition, batch.columns)
@@ -50,43 +54,57 @@ class TopicView:
 
     def write(self, partition: int, key: bytes | None, record: Written) -> None:
         """Make a record that the transaction has sent the latest of its key."""
-        self._written[partition, key] = record
+        self._writes[partition, key] = record
 
     def write_many(self, partition: int, columns: RawColumns) -> None:
         """Like `write`, for whole columns."""
-        if columns.keys is not None:
-            stamps, headers = columns.stamps or repeat(clock.now_ms()), columns.headers or repeat(None)
-            records = zip(columns.values, stamps, headers, strict=False)
-            self._written.update(zip(zip(repeat(partition), columns.keys), records, strict=True))
+        if columns.keys is None:
+            return
+
+        timestamps_ms = columns.stamps or repeat(clock.now_ms())
+        headers = columns.headers or repeat(None)
+        records = zip(columns.values, timestamps_ms, headers, strict=False)
+        locations = zip(repeat(partition), columns.keys)
+        self._writes.update(zip(locations, records, strict=True))
 
     def has_read(self, partition: int, key: bytes) -> bool:
         """Return whether `get` can return this key without the backend."""
-        return (partition, key) in self._read
+        return (partition, key) in self._reads
 
     def get(self, source: Source, encoder: TopicEncoder[Any, Any], key: bytes, partition: int | None) -> Fetched | None:
         """Return the latest record of a key, unless it is a tombstone. A record that was sent has no offset yet."""
+        # A lookup updates the topic's state. If that reveals new partitions, the key may belong to another one.
         while True:
-            number = encoder.partition_of(key) if partition is None else partition
-            place = (number, key)
-            found = self._read[place] if place in self._read else self._look_up(source, key, number)
+            key_partition = encoder.partition_of(key) if partition is None else partition
+            location = (key_partition, key)
+            if location in self._reads:
+                stored_record = self._reads[location]
+            else:
+                stored_record = self._look_up(source, key, key_partition)
             if len(self._topic.log_ids) == len(self._log_ids):
                 break
             self._adopt_partitions()
-        self._read[place] = found
-        if (written := self._written.get(place)) is None:
-            return found if found is None or found.source is source else found._replace(source=source)
-        value, timestamp_ms, headers = written
+        self._reads[location] = stored_record
+
+        sent_record = self._writes.get(location)
+        if sent_record is None:
+            if stored_record is None or stored_record.source is source:
+                return stored_record
+            # The first read was through another handle, whose serdes may differ.
+            return stored_record._replace(source=source)
+
+        value, timestamp_ms, headers = sent_record
         if value is None:
             return None
         columns = Columns((NO_OFFSET,), (timestamp_ms,), (key,), (value,), (headers or NO_HEADERS,))
-        return Fetched(source, number, columns, leader_epoch=-1, is_log_append_time=False)
+        return Fetched(source, key_partition, columns, leader_epoch=-1, is_log_append_time=False)
 
     def _look_up(self, source: Source, key: bytes, partition: int) -> Fetched | None:
         return self._backend.get(source, key, lambda _: partition)
 
     def _adopt_partitions(self) -> None:
         """Continue with the topic's current partitions, unless a read or a write depends on the earlier ones."""
-        if self._read or self._written:
+        if self._reads or self._writes:
             raise OffsetConflictError(
                 f"the partitions of topic {self._topic.name!r} have changed since this transaction first used it: run "
                 "the transaction again"
@@ -96,16 +114,22 @@ class TopicView:
     def is_outdated(self) -> bool:
         """Return whether a key that was read has changed."""
         source = Source(self._topic, resolve_key(None), resolve(None))
-        return any(_offset(self._look_up(source, key, at)) != _offset(found) for (at, key), found in self._read.items())
+        for (partition, key), record in self._reads.items():
+            latest_record = self._look_up(source, key, partition)
+            if _offset_of(latest_record) != _offset_of(record):
+                return True
+        return False
 
     def expectations(self) -> list[Expectation]:
         """Return the preconditions of the commit: each key that was read is unchanged, and in the same partition."""
-        topic, log_ids = self._topic, self._log_ids
+        partition_count = len(self._log_ids)
         return [
-            Expectation(topic, log_ids[number], key, _offset(found), len(log_ids))
-            for (number, key), found in self._read.items()
+            Expectation(self._topic, self._log_ids[partition], key, _offset_of(record), partition_count)
+            for (partition, key), record in self._reads.items()
         ]
 
 
-def _offset(found: Fetched | None) -> int:
-    return found.columns.offsets[0] if found else NO_RECORD
+def _offset_of(record: Fetched | None) -> int:
+    if record is None:
+        return NO_RECORD
+    return record.columns.offsets[0]

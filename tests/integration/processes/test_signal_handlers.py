@@ -245,7 +245,7 @@ def test_close_ends_a_send_many_of_an_endless_iterable(target: Path | str, handl
         handle(producer.close)
         interrupt_in("by_partition")
         assert outcome(lambda: producer.send_many("t", iter(lambda: b"v", None))) is ClosedError
-    assert len(values(target)) == kafkalite.api.producer.STREAM_RECORDS
+    assert len(values(target)) == kafkalite.api.producer.RECORDS_PER_CHUNK
 
 
 def test_a_share_group_refuses_a_commit_and_defers_close(tmp_path: Path, handle: Handle) -> None:

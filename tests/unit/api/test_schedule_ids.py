@@ -14,7 +14,7 @@ DUE = datetime(2999, 1, 1, tzinfo=UTC)
 def test_ids_are_far_apart_and_records_keep_their_order(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch, partitions: int
 ) -> None:
-    monkeypatch.setattr("kafkalite.api.producer.STREAM_RECORDS", 7)
+    monkeypatch.setattr("kafkalite.api.producer.RECORDS_PER_CHUNK", 7)
     store = open_store(":memory:")
     topic, values = store.topic("t", partitions=partitions), [bytes([number]) for number in range(80)]
     ids = [topic.append(one, deliver_at=DUE).schedule_id for one in values[:20]]

@@ -159,7 +159,7 @@ def test_accepted_equal_keys_have_the_same_bytes():
 
 
 def test_invalid_record_fails_alone_on_every_write_path(open_store, monkeypatch):
-    monkeypatch.setattr("kafkalite.api.producer.STREAM_RECORDS", 2)
+    monkeypatch.setattr("kafkalite.api.producer.RECORDS_PER_CHUNK", 2)
     store = open_store(":memory:")
     topic = store.topic("t", key=UUID, value=optional(m.Item), key_index=True)
 
