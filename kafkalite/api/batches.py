@@ -1,8 +1,10 @@
 """Record batches, and the iterators that `read` and `batches` return.
 
-A backend returns serialized records, and this module deserializes them. `records` chains the records of batches in C,
-so the only Python work for a record is to create it. The iterators can be used again after an error: the next `next()`
-continues after what could not be read.
+A backend returns serialized records, and this module deserializes them. `Batches.records` chains the records of batches
+in C, so that no Python code runs for each record. A *run* is the consecutive records that are decoded together.
+
+The iterators can be used again after an error: the next `next()` continues after what could not be read. That is why
+they are not generators, which end with their first exception.
 """
 
 from bisect import bisect_left
@@ -21,7 +23,8 @@ K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
 
-_new: Final[Callable[..., Any]] = tuple.__new__
+_new_tuple: Final[Callable[..., Any]] = tuple.__new__
+"""Creates a named tuple from all its fields, without the cost of its constructor."""
 PART_RECORDS: Final = 1000
 """The size of the parts of a batch that is split. It limits what is copied for each further error."""
 
@@ -61,6 +64,7 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
         self.partition: int = partition
         self.leader_epoch: int = leader_epoch
         self.timestamp_type: TimestampType = "log_append" if is_log_append_time else "create"
+
         self.offsets = columns.offsets
         self.timestamps_ms = columns.timestamps_ms
         self.headers = columns.headers
@@ -71,8 +75,8 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
         return len(self.values)
 
     def __repr__(self) -> str:
-        where = f"{self.topic!r} partition {self.partition} from offset {self.offsets[0]}"
-        return f"<RecordBatch of {len(self)} records, {where}>"
+        origin = f"{self.topic!r} partition {self.partition} from offset {self.offsets[0]}"
+        return f"<RecordBatch of {len(self)} records, {origin}>"
 
     @overload
     def __getitem__(self, index: int, /) -> Record[K, V]: ...
@@ -80,7 +84,9 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
     def __getitem__(self, index: slice, /) -> list[Record[K, V]]: ...
     def __getitem__(self, index: int | slice, /) -> Any:
         if isinstance(index, slice):
-            return [self[number] for number in range(*index.indices(len(self)))]
+            record_indexes = range(*index.indices(len(self)))
+            return [self[record_index] for record_index in record_indexes]
+
         return Record(
             self.topic,
             self.partition,
@@ -101,17 +107,25 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
             self.values,
             self.headers,
         )
-        return starmap(_new, zip(repeat(Record), rows))  # noqa: RUF058  (unlike `map`, it reuses the arguments)
+        # This is `Record(*row) for row in rows`, entirely in C. Unlike `map`, `starmap` reuses the tuple of arguments.
+        return starmap(_new_tuple, zip(repeat(Record), rows))  # noqa: RUF058
 
 
 def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:
     """Deserialize records. Raises `DeserializationError` for the first one that fails."""
-    source, columns = fetched.source, fetched.columns
+    source = fetched.source
+    columns = fetched.columns
+    keys = columns.keys
+    values = columns.values
+
     try:
-        keys = columns.keys if source.key.is_identity else source.key.deserialize_many(columns.keys)
-        values = columns.values if source.value.is_identity else source.value.deserialize_many(columns.values)
+        if not source.key.is_identity:
+            keys = source.key.deserialize_many(keys)
+        if not source.value.is_identity:
+            values = source.value.deserialize_many(values)
     except DeserializationError:
-        list(_decode_each(fetched))  # raises an error that names the record
+        # The error for a whole column does not name the record. Decoding one record at a time raises one that does.
+        list(_decode_each(fetched))
         raise
     return RecordBatch(fetched, keys, values)
 
@@ -125,16 +139,18 @@ def decode_records(fetched: Fetched) -> Iterator[Record[Any, Any]]:
 
 
 def _decode_each(fetched: Fetched) -> Iterator[Record[Any, Any]]:
-    """Deserialize record by record, so that only the invalid ones raise an error. `map` continues after one."""
-    raw: RecordBatch[Any, Any] = RecordBatch(fetched, fetched.columns.keys, fetched.columns.values)
-    return map(partial(deserialized, fetched.source), raw)
+    """Deserialize record by record, so that only the invalid records raise an error."""
+    raw_records: RecordBatch[Any, Any] = RecordBatch(fetched, fetched.columns.keys, fetched.columns.values)
+    # Unlike a generator, `map` continues with the next record after its function has raised.
+    return map(partial(deserialized, fetched.source), raw_records)
 
 
 def deserialized(source: Source, raw: Record[Any, Any]) -> Record[Any, Any]:
     """Deserialize one record. Raises a `DeserializationError` that names it."""
     topic, partition, offset, timestamp_ms, key, value, headers = raw
     try:
-        key, value = source.key.deserialize(key), source.value.deserialize(value)
+        key = source.key.deserialize(key)
+        value = source.value.deserialize(value)
     except DeserializationError as error:
         raise DeserializationError(f"topic {topic!r}, partition {partition}, offset {offset}: {error}", raw) from error
     return tuple.__new__(Record, (topic, partition, offset, timestamp_ms, key, value, headers))
@@ -146,35 +162,46 @@ class SplittingReader:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
         self._parts: list[Fetched] = []
-        """What is left of the last batch. The next part is the last of the list."""
+        """The unread parts of a batch that was split, in reverse order: the next part is at the end."""
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         """Return the next part, passed through `decode`. If that is interrupted, the next call repeats it."""
         if self._parts:
-            return self._split(decode, self._parts[:-1], self._parts[-1])
+            *later_parts, next_part = self._parts
+            return self._decode_or_split(decode, later_parts, next_part)
+
         try:
-            return self._reader.take(partial(self._split, decode, []), timeout)
+            return self._reader.take(partial(self._decode_or_split, decode, []), timeout)
         except DeserializationError:
-            raise
+            raise  # The inner reader has moved past the batch, so its other records are only in `_parts`.
         except BaseException:
-            self._parts = []  # the reader repeats the whole batch
+            self._parts = []  # After an interrupt, the inner reader repeats the whole batch.
             raise
 
-    def _split(self, decode: Callable[[Fetched], T], later: list[Fetched], fetched: Fetched) -> T:
+    def _decode_or_split(self, decode: Callable[[Fetched], T], later_parts: list[Fetched], fetched: Fetched) -> T:
+        """Decode the records before the first invalid one, or raise its error if no record is before it.
+
+        `_parts` becomes `later_parts` and the rest of `fetched`. It is set last, so that an interrupt loses nothing.
+        """
         try:
-            found = decode(fetched)
+            decoded = decode(fetched)
         except DeserializationError as error:
             offsets = fetched.columns.offsets
-            if error.record is None or len(offsets) == 1:  # without a record, the user's serde is not consistent
-                self._parts = later
+            # The error names no record if a user's serde has refused a column, but accepted each of its entries.
+            if error.record is None or len(offsets) == 1:
+                self._parts = later_parts
                 raise
-            good = max(1, bisect_left(offsets, error.record.offset))
-            starts = reversed(range(good, len(offsets), PART_RECORDS))
-            later = later + [fetched.part(start, start + PART_RECORDS) for start in starts]
+
+            # The first part has the records before the invalid one. If there are none, it has that record alone.
+            invalid_index = bisect_left(offsets, error.record.offset)
+            first_part_end = max(1, invalid_index)
+            starts = reversed(range(first_part_end, len(offsets), PART_RECORDS))
+            later_parts = later_parts + [fetched.part(start, start + PART_RECORDS) for start in starts]
         else:
-            self._parts = later
-            return found
-        return self._split(decode, later, fetched.part(0, good))
+            self._parts = later_parts
+            return decoded
+
+        return self._decode_or_split(decode, later_parts, fetched.part(0, first_part_end))
 
 
 class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
@@ -203,14 +230,16 @@ class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
     def records(self) -> Iterator[Record[K, V]]:
         """Return the records of all batches."""
         if self._timeout is not None:
-            return _Resumable(self.next_records, self._owner)
-        records = cast("_Chained", _Chained.from_iterable(runs(self.next_records)))
+            # The user may resume the iteration after a timeout, which the faster `chain` does not allow.
+            return _ResumableRecords(self.next_records, self._owner)
+
+        records = cast("_ChainedRecords", _ChainedRecords.from_iterable(runs(self.next_records)))
         records.owner = self._owner
         return records
 
 
-class _Chained(chain[Record[Any, Any]]):
-    """A `chain` that says what it reads."""
+class _ChainedRecords(chain[Record[Any, Any]]):
+    """A `chain` of records whose `repr` names the store or topic that it reads."""
 
     __slots__ = ("owner",)
     owner: Owner
@@ -219,7 +248,7 @@ class _Chained(chain[Record[Any, Any]]):
         return f"<iterator of records from {self.owner!r}>"
 
 
-class _Resumable(Iterator[Record[K, V]], Generic[K, V]):
+class _ResumableRecords(Iterator[Record[K, V]], Generic[K, V]):
     """Chains runs of records. Unlike `chain`, it can continue after it has raised StopIteration."""
 
     def __init__(self, next_run: Callable[[], Iterator[Record[K, V]]], owner: Owner) -> None:
@@ -232,29 +261,34 @@ class _Resumable(Iterator[Record[K, V]], Generic[K, V]):
 
     def __next__(self) -> Record[K, V]:
         while True:
+            # Take one record, if the run has any left. After a call of `next`, Ctrl-C could drop that record.
             for record in self._run:
                 return record
             self._run = self._next_run()
 
 
 def runs(next_run: Callable[[], Iterator[T] | None]) -> Iterator[Iterator[T]]:
-    """Return runs of records for `chain`, up to None. If `next_run` raises, the next run raises its error.
+    """Return the results of repeated calls of `next_run`, as the input of a `chain` that survives errors.
 
-    Only Ctrl-C at the very entry of `attempt` still ends the chain.
+    An error from its input ends a `chain` permanently, but an error from within a run does not. So an error of
+    `next_run` becomes a run that raises it. Only Ctrl-C at the very entry of `next_run_or_error` still ends the chain.
+
+    Args:
+        next_run: Returns the next run. At the end, it returns None or raises StopIteration.
     """
 
-    def attempt() -> Iterator[T] | None:
+    def next_run_or_error() -> Iterator[T] | None:
         try:
             return next_run()
         except StopIteration:
             return None
-        except BaseException as error:  # noqa: BLE001  (raised below)
-            return _raising(error)
+        except BaseException as error:  # noqa: BLE001  (the run raises it)
+            return _failing_run(error)
 
-    return iter(attempt, None)
+    return iter(next_run_or_error, None)  # This calls the function until it returns None.
 
 
-def _raising(error: BaseException) -> Iterator[Any]:
-    """Return a run that raises. An error in its source ends a `chain` permanently; an error in a run does not."""
-    yield from ()
+def _failing_run(error: BaseException) -> Iterator[Any]:
+    """Return an iterator that raises `error` once, and is then exhausted."""
+    yield from ()  # This makes the function a generator.
     raise error

@@ -12,30 +12,46 @@ T = TypeVar("T")
 
 
 class KeyReader:
-    """A `Reader` that gets its first page at once, unless the caller has it. That page fixes its end."""
+    """A `Reader` of the records in a `KeyRange`.
 
-    def __init__(self, backend: Backend, source: Source, wanted: KeyRange, page: KeyPage | None = None) -> None:
+    It fetches its first page at once, unless the caller passes one. That page fixes where the read ends: the `start`
+    and `end` of a page delimit the offsets that remain after it.
+    """
+
+    def __init__(self, backend: Backend, source: Source, key_range: KeyRange, page: KeyPage | None = None) -> None:
         self._backend = backend
         self._source = source
-        self.key = wanted.key
+        self.key = key_range.key
         self._forks = lifecycle.forks
-        self._set(page or backend.history(source, wanted))
 
-    def _set(self, page: KeyPage) -> None:
+        if page is None:
+            page = backend.history(source, key_range)
+        self._set_page(page)
+
+    def _set_page(self, page: KeyPage) -> None:
+        # This is one statement, so that an interrupt neither skips nor repeats the page's records.
         self._pending, self.page = deque(page.records), page
 
+    def _fetch_page(self, partition: int, start: int, end: int) -> None:
+        key_range = KeyRange(self.key, lambda _: partition, start, end)
+        self._set_page(self._backend.history(self._source, key_range))
+
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:  # noqa: ARG002  (it never waits)
-        """Return the next records, passed through `decode`."""
+        """Return the next records, passed through `decode`. Raises StopIteration after the last page."""
         if self._forks != lifecycle.forks:
             raise ForkedError("this iterator belongs to the parent process: read again in the child")
+
         while not self._pending:
             partition, _, start, end, damage = self.page
             if damage:
+                # Report the damage only once, so that the next call continues after it.
                 self.page = self.page._replace(damage=None)
                 raise CorruptRecordError(damage)
             if start >= end:
                 raise StopIteration
-            self._set(self._backend.history(self._source, KeyRange(self.key, lambda _: partition, start, end)))  # noqa: B023
+            self._fetch_page(partition, start, end)
+
+        # Records that cannot be decoded are skipped. After an interrupt, they stay pending for the next call.
         try:
             decoded = decode(self._pending[0])
         except KafkaliteError:

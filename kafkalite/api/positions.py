@@ -1,4 +1,9 @@
-"""Turns the `start` and `until` arguments of reads into offsets."""
+"""Turns the `start` and `until` arguments of reads into offsets, and opens readers for them.
+
+The *bounds* of a partition are its log start offset and its end. The *stable* bounds end at the last stable offset.
+Compaction *overtakes* a reader if it removes an unread record in favor of one after the reader's end. To miss no key,
+the reader must then *catch up*: it moves its end past the replacement (`kafkalite.catch_up`).
+"""
 
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -7,7 +12,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
-from kafkalite.backend import Backend, Range, Reader, Source, Topics
+from kafkalite.backend import Backend, Fetched, Range, Reader, Source, Topics
 from kafkalite.catch_up import CatchUpReader, PolicyChangeReader
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
@@ -16,117 +21,160 @@ from kafkalite.system import clock
 from kafkalite.system.wakeup import Wait
 
 MAX_OFFSET: Final = 2**63 - 1
-MIN_TAIL_STEP: Final = 64
-"""The fewest offsets by which `tail_offsets` steps back when it has not found enough records."""
+MIN_TAIL_CHUNK: Final = 64
+"""The fewest offsets that `tail_offsets` reads at a time, after its first chunk did not have enough records."""
+TAIL_CHUNK_GROWTH: Final = 4
+"""The factor by which each chunk of `tail_offsets` is larger than the previous one."""
 
 
 def open_reader(backend: Backend, sources: Sequence[Source], until: Until, wait: Wait | None) -> Reader:
     """Return a reader of sources whose ranges were resolved from `until`."""
     reader = backend.reader(sources, follow=until is None, wait=wait)
-    return catching_up(backend, reader, sources, wait) if until == "end" else reader
+    if until == "end":
+        return catching_up(backend, reader, sources, wait)
+    return reader
 
 
 def catching_up(backend: Backend, reader: Reader, sources: Sequence[Source], wait: Wait | None) -> Reader:
-    """Make a reader of these sources pass their ends if compaction overtakes it."""
-    compacted = [source for source in sources if source.topic.is_compacted]
-    if compacted:
-        reader = CatchUpReader(backend.topics, reader, compacted, partial(backend.reader, follow=False, wait=wait))
-        sources = [source for source in sources if source not in compacted]
-    return PolicyChangeReader(backend, reader, sources, wait) if sources else reader
+    """Wrap a reader of these sources, so that it continues past their ends if compaction overtakes it."""
+    compacted_sources = [source for source in sources if source.topic.is_compacted]
+    other_sources = sources
+    if compacted_sources:
+        reopen = partial(backend.reader, follow=False, wait=wait)
+        reader = CatchUpReader(backend.topics, reader, compacted_sources, reopen)
+        other_sources = [source for source in sources if source not in compacted_sources]
+
+    # The other topics may become compacted during the read.
+    if other_sources:
+        reader = PolicyChangeReader(backend, reader, other_sources, wait)
+    return reader
 
 
 def catching_up_tail(backend: Backend, reader: Reader, source: Source, count: int, wait: Wait | None) -> Reader:
-    """Like `catching_up`, but return at most `count` records of each partition."""
+    """Like `catching_up`, but the reader returns at most `count` records of each partition."""
     if not source.topic.is_compacted:
         return reader
-    return CatchUpReader(backend.topics, reader, [source], partial(backend.reader, follow=False, wait=wait), count)
+    reopen = partial(backend.reader, follow=False, wait=wait)
+    return CatchUpReader(backend.topics, reader, [source], reopen, count)
 
 
 def tail_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> dict[int, Range]:
     """Return, by partition, the offsets of its last `counts[partition]` records.
 
     Transaction markers, aborted records and compaction leave offsets without a record. So this reads backward in
-    growing steps, until it has seen enough records.
+    growing chunks, until it has seen enough records.
     """
     bounds = backend.topics.stable_bounds(source.topic, list(counts))
-    missing = dict(counts)
-    starts = {partition: end for partition, (_, end) in bounds.items()}
-    steps = dict(counts)
-    while ranges := [
-        Range(partition, max(bounds[partition][0], start - steps[partition]), start)
-        for partition, start in starts.items()
-        if missing[partition] and start > bounds[partition][0]
-    ]:
-        is_whole = {one.partition for one in ranges if one.start == bounds[one.partition][0]}
-        unsure = [
-            one for one in ranges if one.partition not in is_whole or steps[one.partition] > missing[one.partition]
-        ]
-        found = _last_offsets(backend, source._replace(ranges=unsure), missing)
-        for partition, start, _ in ranges:
-            offsets = found.get(partition, ())
-            missing[partition] -= len(offsets)
-            starts[partition] = start if missing[partition] else offsets[0]
-            steps[partition] = max(MIN_TAIL_STEP, 4 * steps[partition])
-    return {partition: Range(partition, start, bounds[partition][1]) for partition, start in starts.items()}
+    log_starts = {partition: log_start for partition, (log_start, _) in bounds.items()}
+    ends = {partition: end for partition, (_, end) in bounds.items()}
+
+    tail_starts = dict(ends)
+    missing_counts = dict(counts)
+    chunk_sizes = dict(counts)
+    while True:
+        # Each partition that still lacks records gets the chunk before its tail.
+        chunks = []
+        for partition, tail_start in tail_starts.items():
+            if missing_counts[partition] and tail_start > log_starts[partition]:
+                chunk_start = max(log_starts[partition], tail_start - chunk_sizes[partition])
+                chunks.append(Range(partition, chunk_start, tail_start))
+        if not chunks:
+            break
+
+        # A chunk joins the tail unread if nothing is before it, and it cannot have too many records.
+        chunks_to_read = []
+        for chunk in chunks:
+            reaches_log_start = chunk.start == log_starts[chunk.partition]
+            may_have_too_many = chunk_sizes[chunk.partition] > missing_counts[chunk.partition]
+            if may_have_too_many or not reaches_log_start:
+                chunks_to_read.append(chunk)
+        offsets_by_partition = _last_offsets(backend, source._replace(ranges=chunks_to_read), missing_counts)
+
+        for partition, chunk_start, _ in chunks:
+            offsets = offsets_by_partition.get(partition, ())
+            missing_counts[partition] -= len(offsets)
+            tail_starts[partition] = chunk_start if missing_counts[partition] else offsets[0]
+            chunk_sizes[partition] = max(MIN_TAIL_CHUNK, TAIL_CHUNK_GROWTH * chunk_sizes[partition])
+
+    return {partition: Range(partition, start, ends[partition]) for partition, start in tail_starts.items()}
 
 
-def _last_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> dict[int, Sequence[int]]:
-    found = {one.partition: deque[int](maxlen=min(counts[one.partition], MAX_OFFSET)) for one in source.ranges}
+def _last_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> Mapping[int, Sequence[int]]:
+    """Read the source's ranges. Return, by partition, the offsets of the last `counts[partition]` records in them."""
+    last_offsets: dict[int, deque[int]] = {}
+    for partition, _, _ in source.ranges:
+        max_count = min(counts[partition], MAX_OFFSET)  # A larger `maxlen` would raise OverflowError.
+        last_offsets[partition] = deque(maxlen=max_count)
+
+    def collect(fetched: Fetched) -> None:
+        last_offsets[fetched.partition].extend(fetched.columns.offsets)
 
     reader = backend.reader([source], follow=False, wait=None)
     with suppress(StopIteration):
         while True:
-            reader.take(lambda fetched: found[fetched.partition].extend(fetched.columns.offsets), None)
-    return dict(found)
+            reader.take(collect, None)
+    return last_offsets
 
 
 def resolve_range(
     topic: TopicState, partitions: Sequence[int], start: Position, until: Until, topics: Topics
 ) -> list[Range]:
     """Return the offsets to read in each partition. Raises `ConfigError`, `OffsetOutOfRangeError`."""
-    if isinstance(start, Mapping) and type(until) is not int:  # a plain offset is refused if there are several
+    # A mapping selects the partitions to read. With a plain offset as `until`, all of them are kept for now, so that
+    # `_resolve_position` refuses that offset if there are several.
+    if isinstance(start, Mapping) and type(until) is not int:
         partitions = [partition for partition in partitions if partition in start]
     bounds = topics.stable_bounds(topic, partitions)
-    starts = _offsets(topics, topic, bounds, start, "start")
-    ends = {} if until is None else _offsets(topics, topic, bounds, "latest" if until == "end" else until, "until")
+    starts = _resolve_position(topics, topic, bounds, start, "start")
+
+    # A partition is read to its current end, unless `until` has another offset for it. With None, it has no end.
+    ends: dict[int, int] = {}
+    if until is not None:
+        ends = {partition: end for partition, (_, end) in bounds.items()}
+        if until != "end":
+            ends |= _resolve_position(topics, topic, bounds, until, "until")
+
     for partition, offset in starts.items():
-        first, end = bounds[partition]
-        if offset > end:  # an offset within an open transaction is valid too
-            first, end = topics.bounds(topic, [partition])[partition]
-        if not first <= offset <= end:
+        log_start, end = bounds[partition]
+        if offset > end:
+            # An offset within an open transaction is valid too, so compare it with the high watermark.
+            log_start, end = topics.bounds(topic, [partition])[partition]
+        if not log_start <= offset <= end:
             raise OffsetOutOfRangeError(
                 f"start={offset} is outside of topic {topic.name!r}, partition {partition}, which has "
-                f"offsets {first} to {end}: "
-                "start within them, or from 'earliest' or 'latest'"
+                f"offsets {log_start} to {end}: start within them, or from 'earliest' or 'latest'"
             )
-    if until is not None:
-        ends = {partition: end for partition, (_, end) in bounds.items()} | ends
+
     return [Range(partition, offset, ends.get(partition)) for partition, offset in starts.items()]
 
 
-def _offsets(
+def _resolve_position(
     topics: Topics, topic: TopicState, bounds: Mapping[int, tuple[int, int]], position: Any, name: str
 ) -> dict[int, int]:
-    """Convert a position to offsets, for the partitions that it applies to."""
+    """Convert the argument `name` to an offset for each partition in `bounds`. A mapping may omit partitions."""
     if position == "earliest":
-        return {partition: first for partition, (first, _) in bounds.items()}
+        return {partition: log_start for partition, (log_start, _) in bounds.items()}
     if position == "latest":
         return {partition: end for partition, (_, end) in bounds.items()}
     if isinstance(position, datetime | timedelta):
         return topics.offsets_for_time(topic, list(bounds), timestamp_of(position, name))
+
     if isinstance(position, Mapping):
         for partition in position:
             topic.log_id(partition)  # raises UnknownPartitionError
-        return {partition: _offset(offset, name) for partition, offset in position.items() if partition in bounds}
+        return {
+            partition: _checked_offset(offset, name) for partition, offset in position.items() if partition in bounds
+        }
+
     if len(bounds) != 1 and type(position) is int:
         raise ConfigError(
             f"{name}={position!r} is an offset, and topic {topic.name!r} has {topic.partition_count} partitions: "
             f"specify a partition, or pass {{partition: offset}}"
         )
-    return {partition: _offset(position, name) for partition in bounds}
+    return {partition: _checked_offset(position, name) for partition in bounds}
 
 
-def _offset(offset: Any, name: str) -> int:
+def _checked_offset(offset: Any, name: str) -> int:
     if type(offset) is not int or not 0 <= offset <= MAX_OFFSET:
         raise ConfigError(
             f"{name}={offset!r} is not valid: pass 'earliest', 'latest', an offset, a mapping of partition to offset, "
@@ -141,4 +189,6 @@ def timestamp_of(position: datetime | timedelta, name: str) -> int:
         return clock.now_ms() - int(position.total_seconds() * 1000)
     if position.tzinfo is None:
         raise ConfigError(f"{name}={position!r} has no time zone: pass an aware datetime, such as datetime.now(UTC)")
+
+    # Dividing the negated interval rounds up, so that the result is never before `position`.
     return -((EPOCH - position) // timedelta(milliseconds=1))
