@@ -32,7 +32,7 @@ class Admin:
     """
 
     def __init__(self, store: "Store") -> None:
-        self._store = store  # keeps the store from being collected, which would close it
+        self._store = store  # This reference keeps the store from being collected, which would close it.
         self._backend = store._backend
         self._handle = store._handle
 
@@ -180,16 +180,25 @@ class Admin:
         _check_group_id(group_id)
         if not isinstance(offsets, Mapping):
             raise ConfigError(f"offsets={offsets!r} is not valid: pass a mapping of TopicPartition to offset")
-        wanted = {check_partition(partition): offset for partition, offset in offsets.items()}
-        for name in dict.fromkeys(partition.topic for partition in wanted):
-            topic = self._store._own_topic(name)._state
-            numbers = [number for other, number in wanted if other == name]
-            for number in numbers:
-                topic.log_id(number)  # raises UnknownPartitionError
-            for number, bounds in self._backend.topics.bounds(topic, numbers).items():
-                partition = TopicPartition(name, number)
-                check_offset(partition, wanted[partition], *bounds)
-        self._backend.admin.alter_offsets(group_id, wanted)
+
+        new_offsets = {check_partition(partition): offset for partition, offset in offsets.items()}
+        topic_names = dict.fromkeys(partition.topic for partition in new_offsets)
+        for topic_name in topic_names:
+            self._check_offsets(topic_name, new_offsets)
+
+        self._backend.admin.alter_offsets(group_id, new_offsets)
+
+    def _check_offsets(self, topic_name: str, offsets: Mapping[TopicPartition, int]) -> None:
+        """Check the offsets that belong to one topic: each partition must exist, and its offset must be in range."""
+        topic = self._store._own_topic(topic_name)._state
+        partitions = [partition for name, partition in offsets if name == topic_name]
+        for partition in partitions:
+            topic.log_id(partition)  # raises UnknownPartitionError
+
+        bounds = self._backend.topics.bounds(topic, partitions)
+        for partition, (log_start, end) in bounds.items():
+            topic_partition = TopicPartition(topic_name, partition)
+            check_offset(topic_partition, offsets[topic_partition], log_start, end)
 
     def group_settings(self, group_id: str) -> Mapping[str, Any]:
         """Return the settings that were set on a group, without those at their defaults.

@@ -64,14 +64,21 @@ def connect(
     if isinstance(target, str) and target.startswith(URL_SCHEME):
         with Extra("connecting to kafka://", "kafka"):
             from kafkalite.network.client.backend import open_remote  # noqa: PLC0415  (needs an extra)
-        wanted = given_store_settings(durability, settings, None)
-        return Store(open_remote(target, resolved("cluster", {}, config), wanted), read_only=read_only)
-    wanted = given_store_settings(durability, settings, config)
+
+        store_settings = given_store_settings(durability, settings, None)
+        connection_settings = resolved("cluster", {}, config)
+        return Store(open_remote(target, connection_settings, store_settings), read_only=read_only)
+
+    store_settings = given_store_settings(durability, settings, config)
     if isinstance(target, str) and target == MEMORY:
-        return Store(open_local(None, wanted))
+        return Store(open_local(None, store_settings))
+
+    path = os.fspath(target)
     try:
-        return Store(open_local(os.fspath(target), wanted, create=create, read_only=read_only), read_only=read_only)
-    except StorePermissionError as denied:
+        return Store(open_local(path, store_settings, create=create, read_only=read_only), read_only=read_only)
+    except StorePermissionError as error:
+        # The user may still be allowed to read the store. The handle then keeps the error's text, to explain why it
+        # refuses writes. If reading fails too, the first error is raised.
         with suppress(StorePermissionError, NotAStoreError, StoreNotFoundError):
-            return Store(open_local(os.fspath(target), wanted, read_only=True), read_only=read_only or str(denied))
+            return Store(open_local(path, store_settings, read_only=True), read_only=read_only or str(error))
         raise

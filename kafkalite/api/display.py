@@ -1,7 +1,7 @@
 """Rows as a table, for `repr` and for Jupyter. Showing an object consumes nothing, and shows errors without raising."""
 
 from collections.abc import Iterator, Sequence
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from kafkalite.errors import KafkaliteError
@@ -12,73 +12,111 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 MAX_RECORDS: Final = 100
-MAX_CELL: Final = 100
-"""In characters."""
+"""The most records that the preview of a `Tail` shows."""
+MAX_CELL_CHARACTERS: Final = 100
 
 
 class Preview(NamedTuple):
-    """The first rows of something."""
+    """The first rows of a query's result or of an iterator of records."""
 
     columns: Sequence[str]
     rows: Sequence[Sequence[Any]]
-    note: str
+    caption: str
 
     def text(self) -> str:
-        """Return aligned columns, with the note below them."""
-        lines = [list(map(_cell, row)) for row in (self.columns, *self.rows)] if self.columns else []
-        widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-        return "\n".join([*("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines), printable(self.note)])
+        """Return aligned columns, with the caption below them."""
+        if not self.columns:
+            return printable(self.caption)
+
+        table = [list(map(_cell_text, row)) for row in (self.columns, *self.rows)]
+        widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+
+        lines = []
+        for row in table:
+            cells = [cell.ljust(width) for cell, width in zip(row, widths, strict=True)]
+            lines.append("  ".join(cells).rstrip())
+        lines.append(printable(self.caption))
+        return "\n".join(lines)
 
     def html(self) -> str:
-        """Return a table, with the note below it."""
+        """Return a table, with the caption below it."""
         from html import escape  # noqa: PLC0415  (slow to import)
 
-        def line(tag: str, row: Sequence[Any]) -> str:
-            return "<tr>" + "".join(f"<{tag}>{escape(_cell(value))}</{tag}>" for value in row) + "</tr>"
+        def html_row(tag: str, row: Sequence[Any]) -> str:
+            cells = "".join(f"<{tag}>{escape(_cell_text(value))}</{tag}>" for value in row)
+            return f"<tr>{cells}</tr>"
 
-        body = "".join(line("td", row) for row in self.rows)
-        return (
-            f"<table><thead>{line('th', self.columns)}</thead><tbody>{body}</tbody></table><p>{escape(self.note)}</p>"
-        )
+        head = html_row("th", self.columns)
+        body = "".join(html_row("td", row) for row in self.rows)
+        return f"<table><thead>{head}</thead><tbody>{body}</tbody></table><p>{escape(self.caption)}</p>"
 
 
-def _cell(value: object) -> str:
-    text = str(value[: MAX_CELL + 1] if isinstance(value, bytes | str) else value)
-    shown = "".join(one if one.isprintable() else repr(one)[1:-1] for one in text[:MAX_CELL])
-    return shown + "…" * (len(text) > MAX_CELL)
+def _cell_text(value: object) -> str:
+    """Return a value as one line of printable text. A long one is cut, and ends in an ellipsis."""
+    if isinstance(value, bytes | str):
+        # Avoid converting a large value. One extra character is enough to show that it is too long.
+        value = value[: MAX_CELL_CHARACTERS + 1]
+    text = str(value)
+
+    cell = "".join(map(_escape_unprintable, text[:MAX_CELL_CHARACTERS]))
+    if len(text) > MAX_CELL_CHARACTERS:
+        cell += "…"
+    return cell
+
+
+def _escape_unprintable(character: str) -> str:
+    if character.isprintable():
+        return character
+    return repr(character).strip("'")
 
 
 def plural(count: int, noun: str) -> str:
     """Return a number with its noun, such as "1,200 rows"."""
-    return f"{count:,} {noun}{'s' * (count != 1)}"
+    suffix = "" if count == 1 else "s"
+    return f"{count:,} {noun}{suffix}"
 
 
 class Tail(Iterator[Record[K, V]], Generic[K, V]):
-    """An iterator of records that can show the next ones."""
+    """The iterator that `Topic.tail` returns. It can show its next records without consuming them."""
 
     def __init__(self, records: Iterator[Record[K, V]]) -> None:
         self._records = records
         self._ahead: list[Record[K, V] | KafkaliteError] = []
-        """What was read only to show it. An error is raised when the iteration gets to it."""
+        """The records that were read only to show them. The last entry may be an error, which is raised in its turn."""
 
     def __next__(self) -> Record[K, V]:
-        found = self._ahead.pop(0) if self._ahead else next(self._records)
-        if isinstance(found, KafkaliteError):
-            raise found
-        return found
+        if not self._ahead:
+            return next(self._records)
+
+        entry = self._ahead.pop(0)
+        if isinstance(entry, KafkaliteError):
+            raise entry
+        return entry
 
     def preview(self) -> Preview:
-        """Read ahead, up to the first error."""
-        if not any(isinstance(one, KafkaliteError) for one in self._ahead):
-            try:
-                self._ahead.extend(islice(self._records, MAX_RECORDS + 1 - len(self._ahead)))
-            except KafkaliteError as error:
-                self._ahead.append(error)
-        records = (one for one in self._ahead[:MAX_RECORDS] if not isinstance(one, KafkaliteError))
-        rows = [(one.partition, one.offset, _time(one), one.key, one.value) for one in records]
-        rest = [f"then {one!r}" if isinstance(one, KafkaliteError) else "and more" for one in self._ahead[len(rows) :]]
-        note = ", ".join(chain([plural(len(rows), "record")], rest))
-        return Preview(("partition", "offset", "timestamp", "key", "value"), rows, f"({note})")
+        """Return the next records as a table. Its caption says whether more records or an error follow."""
+        self._read_ahead()
+        records = [entry for entry in self._ahead[:MAX_RECORDS] if not isinstance(entry, KafkaliteError)]
+        rows = [(record.partition, record.offset, _shown_time(record), record.key, record.value) for record in records]
+
+        caption = plural(len(rows), "record")
+        for entry in self._ahead[len(rows) :]:
+            if isinstance(entry, KafkaliteError):
+                caption += f", then {entry!r}"
+            else:
+                caption += ", and more"
+        return Preview(("partition", "offset", "timestamp", "key", "value"), rows, f"({caption})")
+
+    def _read_ahead(self) -> None:
+        """Fill `_ahead` with one record more than a preview shows, but stop at the first error."""
+        if any(isinstance(entry, KafkaliteError) for entry in self._ahead):
+            return
+
+        missing_count = MAX_RECORDS + 1 - len(self._ahead)
+        try:
+            self._ahead.extend(islice(self._records, missing_count))
+        except KafkaliteError as error:
+            self._ahead.append(error)
 
     def __repr__(self) -> str:
         return self.preview().text()
@@ -87,8 +125,9 @@ class Tail(Iterator[Record[K, V]], Generic[K, V]):
         return self.preview().html()
 
 
-def _time(record: Record[Any, Any]) -> object:
+def _shown_time(record: Record[Any, Any]) -> str | int:
+    """Return a record's timestamp as text, or in milliseconds if it is after the year 9999, where `datetime` ends."""
     try:
         return record.timestamp.isoformat(" ", "milliseconds")
-    except (OverflowError, ValueError):  # after the year 9999
+    except (OverflowError, ValueError):
         return record.timestamp_ms

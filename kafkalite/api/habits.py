@@ -15,6 +15,7 @@ FACTORIES: Final = {
     "ConsumerGroup": "store.consumer_group(group_id, topics)",
     "ShareGroup": "store.share_group(group_id, topics)",
 }
+"""The call that creates an instance, by the name of the class."""
 
 ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
     "module": {
@@ -60,7 +61,8 @@ def missing_from_package(package: str, name: str) -> AttributeError | ImportErro
     for names, advice in ADVICE["module"].items():
         if name in names:
             # `from kafkalite import Consumer` would discard the text of an AttributeError, but `hasattr` needs one.
-            if sys._getframe(2).f_code.co_name == "_handle_fromlist":
+            caller_of_getattr = sys._getframe(2).f_code.co_name
+            if caller_of_getattr == "_handle_fromlist":  # This function of importlib implements `from … import`.
                 return ImportError(f"cannot import name {name!r} from {package!r}: {advice}")
             return AttributeError(f"{message}: {advice}")
     return AttributeError(message)
@@ -92,10 +94,13 @@ class AnswersHabits(type):
 
 
 def _instance_dir(instance: object) -> set[str]:
+    """Replace `object.__dir__`, which would bypass the metaclass, and list the foreign names."""
     return {*dir(type(instance)), *getattr(instance, "__dict__", ())}
 
 
 class _ForeignName:
+    """A descriptor for the name of another library's method. Reading it raises an `AttributeError` with advice."""
+
     def __init__(self, error_message: str) -> None:
         self._error_message = error_message
 
@@ -104,15 +109,16 @@ class _ForeignName:
 
 
 def _refuse_direct_calls(initialize: Callable[..., None], class_name: str, built_from: type) -> Callable[..., None]:
+    """Wrap an `__init__`, so that it raises `TypeError` with advice unless an argument has the type `built_from`."""
     if class_name in FACTORIES:
         advice = f"call connect(), and then {FACTORIES[class_name]}"
     else:
         advice = "call kafkalite.connect(path), or kafkalite.aio.connect(path) for asyncio"
 
     @functools.wraps(initialize)
-    def checked(self: object, /, *args: object, **kwargs: object) -> None:
+    def checked_init(self: object, /, *args: object, **kwargs: object) -> None:
         if not any(isinstance(argument, built_from) for argument in args):
             raise TypeError(f"a {class_name} cannot be created directly: {advice}")
         initialize(self, *args, **kwargs)
 
-    return checked
+    return checked_init

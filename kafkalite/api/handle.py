@@ -18,13 +18,16 @@ class Handle:
     def __init__(self, backend: Backend, *, read_only: bool | str) -> None:
         self.backend = backend
         self.read_only = read_only
-        """True if the user chose that, or else the reason why the store could not be opened for writing."""
+        """False if writable, True if the user chose `read_only`, or else a text that says why writing is refused."""
         self.is_closed = False
+
         self.writer_settings = config.defaults("producer")
         self.writer = backend.writer(self.writer_settings)
         """Commits appends, dead letters, and transactions without a producer."""
-        self.engine = backend.identity if accelerator.is_enabled and not (backend.is_remote or read_only) else None
-        """What `accelerator.c.append_record` appends to, if this handle may use it."""
+        can_append_in_c = accelerator.is_enabled and not backend.is_remote and not read_only
+        self.engine = backend.identity if can_append_in_c else None
+        """The local engine for `accelerator.c.append_record`, or None if appends must go through `writer`."""
+
         self.children: weakref.WeakSet[lifecycle.Closable] = weakref.WeakSet()
         """The producers, transactions, groups and servers to close with the store."""
 
@@ -35,13 +38,15 @@ class Handle:
 
     def check_writable(self) -> None:
         """Raise `ClosedError` unless the store is open, and `StorePermissionError` if it is read-only."""
-        if self.is_closed or self.read_only:
-            self.check_open()
+        if not self.is_closed and not self.read_only:
+            return
+
+        self.check_open()
+        if self.read_only is True:
             raise StorePermissionError(
                 f"the store {self.backend.location} was opened with read_only=True: omit that option to write"
-                if self.read_only is True
-                else f"{self.read_only}. This handle is read-only"
             )
+        raise StorePermissionError(f"{self.read_only}. This handle is read-only")
 
 
 class Owner(Protocol):

@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class TopicOptions(TopicSettings, total=False):
-    """For `Store.topic`."""
+    """The options of `Store.topic`."""
 
     partitions: int | None
     create: bool
@@ -24,7 +24,7 @@ class TopicOptions(TopicSettings, total=False):
 
 
 class GroupOptions(GroupSettings, Generic[G], total=False):
-    """For `Store.consumer_group`. `G` is the type of the member."""
+    """The options of `Store.consumer_group`. `G` is the type of the member."""
 
     on_assigned: Callable[[G, list[TopicPartition]], object] | None
     on_revoked: Callable[[G, list[TopicPartition]], object] | None
@@ -33,7 +33,7 @@ class GroupOptions(GroupSettings, Generic[G], total=False):
 
 
 class ShareOptions(TypedDict, Generic[T], total=False):
-    """For `Store.share_group`. `T` is the type of a topic."""
+    """The options of `Store.share_group`. `T` is the type of a topic."""
 
     priority: bool
     max_delivery_count: int
@@ -53,24 +53,24 @@ class _Conditions(TypedDict, total=False):
 
 
 class SendOptions(_DeliveryOptions, total=False):
-    """For `Producer.send`."""
+    """The options of `Producer.send`."""
 
     timestamp_ms: int | None
     headers: Headers
 
 
 class SendManyOptions(_DeliveryOptions, total=False):
-    """For `Producer.send_many`."""
+    """The options of `Producer.send_many`."""
 
     timestamps_ms: Iterable[int] | None
     headers: Iterable[Headers] | None
 
 
 class TxSendOptions(SendOptions, _Conditions):
-    """For `Transaction.send`."""
+    """The options of `Transaction.send`."""
 
 
 class TxSendManyOptions(SendManyOptions, _Conditions, total=False):
-    """For `Transaction.send_many`."""
+    """The options of `Transaction.send_many`."""
 
     validate: bool

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 SHOWN_ROWS = 20
+"""The most rows that printing a result shows."""
 
 
 class Row(tuple[Any, ...]):
@@ -58,22 +59,31 @@ class Row(tuple[Any, ...]):
 
     def __repr__(self) -> str:
         values = ", ".join(f"{name}={value!r}" for name, value in zip(self.columns, self, strict=True))
-        return f"<deleted Row({values})>" if self.deleted else f"Row({values})"
+        if self.deleted:
+            return f"<deleted Row({values})>"
+        return f"Row({values})"
 
     def __reduce__(self) -> tuple[Any, ...]:
+        # A row's class is created at run time, so pickle could not find it by name.
         return _row, (self.columns, RowChange(tuple(self), self.key, self.deleted))
 
 
 @lru_cache(maxsize=64)
 def row_type(columns: tuple[str, ...], *, has_key: bool = False) -> Callable[[Sequence[Any]], Row]:
     """Return the class of rows with these columns. Only rows with a key have room for attributes."""
-    names = {"columns": columns, "_fields": columns}  # pandas looks for the fields of a named tuple
-    return type("Row", (Row,), names | ({} if has_key else {"__slots__": ()}))
+    # pandas takes the column names from `_fields`, as it does for a named tuple.
+    namespace = {"columns": columns, "_fields": columns}
+    if not has_key:
+        namespace["__slots__"] = ()
+    return type("Row", (Row,), namespace)
 
 
 def _row(columns: tuple[str, ...], change: RowChange) -> Row:
-    row = row_type(columns, has_key=change.key is not None)(change.values)
-    if change.key is not None:
+    """Create the row for a change. Pickled rows refer to this function by its name."""
+    has_key = change.key is not None
+    row_class = row_type(columns, has_key=has_key)
+    row = row_class(change.values)
+    if has_key:
         vars(row).update(key=change.key, deleted=change.deleted)
     return row
 
@@ -154,16 +164,24 @@ class QueryResult(Iterator[Row]):
         return self._preview().html()
 
     def _preview(self) -> Preview:
-        """Start a query that ends, and return its first rows."""
+        """Return the first rows, without consuming them. A streaming query is not started, because it could block."""
         if self.is_endless:
             return Preview(self.columns, (), "(a streaming query: iterate over it for its rows)")
         try:
             rows = list(islice(self._source.rows(), SHOWN_ROWS + 1))
         except KafkaliteError as error:
             return Preview((), (), f"<QueryResult: {error!r}>")
-        count = plural(len(rows), "row") if len(rows) <= SHOWN_ROWS else f"the first {SHOWN_ROWS} rows"
-        used = ["iteration has consumed the result, but df() and arrow() still work"] * (self._rows.gi_frame is None)
-        return Preview(self.columns, rows[:SHOWN_ROWS], f"({'; '.join([count, *used, *self.warnings])})")
+
+        has_more = len(rows) > SHOWN_ROWS
+        size = f"the first {SHOWN_ROWS} rows" if has_more else plural(len(rows), "row")
+        remarks = [size]
+        is_consumed = self._rows.gi_frame is None  # A generator that has finished has no frame.
+        if is_consumed:
+            remarks.append("iteration has consumed the result, but df() and arrow() still work")
+
+        columns = self.columns
+        caption = "; ".join(remarks + self.warnings)
+        return Preview(columns, rows[:SHOWN_ROWS], f"({caption})")
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.arrow().__arrow_c_stream__(requested_schema)
@@ -190,7 +208,7 @@ class QueryResult(Iterator[Row]):
             QueryError: DuckDB cannot finish the query.
             UnsupportedError: pandas is not installed, or the query has EMIT CHANGES.
         """
-        frame: pd.DataFrame = self._frame("df", "pandas")
+        frame: pd.DataFrame = self._data_frame("df", "pandas")
         return frame
 
     def pl(self) -> "pl.DataFrame":
@@ -203,7 +221,7 @@ class QueryResult(Iterator[Row]):
             QueryError: DuckDB cannot finish the query.
             UnsupportedError: Polars is not installed, or the query has EMIT CHANGES.
         """
-        frame: pl.DataFrame = self._frame("pl", "polars")
+        frame: pl.DataFrame = self._data_frame("pl", "polars")
         return frame
 
     def to_parquet(self, path: str | os.PathLike[str]) -> int:
@@ -228,7 +246,8 @@ class QueryResult(Iterator[Row]):
 
         self._check_exportable()
         with replacing(path) as file:
-            table = self._source.table("arrow")  # may widen the types
+            # Read the types only after running the query, which may widen them.
+            table = self._source.table("arrow")
             return write_parquet(file, table, self._source.types)
 
     def to_csv(self, path: str | os.PathLike[str]) -> int:
@@ -253,8 +272,9 @@ class QueryResult(Iterator[Row]):
         self._check_exportable()
         with replacing(path) as file:
             rows = self._source.rows()
-            first = list(islice(rows, 1))  # the columns are final now
-            return write_csv(file, self._source.columns, chain(first, rows))
+            # The columns are final only after the first row has been read.
+            first_rows = list(islice(rows, 1))
+            return write_csv(file, self._source.columns, chain(first_rows, rows))
 
     def _check_exportable(self) -> None:
         if self.is_endless:
@@ -263,17 +283,25 @@ class QueryResult(Iterator[Row]):
                 "current result"
             )
 
-    def _frame(self, method: str, package: TableFormat) -> Any:
+    def _data_frame(self, method: str, package: TableFormat) -> Any:
+        """Return the result as a DataFrame of `package`. `method` is the caller's name, for the error message."""
         try:
             return self._source.table(package)
-        except ModuleNotFoundError as error:  # it may name a dependency of the package, such as numpy
+        except ModuleNotFoundError as error:
+            # The original error may name only a dependency of the package, such as numpy.
             raise UnsupportedError(f"{method}() needs {package}: pip install {package}") from error
 
 
 def _named_rows(source: RowSource) -> Iterator[Row]:
+    """Run the query, and yield its rows as `Row` objects."""
     rows = source.rows()
-    for first in rows:  # the columns are known now
-        if isinstance(first, RowChange):  # with `SELECT *`, a new field adds a column
-            yield from (_row(tuple(source.columns), RowChange(*change)) for change in chain([first], rows))
+    # The columns are known only after the first row has been read. The body of this loop consumes all other rows.
+    for first_row in rows:
+        all_rows = chain([first_row], rows)
+        if isinstance(first_row, RowChange):
+            # The columns are read again for each change: with `SELECT *`, a new field adds a column.
+            for change in all_rows:
+                yield _row(tuple(source.columns), RowChange(*change))
         else:
-            yield from map(row_type(tuple(source.columns)), chain([first], rows))
+            row_class = row_type(tuple(source.columns))
+            yield from map(row_class, all_rows)

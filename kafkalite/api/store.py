@@ -1,7 +1,9 @@
 """Store: an open store or a connection to a cluster.
 
-It validates arguments, creates the objects that share its backend, and closes them with itself. Groups and maintenance
-take as long to import as everything else, so methods import them on first use.
+A `Store` validates arguments, and leaves the work to its *backend*: the local engine, or a network connection. It
+creates the topics, producers and groups that share this backend, and closes them when it is closed.
+
+Groups and maintenance take as long to import as everything else, so methods import them on first use.
 """
 
 # ruff: noqa: PLC0415
@@ -37,7 +39,7 @@ from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
 
-if TYPE_CHECKING:  # imported when first used, with the groups: half of what this package's import would cost
+if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
     from kafkalite.api.consumer_group import Callback, ConsumerGroup
@@ -55,9 +57,11 @@ _ShareOptions = ShareOptions[Topic[Any, Any]]
 def given_store_settings(
     durability: str | None, settings: Mapping[str, Any], dotted: ConfigMapping | None
 ) -> dict[str, Any]:
-    """Validate the store settings that a caller passed."""
-    wanted = dict(settings) | ({} if durability is None else {"durability": durability})
-    return config_table.given("store", wanted, dotted)
+    """Validate the store settings that a caller passed, as keywords or by their dotted names. Add no defaults."""
+    keywords = dict(settings)
+    if durability is not None:
+        keywords["durability"] = durability
+    return config_table.given("store", keywords, dotted)
 
 
 @lifecycle.guarded(exempt=("location", "admin"))
@@ -72,13 +76,14 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
     """
 
     def __init__(self, backend: Backend, *, read_only: bool | str = False) -> None:
-        self._is_owned = True
+        self._warns_if_leaked = True
         self._backend = backend
         self._handle = Handle(backend, read_only=read_only)
         lifecycle.closed_at_exit.add(self)
 
     def __repr__(self) -> str:
-        return f"<Store {self.location!r}{', closed' if self._handle.is_closed else ''}>"
+        suffix = ", closed" if self._handle.is_closed else ""
+        return f"<Store {self.location!r}{suffix}>"
 
     @property
     def location(self) -> str:
@@ -104,8 +109,9 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
             self.close()
 
     def __del__(self) -> None:
+        # `_handle` is missing if the constructor has raised.
         if hasattr(self, "_handle") and not self._handle.is_closed:
-            lifecycle.leaked(self, self.close, warns=self._is_owned)
+            lifecycle.leaked(self, self.close, warns=self._warns_if_leaked)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _unpickled, (self._backend.opener(), self._handle.read_only)
@@ -172,27 +178,34 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
         """
         self._handle.check_open()
         check_name(name)
-        wanted = config_table.given("topic", settings, config)
-        key_serde, value_serde = resolve_key(key, validate), resolve(value, validate)
+        requested_settings = config_table.given("topic", settings, config)
+        key_serde = resolve_key(key, validate)
+        value_serde = resolve(value, validate)
         if partitions is not None:
             check_partitions(partitions)
         topics = self._backend.topics
-        topics.validate(wanted)
+        topics.validate(requested_settings)
+
         try:
             state = topics.get(name)
         except UnknownTopicError:
             if not create or self._handle.read_only is True:
                 raise
-            self._handle.check_writable()
-            config_table.check_topic(wanted)
-            state = topics.create(name, partitions, _format_settings(key_serde, value_serde) | wanted)
-        wanted = config_table.normalized(wanted)
-        if any(state.settings[name] != value for name, value in wanted.items()):
-            _compare_settings(name, topics.settings(state), wanted)
+            self._handle.check_writable()  # If the handle is read-only against the user's wish, this says why.
+            config_table.check_topic(requested_settings)
+            state = topics.create(name, partitions, _format_settings(key_serde, value_serde) | requested_settings)
+
+        requested_settings = config_table.normalized(requested_settings)
+        if any(state.settings[setting] != requested_settings[setting] for setting in requested_settings):
+            # A remote topic's state has defaults for the settings that the user may not see, so ask for the real ones.
+            _check_settings_match(name, topics.settings(state), requested_settings)
+
         if partitions is not None:
             if not self._handle.read_only:
+                # This changes only an empty topic that was created without a number of partitions.
                 topics.choose_partitions(state, partitions)
-            _compare_partitions(state, partitions)
+            _check_partitions_match(state, partitions)
+
         return Topic(self, state, key_serde, value_serde)
 
     def topics(self) -> list[str]:
@@ -239,24 +252,31 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
             OffsetOutOfRangeError: `start` is outside a partition's offsets.
             ConfigError: `topics` is a single topic instead of a sequence, or a position is invalid.
         """
-        return Batches[Any, Any](self._reader(topics, start, until), self).records()
+        reader = self._reader(topics, start, until)
+        return Batches[Any, Any](reader, self).records()
 
     def _reader(
         self, topics: Sequence[str | Topic[Any, Any]], start: Position, until: Until, wait: Wait | None = None
     ) -> Reader:
+        """Open the reader for the arguments of `read`. asyncio passes its own `wait`, which does not sleep."""
         self._handle.check_open()
         if isinstance(topics, str | bytes | Topic):
             raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
-        sources = [self._own_topic(one)._source(None, None, start, until) for one in topics]
+
+        sources = [
+            self._own_topic(topic)._source(partition=None, key=None, start=start, until=until) for topic in topics
+        ]
         return open_reader(self._backend, sources, until, wait)
 
     def _own_topic(self, topic: str | Topic[Any, Any]) -> Topic[Any, Any]:
-        """Return an existing topic of this store, given its name or a handle."""
+        """Return an existing topic of this store, given a handle or a name. With a name, keys and values are bytes."""
         if isinstance(topic, str):
             self._handle.check_open()
             check_name(topic)
-            return Topic(self, self._backend.topics.get(topic), resolve_key(None), resolve(None))
-        encoder_of(topic, self._backend)  # raises ConfigError
+            state = self._backend.topics.get(topic)
+            return Topic(self, state, resolve_key(None), resolve(None))
+
+        encoder_of(topic, self._backend)  # raises ConfigError unless the topic belongs to this store
         return topic
 
     def sql(
@@ -302,8 +322,12 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
         try:
             from kafkalite.sql.query import run
         except ModuleNotFoundError as error:
-            raise UnsupportedError(str(error)) from error  # the message names the extra
-        parameters = plain_parts(tuple(parameters) if isinstance(parameters, list) else parameters)
+            raise UnsupportedError(str(error)) from error  # The error's message names the extra to install.
+
+        # Replace NumPy scalars with Python's. `plain_parts` looks inside a tuple, but not inside a list.
+        if isinstance(parameters, list):
+            parameters = tuple(parameters)
+        parameters = plain_parts(parameters)
         return QueryResult(run(self, query, parameters, topics))
 
     # Producers
@@ -428,9 +452,10 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
         from kafkalite.api.groups.subscription import given_group_settings, subscription
 
         self._handle.check_writable()
-        found = given_group_settings(settings, config)
-        wanted = subscription(topics, resolve_key(key), resolve(value))
-        return ConsumerGroup(self, group_id, wanted, found, (on_assigned, on_revoked, on_lost))
+        group_settings = given_group_settings(settings, config)
+        subscribed_topics = subscription(topics, resolve_key(key), resolve(value))
+        callbacks = (on_assigned, on_revoked, on_lost)
+        return ConsumerGroup(self, group_id, subscribed_topics, group_settings, callbacks)
 
     @overload
     def share_group(
@@ -485,11 +510,17 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
 
         self._handle.check_writable()
         check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
-        handles = [self._own_topic(one) for one in listed(topics)]
-        letters = None if dead_letter is None else self._own_topic(dead_letter)._state
-        check_topics(self._backend, [topic.name for topic in handles], None if letters is None else letters.name)
+
+        handles = [self._own_topic(topic) for topic in listed(topics)]
+        dead_letter_state = None
+        dead_letter_name = None
+        if dead_letter is not None:
+            dead_letter_state = self._own_topic(dead_letter)._state
+            dead_letter_name = dead_letter_state.name
+        check_topics(self._backend, [topic.name for topic in handles], dead_letter_name)
+
         sources = [topic._topic_source for topic in handles]
-        config = ShareConfig(group_id, sources, max_delivery_count, acquire_timeout_ms, letters, priority)
+        config = ShareConfig(group_id, sources, max_delivery_count, acquire_timeout_ms, dead_letter_state, priority)
         group: ShareGroup[Any, Any] = ShareGroup(self, config)
         self._handle.children.add(group)
         return group
@@ -518,10 +549,10 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
             OutcomeUnknownError: A server's response was lost. The change may have been made, or may be made later.
         """
         self._handle.check_writable()
-        found = given_store_settings(durability, settings, config)
-        if not found:
+        changes = given_store_settings(durability, settings, config)
+        if not changes:
             raise ConfigError('alter() was given no setting: name at least one, such as durability="commit"')
-        self._backend.admin.alter(found)
+        self._backend.admin.alter(changes)
 
     @property
     def settings(self) -> Mapping[str, Any]:
@@ -555,6 +586,7 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
         """
         self._handle.check_open()
         check_timeout(timeout)
+
         deadline = Deadline(timeout)
         self._handle.writer.resolve_in_doubt(timeout)
         self._backend.admin.flush(deadline.timeout())
@@ -654,20 +686,30 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
             return
         handle.is_closed = True
         lifecycle.closed_at_exit.discard(self)
+
+        # The stack closes everything even if one `close` raises, in reverse order: groups, the other children, the
+        # writer, and the backend. Groups come first because their callbacks may use producers, and because an aborted
+        # transaction then does not have to rewind them.
         with contextlib.ExitStack() as stack:
             stack.callback(self._backend.close)
             stack.callback(handle.writer.close)
-            # Groups are closed first: their callbacks may use producers, and no transaction has to rewind them then.
-            for child in sorted(handle.children, key=lambda child: hasattr(child, "group_id")):
+            for child in sorted(handle.children, key=_is_group):
                 stack.callback(child.close)
 
 
-def _compare_partitions(state: TopicState, partitions: int) -> None:
-    if partitions != state.partition_count:
-        raise TopicSettingsError(
-            f"topic {state.name!r} has {state.partition_count} partitions, not {partitions}: omit partitions="
-            + (f", or add some with topic.alter({partitions=})" if partitions > state.partition_count else "")
-        )
+def _is_group(child: lifecycle.Closable) -> bool:
+    """Recognize a consumer group or a share group without importing its class."""
+    return hasattr(child, "group_id")
+
+
+def _check_partitions_match(state: TopicState, partitions: int) -> None:
+    if partitions == state.partition_count:
+        return
+
+    advice = "omit partitions="
+    if partitions > state.partition_count:
+        advice += f", or add some with topic.alter({partitions=})"
+    raise TopicSettingsError(f"topic {state.name!r} has {state.partition_count} partitions, not {partitions}: {advice}")
 
 
 def _format_settings(key: BatchSerde[Any], value: BatchSerde[Any]) -> dict[str, str]:
@@ -676,8 +718,8 @@ def _format_settings(key: BatchSerde[Any], value: BatchSerde[Any]) -> dict[str, 
     return {name: format_name for name, format_name in settings.items() if format_name != recorded.RAW}
 
 
-def _compare_settings(topic: str, actual: Mapping[str, Any], wanted: Mapping[str, Any]) -> None:
-    for name, value in wanted.items():
+def _check_settings_match(topic: str, actual: Mapping[str, Any], requested: Mapping[str, Any]) -> None:
+    for name, value in requested.items():
         if actual[name] != value:
             raise TopicSettingsError(
                 f"topic {topic!r} has {name}={actual[name]!r}, not {value!r}: omit it to use the current value, or "
@@ -687,18 +729,23 @@ def _compare_settings(topic: str, actual: Mapping[str, Any], wanted: Mapping[str
 
 def producer_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
     """Validate a producer's settings, and add the defaults."""
-    found = config_table.resolved("producer", settings, dotted)
-    if found["transactional_id"] is not None:
+    all_settings = config_table.resolved("producer", settings, dotted)
+    transactional_id = all_settings["transactional_id"]
+    if transactional_id is not None:
         from kafkalite.formats.codec.internal_records import check_transactional_id
 
-        check_transactional_id(found["transactional_id"])
-    return found
+        check_transactional_id(transactional_id)
+    return all_settings
 
 
 def _unpickled(opener: Callable[[], Backend], read_only: bool | str) -> Store:
     store = Store(opener(), read_only=read_only)
-    store._is_owned = False  # unpickled with another object, which closes it
+    # The store may arrive inside another object, such as a `Topic`, whose user has no way to close it.
+    store._warns_if_leaked = False
     return store
+
+
+# Other packages of kafkalite may not use a store's private attributes. They use these functions instead.
 
 
 def engine_of(store: Store, operation: str = "this operation") -> Engine:
@@ -710,12 +757,16 @@ def engine_of(store: Store, operation: str = "this operation") -> Engine:
 def refusing_writes(store: Store, reason: str) -> Iterator[None]:
     """Make a handle and its topics read-only for a `with` block. `reason` starts the error's message."""
     handle = store._handle
-    before = handle.read_only, handle.engine
-    handle.read_only, handle.engine = reason, None
+    previous_read_only = handle.read_only
+    previous_engine = handle.engine
+
+    handle.read_only = reason
+    handle.engine = None
     try:
         yield
     finally:
-        handle.read_only, handle.engine = before
+        handle.read_only = previous_read_only
+        handle.engine = previous_engine
 
 
 def remote_access_of(store: Store) -> RemoteAccess | None:

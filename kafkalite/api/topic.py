@@ -3,9 +3,16 @@
 A handle has the topic's name, its state in the catalog, and serdes. Serdes belong to the handle: the topic records
 only their formats. A handle is cheap to create, works in a forked child, and can be pickled for a spawned one. Threads
 may share it.
+
+A key or value is *raw* once its serde has turned it into bytes. A *log* is a partition as the backend knows it, by its
+log id. The *history* of a key is all its records, found through the key index.
+
+`aio.Topic` shares the private methods. That is why an append has three phases: prepare a `Commit`, pass it to the
+writer, and read its outcome. Likewise, asyncio passes its own `wait` to the readers, so that they do not sleep.
 """
 
 import base64
+import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -71,8 +78,10 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 
-_new = tuple.__new__
+_new_tuple = tuple.__new__
+"""Creates a named tuple from all its fields, without the cost of its constructor. For hot paths."""
 SHOWN_RECORDS = 5
+"""About how many records Jupyter shows for a topic. Each partition gets an equal share, rounded up."""
 
 
 @lifecycle.guarded()
@@ -93,31 +102,41 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         self._handle = store._handle
         self._backend = store._handle.backend
         self._state = state
+
         self.name = state.name
         self.key_serde = key
         self.value_serde = value
+
         self._try_lookup = self._backend.try_lookup
         self._topic_source = Source(state, key, value)
         self._encoder: TopicEncoder[K, V] = TopicEncoder(
-            state, key, value, partial(_current, self._backend), is_remote=self._backend.is_remote
+            state, key, value, partial(_refresh_state, self._backend), is_remote=self._backend.is_remote
         )
 
     def __repr__(self) -> str:
-        return self._summary(with_size=not self._backend.is_remote)  # a request could take a minute
+        # The size of a remote topic needs a request, which could take a minute if the broker is down.
+        return self._summary(with_size=not self._backend.is_remote)
 
     def _summary(self, *, with_size: bool) -> str:
+        """Describe the topic in one line. The size is omitted if it cannot be read."""
         size = ""
-        with suppress(KafkaliteError):
-            if with_size:
-                starts, ends = self.beginning_offsets(), self.end_offsets()
-                size = f", {plural(sum(ends.values()) - sum(starts.values()), 'offset')}"
-        return f"<Topic {self.name!r}, {plural(self._state.partition_count, 'partition')}{size}, of {self._store!r}>"
+        if with_size:
+            with suppress(KafkaliteError):
+                starts = self.beginning_offsets()
+                ends = self.end_offsets()
+                offset_count = sum(ends.values()) - sum(starts.values())
+                size = f", {plural(offset_count, 'offset')}"
+
+        partitions = plural(self._state.partition_count, "partition")
+        return f"<Topic {self.name!r}, {partitions}{size}, of {self._store!r}>"
 
     def _repr_html_(self) -> str | None:
-        """Show the last records in Jupyter. With None, it shows the `repr`."""
+        """Return the last records for Jupyter. After an error, return None, which makes Jupyter show the `repr`."""
         with suppress(KafkaliteError):
-            last = cast("Tail[K, V]", self.tail(-(-SHOWN_RECORDS // self.partition_count))).preview()
-            return last._replace(note=f"The last records of {self._summary(with_size=True)}: {last.note}").html()
+            records_per_partition = math.ceil(SHOWN_RECORDS / self.partition_count)
+            preview = cast("Tail[K, V]", self.tail(records_per_partition)).preview()
+            caption = f"The last records of {self._summary(with_size=True)}: {preview.caption}"
+            return preview._replace(caption=caption).html()
         return None
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -129,6 +148,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         return self._current_state().partition_count
 
     def _current_state(self) -> TopicState:
+        """Update `_state` in place from the backend, and return it. Raises `UnknownTopicError` after a deletion."""
         self._handle.check_open()
         return self._backend.topics.current(self._state)
 
@@ -192,15 +212,18 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         self._handle.check_writable()
         if partitions is not None:
             check_partitions(partitions)
-        wanted = config_table.given("topic", settings, config)
-        if not wanted and partitions is None:
+        changes = config_table.given("topic", settings, config)
+        if not changes and partitions is None:
             raise ConfigError("alter() was given no setting: name at least one, such as retention_ms=…")
-        self._backend.topics.validate(wanted)
+        self._backend.topics.validate(changes)
+
+        # The changes must also be valid in combination with the topic's current settings and partitions.
         state = self._current_state()
-        config_table.check_topic(state.settings | wanted)
+        config_table.check_topic(state.settings | changes)
         if partitions is not None:
             state.partitions_to_add(partitions)  # raises InvalidPartitionsError
-        self._backend.topics.alter(state, wanted, partitions)
+
+        self._backend.topics.alter(state, changes, partitions)
 
     # Appending
 
@@ -250,16 +273,25 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        handle, encoder = self._handle, self._encoder
+        handle = self._handle
+        encoder = self._encoder
         handle.check_writable()
-        raw: Any = value if type(value) is bytes and encoder.takes_bytes else encoder.serialize_value(value)
-        is_raw = key is None or (type(key) is bytes and encoder.takes_bytes_as_key)
-        raw_key: Any = key if is_raw else encoder.serialize_key(key)  # type: ignore[arg-type]  # it is not None
-        record = raw, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
+
+        # This is a hot path, so bytes skip the call of a serde that would return them unchanged.
+        raw_value: Any = value
+        if type(value) is not bytes or not encoder.takes_bytes:
+            raw_value = encoder.serialize_value(value)
+        raw_key: Any = key
+        if key is not None and (type(key) is not bytes or not encoder.takes_bytes_as_key):
+            raw_key = encoder.serialize_key(key)
+
+        # The accelerator unpacks this tuple in C. It does the whole append, or returns None to leave it to Python.
+        record = (raw_value, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset)
         if handle.engine is not None and delay is None and deliver_at is None:
-            done = accelerator.c.append_record(handle.engine, RecordMetadata, encoder, record, DEFAULT_TIMEOUT)
-            if done is not None:
-                return done
+            metadata = accelerator.c.append_record(handle.engine, RecordMetadata, encoder, record, DEFAULT_TIMEOUT)
+            if metadata is not None:
+                return metadata
+
         commit, partition = self._prepare_append(*record, delay, deliver_at)
         handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
         return self._metadata(commit, partition)
@@ -280,20 +312,31 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         state = self._state
         if self._backend.is_remote or self._encoder.has_formats:
             self._refresh_before_append()
-        due_ms = None if delay is None and deliver_at is None else due_time(delay, deliver_at, self._handle.writer)
+
+        due_ms = None
+        if delay is not None or deliver_at is not None:
+            due_ms = due_time(delay, deliver_at, self._handle.writer)
         if due_ms and timestamp_ms is None:
             timestamp_ms = due_ms
         partition, batch = self._encoder.one(value, key, partition, headers, timestamp_ms, expected_end_offset, due_ms)
         log_id = state.log_ids[partition]
-        ids = () if due_ms is None else (new_id(due_ms),)
-        commit = Commit((_new(Append, (log_id, batch, state, expected_end_offset, ids if due_ms else (), None)),))
-        commit.schedule_ids = ids
+
+        # A record that is already due (`due_ms` is 0) bypasses the schedule, but its caller still gets a schedule id.
+        schedule_ids = () if due_ms is None else (new_id(due_ms),)
+        ids_to_schedule = schedule_ids if due_ms else ()
+        append = _new_tuple(Append, (log_id, batch, state, expected_end_offset, ids_to_schedule, None))
+
+        commit = Commit((append,))
+        commit.schedule_ids = schedule_ids
         if expected_key_offset is not None:
             commit.expectations = (self._encoder.raw_expectation(log_id, key, expected_key_offset),)
         return commit, partition
 
     def _refresh_before_append(self) -> None:
-        """Notice that another process has altered the topic. An event loop calls this, so it skips a busy index."""
+        """Update `_state`, in case another process has altered the topic.
+
+        An event loop may call this, so it does nothing if it would have to wait for a local store's index.
+        """
         if self._backend.is_remote or local_engine(self._backend, "append").can_read_now():
             self._backend.topics.recent(self._state)
 
@@ -301,9 +344,11 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         """Return the outcome of an `append`, or raise its error."""
         if commit.error is not None:
             raise commit.error
+
         append = commit.appends[0]
         offset = NO_OFFSET if append.schedule_ids else commit.offsets[0]
-        metadata: RecordMetadata = _new(RecordMetadata, (self.name, partition, offset, append.batch.max_timestamp))
+        timestamp_ms = append.batch.max_timestamp
+        metadata: RecordMetadata = _new_tuple(RecordMetadata, (self.name, partition, offset, timestamp_ms))
         if commit.schedule_ids:
             metadata.schedule_id = commit.schedule_ids[0].hex()
         return metadata
@@ -375,20 +420,34 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         deliver_at: datetime | None,
     ) -> Commit:
         """Validate the arguments of `append_many`, and return its commit."""
-        keys = keys if expected_key_offset is None or keys is None else list(keys)
+        if expected_key_offset is not None and keys is not None:
+            keys = list(keys)  # The keys are read twice: for the batches, and for the expectation.
         state = self._state
         if self._backend.is_remote or self._encoder.has_formats:
             self._refresh_before_append()
-        appends, schedule_ids = [], list[bytes]()
-        expected, due_ms = expected_end_offset, due_time(delay, deliver_at, self._handle.writer)
-        for number, batch, ids in self._encoder.many(values, keys, partition, headers, timestamps_ms, expected, due_ms):
-            appends.append(Append(state.log_ids[number], batch, state, expected, ids if due_ms else ()))
-            schedule_ids += ids
-            expected = expected if expected is None or due_ms else expected + batch.count
+
+        # `due_ms` is None without a delay, and 0 for records that are already due, which bypass the schedule.
+        due_ms = due_time(delay, deliver_at, self._handle.writer)
+        batches = self._encoder.many(values, keys, partition, headers, timestamps_ms, expected_end_offset, due_ms)
+
+        appends = []
+        schedule_ids: list[bytes] = []
+        expected_end = expected_end_offset
+        for batch_partition, batch, batch_schedule_ids in batches:
+            ids_to_schedule = batch_schedule_ids if due_ms else ()
+            appends.append(Append(state.log_ids[batch_partition], batch, state, expected_end, ids_to_schedule))
+            schedule_ids += batch_schedule_ids
+            # The next batch expects the partition to end after this one. A scheduled batch does not move the end.
+            if expected_end is not None and not due_ms:
+                expected_end += batch.count
+
         commit = Commit(appends)
         commit.schedule_ids = schedule_ids
         if not appends:
-            commit.expectations = self._encoder.expectations_without_records(partition, expected, expected_key_offset)
+            # An expected offset is checked even if there is nothing to append.
+            commit.expectations = self._encoder.expectations_without_records(
+                partition, expected_end, expected_key_offset
+            )
             self._handle.writer.validate((), (), bool(commit.expectations))
         elif expected_key_offset is not None:
             commit.expectations = (self._encoder.expectation(appends[0].log_id, keys, expected_key_offset),)
@@ -398,15 +457,19 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         """Return the outcome of an `append_many`, or raise its error."""
         if commit.error is not None:
             raise commit.error
+
         log_ids = self._state.log_ids
         ranges = OffsetRanges()
         if commit.schedule_ids:
             ranges.schedule_ids = in_sent_order(commit.schedule_ids)
+
         for index, append in enumerate(commit.appends):
             if append.schedule_ids:
-                continue
-            number, offsets = log_ids.index(append.log_id), commit.offsets_of(index)
-            ranges[number] = range(ranges[number].start if number in ranges else offsets[0], offsets[-1] + 1)
+                continue  # Scheduled records have no offsets yet.
+            partition = log_ids.index(append.log_id)
+            offsets = commit.offsets_of(index)
+            start = ranges[partition].start if partition in ranges else offsets[0]
+            ranges[partition] = range(start, offsets[-1] + 1)
         return ranges
 
     def append_table(self, table: Any, *, key: str | None = None, timestamp: str | None = None) -> int:
@@ -437,27 +500,48 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         """
         with Extra("append_table()", "sql", "pyarrow"):
             from kafkalite.api.writing.tables import TableRows  # noqa: PLC0415  (it needs the extra)
+
         self._handle.check_writable()
         serdes = (self.key_serde, self.value_serde)
-        rows, stored, sent = TableRows(table, key, timestamp, serdes, self._current_state()), 0, 0
+        rows = TableRows(table, key, timestamp, serdes, self._current_state())
         commits: Iterable[Commit] = (
-            self._prepare_append_many(values, keys, None, times, None, None, None, None, None)
-            for values, keys, times in rows
+            self._prepare_append_many(
+                chunk.values,
+                chunk.keys,
+                partition=None,
+                timestamps_ms=chunk.timestamps_ms,
+                headers=None,
+                expected_end_offset=None,
+                expected_key_offset=None,
+                delay=None,
+                deliver_at=None,
+            )
+            for chunk in rows
         )
+        if isinstance(table, Sized):
+            # The table is in memory. Encode all of it first, so that nothing is stored if a row is invalid.
+            commits = list(commits)
+
+        sent_count = 0
+        stored_count = 0
         try:
-            for commit in list(commits) if isinstance(table, Sized) else commits:
-                if not stored:
+            for commit in commits:
+                if not stored_count:
                     rows.store_types(self._store, self)
-                sent += sum(one.batch.count for one in commit.appends)
+                # The rows count as sent before their commit, because an interrupted commit may still complete.
+                sent_count += sum(append.batch.count for append in commit.appends)
                 self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
-                self._ranges(commit)  # raises its error
-                stored = sent
+                self._ranges(commit)  # raises the commit's error
+                stored_count = sent_count
         except BaseException as error:
-            if sent:  # an interrupted commit may still complete
-                rest = f", and the next {sent - stored:,} may be too: count them before you continue" * (sent > stored)
-                error.add_note(f"The first {plural(stored, 'row')} of the table are in {self.name!r}{rest}.")
+            if sent_count:
+                progress = f"The first {plural(stored_count, 'row')} of the table are in {self.name!r}"
+                uncertain_count = sent_count - stored_count
+                if uncertain_count:
+                    progress += f", and the next {uncertain_count:,} may be too: count them before you continue"
+                error.add_note(f"{progress}.")
             raise
-        return stored
+        return stored_count
 
     def scheduled(self) -> Iterator[ScheduledRecord[K, V]]:
         """List the records that are waiting for their due time, the earliest first.
@@ -471,15 +555,17 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Raises:
             DeserializationError: A record does not match the topic's types.
         """
-        after = b""
-        while rows := self._scheduled_rows(after):
+        last_row_key = b""
+        while rows := self._scheduled_rows(last_row_key):
             yield from scheduled_records(self._encoder, rows)
-            after = rows[-1][0]
+            last_row_key, _ = rows[-1]
 
     @lifecycle.call
     def _scheduled_rows(self, after: bytes) -> Sequence[tuple[bytes, bytes]]:
+        """Return the next page of the schedule, as (row key, row value), after a row key. It is empty at the end."""
         self._handle.check_open()
-        return self._backend.topics.scheduled(self._backend.topics.recent(self._state), after)
+        state = self._backend.topics.recent(self._state)
+        return self._backend.topics.scheduled(state, after)
 
     def scheduled_count(self) -> int:
         """Count the records that are waiting for their due time.
@@ -511,9 +597,11 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._handle.check_writable()
-        commit = Commit(priority=Priority.FREEING)
+
+        commit = Commit(priority=Priority.FREEING)  # A cancellation frees space, so it may use a full store's reserve.
         commit.cancellations = (cancellation(self._state, schedule_id, self._handle.writer),)
         self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
+
         if commit.error is not None and not isinstance(commit.error, NotScheduledError):
             raise commit.error
         return commit.error is None
@@ -537,31 +625,54 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             OutcomeUnknownError: The latest record waits for its flush, and another process that is stopped prevents it.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        found = self._try_get(key, partition)
-        return self._get(key, partition) if found is None else found[0]
+        lookup = self._try_get(key, partition)
+        if lookup is None:
+            return self._get(key, partition)
+        return lookup[0]
 
     def _try_get(self, key: K | None, partition: int | None) -> tuple[Record[K, V] | None, ...] | None:
-        """The common case of `get`, which waits for no flush. The first item is the result; None means: use `_get`."""
-        if self._try_lookup is None or self._handle.is_closed or not (partition is None or type(partition) is int):
+        """Do the common case of `get` through the accelerator, which never waits for a flush.
+
+        Returns:
+            A tuple whose first item is the result of `get`, or None if the caller must use `_get` instead.
+        """
+        if self._try_lookup is None or self._handle.is_closed:
             return None
-        state, epoch = self._state, self._state.epoch
-        raw_key: Any = key if type(key) is bytes and self.key_serde.is_identity else self._encoder.raw_key(key)
+        if partition is not None and type(partition) is not int:
+            return None
+
+        # Read the epoch before choosing the partition, so that the lookup notices if partitions are added in between.
+        state = self._state
+        epoch = state.epoch
+        raw_key: Any = key
+        if type(key) is not bytes or not self.key_serde.is_identity:
+            raw_key = self._encoder.raw_key(key)
         if partition is None:
             partition = self._encoder.partition_of(raw_key) if len(state.log_ids) > 1 else 0
-        found = self._try_lookup(state, epoch, partition, raw_key)
-        if found is None or found[0] is None or (self.key_serde.is_identity and self.value_serde.is_identity):
-            return found
-        return (deserialized(self._topic_source, found[0]),)
+
+        lookup = self._try_lookup(state, epoch, partition, raw_key)
+        if lookup is None:
+            return None
+        raw_record = lookup[0]
+        if raw_record is None or (self.key_serde.is_identity and self.value_serde.is_identity):
+            return lookup
+        return (deserialized(self._topic_source, raw_record),)
 
     def _get(self, key: K | None, partition: int | None) -> Record[K, V] | None:
+        """Do the general case of `get`, on any backend. This may block."""
         self._handle.check_open()
         encoder = self._encoder
         raw_key = encoder.raw_key(key)
-        if partition is not None:
+
+        if partition is None:
+            fetched = self._backend.get(self._topic_source, raw_key, encoder.partition_of)
+        else:
             encoder.check_partition(partition)
-        partition_of = encoder.partition_of if partition is None else lambda _: partition
-        found = self._backend.get(self._topic_source, raw_key, partition_of)
-        return None if found is None else next(decode_records(found))
+            fetched = self._backend.get(self._topic_source, raw_key, lambda _: partition)
+
+        if fetched is None:
+            return None
+        return next(decode_records(fetched))
 
     def items(self) -> Iterator[Record[K, V]]:
         """Read the topic as a table: the latest record of each key, excluding tombstones.
@@ -617,7 +728,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, _key_filter(key), start, until, timeout), self, timeout).records()
+        reader = self._reader(partition, _key_filter(key), start, until, timeout)
+        return Batches(reader, self, timeout).records()
 
     def batches(
         self,
@@ -654,54 +766,84 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             CorruptRecordError: During iteration, a batch failed its checksum.
         """
         check_timeout(timeout)
-        return Batches(self._reader(partition, _key_filter(key), start, until, timeout), self, timeout)
+        reader = self._reader(partition, _key_filter(key), start, until, timeout)
+        return Batches(reader, self, timeout)
 
     def _reader(
-        self, partition: int | None, key: K | None, start: Position, until: Until, timeout: float | None,
+        self,
+        partition: int | None,
+        key: K | None,
+        start: Position,
+        until: Until,
+        timeout: float | None,
         wait: Wait | None = None,
-    ) -> Reader:  # fmt: skip
+    ) -> Reader:
+        """Choose and open the reader for the arguments of `read`. Here, a `key` of None means all keys."""
         if timeout is not None and until is None:
+            # The timeout also limits the requests that opening a remote reader makes.
             return calls.patiently(timeout, self._reader, partition, key, start, until, None, wait)
+
+        # The most common read of a key needs only one lookup, because it has no position to resolve.
         if key is not None and partition is None and until == "end":
-            first = start if type(start) is int and start >= 0 else None
-            if (first is not None or start == "earliest") and (history := self._history(key, first)):
-                return self._history_to_end(history, wait)
+            start_offset = start if type(start) is int and start >= 0 else None
+            if start_offset is not None or start == "earliest":
+                history = self._try_open_history(key, start_offset)
+                if history is not None:
+                    return self._history_to_end(history, wait)
+
         source = self._source(partition, key, start, until)
-        if source.only_key is None or not source.ranges or not (until is None or source.topic.settings["key_index"]):
+        if source.only_key is None or not source.ranges:
             return open_reader(self._backend, [source], until, wait)
+
+        # Without an index, only a scan can find the key. Followers of keys share one.
         if not source.topic.settings["key_index"]:
-            return Follower(self._handle, source, wait)
-        ((number, first, end),) = source.ranges
-        if until == "end":
-            end = None  # the first page finds it, in the same snapshot as its records
-        wanted = KeyRange(source.only_key, lambda _: number, None if start == "earliest" else first, end)
-        history = KeyReader(self._backend, source, wanted)
+            if until is None:
+                return Follower(self._handle, source, wait)
+            return open_reader(self._backend, [source], until, wait)
+
+        # An indexed key is in one partition. "earliest" and "end" are left open, so that the first page of the history
+        # resolves them in the same snapshot as its records.
+        (offsets,) = source.ranges
+        start_offset = None if start == "earliest" else offsets.start
+        end_offset = None if until == "end" else offsets.end
+        key_range = KeyRange(source.only_key, lambda _: offsets.partition, start_offset, end_offset)
+        history = KeyReader(self._backend, source, key_range)
+
         if until == "end":
             return self._history_to_end(history, wait)
-        route = self._encoder.partition_of if partition is None else None
-        return Follower(self._handle, source, wait, history, route) if until is None else history
+        if until is None:
+            partition_of = self._encoder.partition_of if partition is None else None
+            return Follower(self._handle, source, wait, history, partition_of)
+        return history
 
-    def _history_to_end(self, history: KeyReader, wait: Wait | None, count: int | None = None) -> Reader:
+    def _history_to_end(self, history: KeyReader, wait: Wait | None, max_records: int | None = None) -> Reader:
         """Return a reader of a key's history that compaction cannot cut short between two pages."""
         page = history.page
-        if page.start >= page.end:
+        is_only_page = page.start >= page.end  # These two offsets delimit what remains after the page.
+        if is_only_page:
             return history
+
         start = page.records[0].columns.offsets[0] if page.records else page.start
         source = self._topic_source._replace(ranges=[Range(page.partition, start, page.end)], only_key=history.key)
-        if count is not None:
-            return catching_up_tail(self._backend, history, source, count, wait)
+        if max_records is not None:
+            return catching_up_tail(self._backend, history, source, max_records, wait)
         return catching_up(self._backend, history, [source], wait)
 
-    def _history(self, key: K, start: int | None, last: int | None = None) -> KeyReader | None:
-        """Return a reader of a key's records, after a single lookup; None unless the topic is known to be indexed."""
+    def _try_open_history(self, key: K, start: int | None, last_count: int | None = None) -> KeyReader | None:
+        """Open a key's history with a single lookup. Return None unless the topic is known to have a key index.
+
+        A `start` of None is the log start offset. `last_count` limits the history to its last records.
+        """
         self._handle.check_open()
-        if self._state.settings["key_index"]:
-            wanted = _new(KeyRange, (self._encoder.raw_key(key), self._encoder.partition_of, start, None, last))
-            try:
-                return KeyReader(self._backend, self._topic_source, wanted)
-            except TopicSettingsError:  # the index was turned off
-                return None
-        return None
+        if not self._state.settings["key_index"]:
+            return None
+
+        raw_key = self._encoder.raw_key(key)
+        key_range = _new_tuple(KeyRange, (raw_key, self._encoder.partition_of, start, None, last_count))
+        try:
+            return KeyReader(self._backend, self._topic_source, key_range)
+        except TopicSettingsError:
+            return None  # The key index was turned off after `_state` was last updated.
 
     def _source(self, partition: int | None, key: K | None, start: Position, until: Until) -> Source:
         """Validate the arguments of `read`, and resolve them to offsets."""
@@ -711,10 +853,11 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             partition = self._encoder.partition_of(raw_key)
         if partition is not None:
             state.log_id(partition)  # raises UnknownPartitionError
+
         partitions = range(state.partition_count) if partition is None else [partition]
         ranges = resolve_range(state, partitions, start, until, self._backend.topics)
-        grows = until is None and partition is None and not isinstance(start, Mapping)
-        return Source(state, self.key_serde, self.value_serde, ranges, grows, raw_key)
+        follows_new_partitions = until is None and partition is None and not isinstance(start, Mapping)
+        return Source(state, self.key_serde, self.value_serde, ranges, follows_new_partitions, raw_key)
 
     def to_arrow(self, *, start: Position = "earliest", until: Until = "end") -> "pa.RecordBatchReader":
         """Read the topic as an Arrow stream, with the same columns as in `Store.sql`.
@@ -737,6 +880,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         """
         with Extra("to_arrow()", "sql", "pyarrow"):
             from kafkalite.api.export.arrow import to_arrow  # noqa: PLC0415  (it needs the extra)
+
         return to_arrow(cast("StoreReader", self._store), self, start, until)
 
     def tail(self, n: int = 10, *, key: K | EllipsisType = ...) -> Iterator[Record[K, V]]:
@@ -755,15 +899,26 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             ConfigError: `n` is negative or not an integer, or `key` is `None`.
         """
         _check_tail(n)
-        return Tail(Batches(self._tail_reader(n, _key_filter(key)), self).records())
+        reader = self._tail_reader(n, _key_filter(key))
+        return Tail(Batches(reader, self).records())
 
     def _tail_reader(self, n: int, key: K | None, wait: Wait | None = None) -> Reader:
-        if key is not None and not self._state.settings["key_index"]:
-            self._current_state()
-        if key is not None and (history := self._history(key, None, n)):
-            return self._history_to_end(history, wait, n) if n else history
-        source = self._topic_source._replace(only_key=None if key is None else self._encoder.raw_key(key))
-        ranges = tail_offsets(self._backend, source, dict.fromkeys(range(self.partition_count), n))
+        """Open the reader for the arguments of `tail`. Here, a `key` of None means all keys."""
+        if key is not None:
+            if not self._state.settings["key_index"]:
+                self._current_state()  # Another process may have enabled the key index, which would save a scan.
+            history = self._try_open_history(key, None, n)
+            if history is not None:
+                if n == 0:
+                    return history
+                return self._history_to_end(history, wait, n)
+
+        # Scan backward to find where the last records start, and then read forward from there.
+        raw_key = None if key is None else self._encoder.raw_key(key)
+        source = self._topic_source._replace(only_key=raw_key)
+        counts = dict.fromkeys(range(self.partition_count), n)
+        ranges = tail_offsets(self._backend, source, counts)
+
         source = source._replace(ranges=list(ranges.values()))
         reader = self._backend.reader([source], follow=False, wait=wait)
         return catching_up_tail(self._backend, reader, source, n, wait)
@@ -774,8 +929,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Returns:
             The log start offset, by partition.
         """
-        found = self._backend.topics.bounds(self._state, range(self.partition_count))
-        return {partition: start for partition, (start, _) in found.items()}
+        bounds = self._backend.topics.bounds(self._state, range(self.partition_count))
+        return {partition: start for partition, (start, _) in bounds.items()}
 
     def end_offsets(
         self, *, isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed"
@@ -793,9 +948,13 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             ConfigError: `isolation_level` is invalid.
         """
         config_table.SETTINGS["group"]["isolation_level"].check(isolation_level)
-        topics = self._backend.topics
-        bounds = topics.stable_bounds if isolation_level == "read_committed" else topics.bounds
-        return {partition: end for partition, (_, end) in bounds(self._state, range(self.partition_count)).items()}
+
+        partitions = range(self.partition_count)
+        if isolation_level == "read_committed":
+            bounds = self._backend.topics.stable_bounds(self._state, partitions)
+        else:
+            bounds = self._backend.topics.bounds(self._state, partitions)
+        return {partition: end for partition, (_, end) in bounds.items()}
 
     def offsets_for_time(self, time: datetime | timedelta) -> dict[int, int]:
         """Look up where each partition reaches a point in time, like Kafka's `offsetsForTimes` (KIP-79).
@@ -831,15 +990,13 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         self._handle.check_writable()
         if not isinstance(before, Mapping):
             raise ConfigError(f"before={before!r} is not valid: pass a mapping of partition to offset")
+
         state = self._current_state()
         for partition in before:
             state.log_id(partition)  # raises UnknownPartitionError
-        for partition, (_, end) in self._backend.topics.bounds(state, list(before)).items():
-            if type(before[partition]) is not int or not 0 <= before[partition] <= end:
-                raise OffsetOutOfRangeError(
-                    f"records before offset {before[partition]!r} of topic {self.name!r}, partition {partition} cannot "
-                    f"be removed: it ends at {end}; pass 0 to {end}"
-                )
+        bounds = self._backend.topics.bounds(state, list(before))
+        _check_deletion(self.name, before, bounds)
+
         if before:
             self._backend.topics.delete_records(state, before)
 
@@ -872,24 +1029,33 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
 
 @lifecycle.call
-def _current(backend: Backend, state: TopicState) -> TopicState:
-    """Refresh a topic's state. `Producer.send` gets here without being a call itself."""
+def _refresh_state(backend: Backend, state: TopicState) -> TopicState:
+    """Update a topic's state for its encoder.
+
+    This needs its own guard against signal handlers, because `Producer.send` uses the encoder without one.
+    """
     return backend.topics.current(state)
 
 
 def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
     """Return the encoder of a topic of this store. Raises `ConfigError` for anything else."""
-    if not isinstance(topic, Topic) or topic._backend.identity is not backend.identity:
-        hint = "so open it again (also inside `Tasks.testing()`)" if isinstance(topic, Topic) else "or the name of one"
-        raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, {hint}")
+    if not isinstance(topic, Topic):
+        raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, or the name of one")
+    if topic._backend.identity is not backend.identity:
+        raise ConfigError(
+            f"topic={topic!r} is not valid: pass a Topic of this store, so open it again "
+            "(also inside `Tasks.testing()`)"
+        )
     return topic._encoder
 
 
 def _key_filter(key: K | EllipsisType) -> K | None:
-    """Return the key to read, or None if it was omitted. A key that is missing by accident must not match all keys."""
+    """Return the key to read, or None if it was omitted. A key that is None by accident must not match all keys."""
     if key is None:
         raise ConfigError("key=None is not valid: pass a key, or omit the argument to read the records of all keys")
-    return None if isinstance(key, EllipsisType) else key
+    if isinstance(key, EllipsisType):
+        return None
+    return key
 
 
 def _check_tail(n: int) -> None:
@@ -897,6 +1063,18 @@ def _check_tail(n: int) -> None:
         raise ConfigError(f"tail({n!r}) is not valid: pass the number of records, 0 or more")
 
 
+def _check_deletion(name: str, before: Mapping[int, int], bounds: Mapping[int, tuple[int, int]]) -> None:
+    """Raise `OffsetOutOfRangeError` unless every offset in `before` is between 0 and its partition's end."""
+    for partition, (_, end) in bounds.items():
+        offset = before[partition]
+        if type(offset) is not int or not 0 <= offset <= end:
+            raise OffsetOutOfRangeError(
+                f"records before offset {offset!r} of topic {name!r}, partition {partition} cannot be removed: "
+                f"it ends at {end}; pass 0 to {end}"
+            )
+
+
 def _unpickled(store: Owner, name: str, key: BatchSerde[Any], value: BatchSerde[Any]) -> Topic[Any, Any]:
     store._handle.check_open()
-    return Topic(store, store._handle.backend.topics.get(name), key, value)
+    state = store._handle.backend.topics.get(name)
+    return Topic(store, state, key, value)

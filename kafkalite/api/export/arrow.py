@@ -18,16 +18,26 @@ if TYPE_CHECKING:
 
 def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, until: Until) -> pa.RecordBatchReader:
     """Return a topic's records from `start` until `until` as an Arrow stream."""
-    raw = store.topic(topic.name, create=False)
-    _ = topic.partition_count  # raises if the name now belongs to another topic
+    raw_topic = store.topic(topic.name, create=False)  # This handle has no serdes.
+    _ = topic.partition_count  # raises UnknownTopicError if the name now belongs to another topic
+
     chunks: Iterable[Chunk]
-    chunks = ChunkFollower(raw, start) if until is None else from_batches(raw.batches(start=start, until=until))
+    if until is None:
+        chunks = ChunkFollower(raw_topic, start)
+    else:
+        chunks = from_batches(raw_topic.batches(start=start, until=until))
+
     declaration = read_declaration(store, topic.name, topic.topic_id)
     serdes = table_serdes(topic.key_serde, topic.value_serde, topic.formats, declaration)
     layout = Layout(store, topic.name, serdes, declaration)
-    # A stream's schema cannot change, so the records that already exist are read twice.
-    for chunk in chain(sample(raw), from_batches(raw.batches(start=start, until="end" if until is None else until))):
+
+    # A stream's schema cannot change, so the records that already exist are read twice: first to learn their fields.
+    sample_chunks = sample(raw_topic)
+    existing_until: Until = "end" if until is None else until
+    existing_chunks = from_batches(raw_topic.batches(start=start, until=existing_until))
+    for chunk in chain(sample_chunks, existing_chunks):
         layout.learn(chunk)
     layout.freeze()
+
     batches = (layout.read(chunk, layout.schema.names, find_fields=True).batch for chunk in chunks)
     return pa.RecordBatchReader.from_batches(layout.schema, batches)

@@ -16,10 +16,14 @@ from kafkalite.system import descriptors
 def replacing(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
     """Open a temporary file that replaces `path` if the block succeeds, and is removed otherwise."""
     target = Path(os.path.realpath(path))
-    if target.exists() and not target.is_file():  # a rename would replace a device such as /dev/null
+    if target.exists() and not target.is_file():
+        # The rename would replace a device such as /dev/null.
         raise OSError(errno.EINVAL, "Not a regular file", os.fspath(path))
+
+    # If stdout or stderr is closed, the file must not get its descriptor, or printed text would end up in it.
     descriptors.fill_standard()
     temporary = target.with_name(f".kafkalite-{secrets.token_hex(8)}.tmp")
+
     try:
         with temporary.open("xb") as file:
             if target.exists():
@@ -31,6 +35,7 @@ def replacing(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
     except BaseException as error:
         with contextlib.suppress(OSError):
             temporary.unlink()
+        # The error should name the user's path, and not a temporary file that the user has never heard of.
         if isinstance(error, OSError) and error.filename == str(temporary):
             error.filename = os.fspath(path)
         raise

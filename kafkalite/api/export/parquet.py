@@ -24,20 +24,28 @@ def write_parquet(file: BinaryIO, table: pa.Table, sql_types: Sequence[str]) -> 
     table = table.rename_columns(unique_names(table.column_names))
     for index, (name, sql_type) in enumerate(zip(table.column_names, sql_types, strict=True)):
         column = table.column(index)
-        if UNSUPPORTED.search(sql_type):
-            raise _unsupported(name, f"has the type {sql_type}")
-        if "HUGEINT" in sql_type:  # DuckDB declares it as DECIMAL(38, 0), but it can have 39 digits
-            try:
-                column.validate(full=True)
-            except pa.ArrowInvalid as error:
-                raise _unsupported(name, "has an integer of more than 38 digits") from error
+        _check_exact(name, column, sql_type)
         if sql_type in LOGICAL_TYPES:
             table = table.set_column(index, name, column.cast(LOGICAL_TYPES[sql_type]))
+
     try:
         pq.write_table(table, file, compression="zstd")
     except pa.ArrowNotImplementedError as error:
         raise UnsupportedError(f"cannot write the result as Parquet ({error}): cast the column to VARCHAR") from error
     return len(table)
+
+
+def _check_exact(name: str, column: pa.ChunkedArray, sql_type: str) -> None:
+    """Raise `UnsupportedError` unless the file would have the exact values of a column."""
+    if UNSUPPORTED.search(sql_type):
+        raise _unsupported(name, f"has the type {sql_type}")
+
+    # DuckDB passes a HUGEINT to Arrow as DECIMAL(38, 0), although it can have 39 digits.
+    if "HUGEINT" in sql_type:
+        try:
+            column.validate(full=True)
+        except pa.ArrowInvalid as error:
+            raise _unsupported(name, "has an integer of more than 38 digits") from error
 
 
 def _unsupported(name: str, problem: str) -> UnsupportedError:
