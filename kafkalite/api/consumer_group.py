@@ -1,5 +1,7 @@
 """ConsumerGroup: makes the calling thread a group member, and delivers the records of its partitions.
 
+A record is *in flight* from its delivery until it is *confirmed*, that is, counted as processed:
+
     requesting more records        confirms the records delivered previously
     break, an exception, leaving   confirm nothing: the in-flight record is redelivered to the next loop or member
     polling in a callback          those records are confirmed when the enclosing loop continues
@@ -8,11 +10,16 @@
 flight like any other, but any request for more records confirms it, even from a new loop. The error is therefore raised
 again only if the member leaves the group first.
 
-Records are delivered in runs (`in_flight`). The backend's `Member` stores the confirmed positions and commits them.
-When the group changes, it interrupts the run, and applies the change before the next one.
+A *requester* is an object that identifies one loop over the group. A request confirms only the records that were
+delivered to the same requester, which is how a new loop gets the in-flight record again.
+
+A loop receives its records in *runs*: consecutive records of one partition that were decoded together
+(`groups.in_flight`). The backend's `Member` stores the confirmed positions and commits them. When the group changes, it
+interrupts the run, and applies the change before the next one. It identifies each partition by an opaque *key*.
 
 After a transaction that failed, or a commit whose outcome is unknown, the positions in memory mean nothing. The member
-then delivers nothing, commits nothing and applies no change of the group, until `_rewind` has succeeded.
+must *rewind* to the committed offsets. Until that has succeeded, it delivers nothing, commits nothing and applies no
+change of the group.
 """
 
 import contextlib
@@ -86,8 +93,8 @@ ANY_REQUESTER: Final = "anybody"
 REWIND_TIMEOUTS: Final = Backoff(initial=1, factor=2, maximum=15, jitter=0)
 """The timeout of each attempt to rewind. A poll's own timeout may be too short for a slow disk."""
 REWIND_BACKOFF_SECONDS: Final = 0.1
-_UNAVAILABLE: Final = KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, StoreBusyError
-_ACTIONS: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
+_UNAVAILABLE_ERRORS: Final = KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, StoreBusyError
+_LOGGED_ACTIONS: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
 
 
 @lifecycle.guarded(exempt=("member_id", "assignment", "run"))
@@ -129,6 +136,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 raise ConfigError(
                     f"the callback {callback!r} is not valid: pass a function of the group and partitions"
                 )
+
         self.group_id = group_id
         self.settings = dict(settings)
         self._store = store
@@ -138,32 +146,42 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._wait = wait
         self._is_worker = is_worker
         self._forks = lifecycle.forks
+
         self._member: Member[Any] | None = None
         self._sends = SendBarrier(f"group {group_id!r}")
+        """Keeps offsets from being committed before the earlier sends of this process are stored."""
         self._in_flight: InFlight | InFlightBatch | None = None
-        self._taking: Hashable = None
+        self._taking_from: Hashable = None
         """The partition whose records are being taken. If that is interrupted, its reader is ahead of its position."""
         self._requester: object = None
+        """The requester that received the in-flight records."""
         self._stop_requested = False
-        self._held: Member[Any] | None = None
+
+        self._transaction_member: Member[Any] | None = None
         """The member whose offsets an open transaction will commit."""
-        self._in_doubt: Mapping[Any, int] | None = None
-        """While the member has to rewind: the offsets that its last commit may have stored."""
-        self._rewind_attempt, self._resolving = 1, calls.Resumable()
-        self._rewinding = Outage("rewinding a member of a consumer group")
+        self._offsets_in_doubt: Mapping[Any, int] | None = None
+        """None unless the member has to rewind. Then these are the offsets that its last commit may have stored."""
+        self._rewind_attempt = 1
+        self._resolve_call = calls.Resumable()
+        self._rewind_outage = Outage("rewinding a member of a consumer group")
+
         self._closer = Closer(group_id, threading.current_thread)
         self._has_left = False
         self._callback_depth = 0
-        self._lock = threading.RLock()  # callbacks may commit and seek
+        self._lock = threading.RLock()
+        """Held during each call (`_Call`). It is reentrant, because rebalance callbacks may commit and seek."""
         store._handle.children.add(self)
 
     def __del__(self) -> None:
+        # The attributes are missing if `__init__` has raised.
         if getattr(self, "_member", None) is not None and self._forks == lifecycle.forks:
-            self._on_revoked = None  # a callback could block the background thread
+            # The background thread closes a leaked group, and a callback could block it.
+            self._on_revoked = None
             lifecycle.leaked(self, self.close)
 
     def __repr__(self) -> str:
-        return f"<ConsumerGroup {self.group_id!r}{'' if self._member else ', not entered'}>"
+        status = "" if self._member else ", not entered"
+        return f"<ConsumerGroup {self.group_id!r}{status}>"
 
     # Entering and leaving
 
@@ -190,10 +208,13 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         with _Call(self, needs_member=False):
             if self._member is not None:
                 return
-            self._stop_requested, self._in_doubt = False, None
+
+            self._stop_requested = False
+            self._offsets_in_doubt = None
             self._has_left = False
             self._closer.reset()
             check_topics(self._backend, self._subscription, self.settings["dead_letter"], is_worker=self._is_worker)
+
             config = MemberConfig(
                 self.group_id,
                 self._subscription,
@@ -220,18 +241,24 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         A loop over the group in another thread ends, and a `poll` that waits there returns an empty list. The record
         that such a loop is processing will be delivered again; to let it finish, call `stop` instead.
         """
-        if not self._store._handle.is_closed:  # closing the whole store is not a regular end for its readers
+        # Closing the whole store is not a regular end for a loop, which then has to raise `ClosedError`.
+        if not self._store._handle.is_closed:
             self._closer.record()
+
         try:
             self._close()
         finally:
-            if self._member is not None:  # another thread's call did not return in time
+            if self._member is not None:
+                # Another thread's call did not return in time, so the group is still open.
                 self._closer.reset()
 
     def _close(self) -> None:
-        if self._has_left:  # without the lock, which a callback that is closing the store may hold in another thread
+        """Commit the confirmed offsets, run `on_revoked` and leave, without recording who has closed the group."""
+        # This check takes no lock, which a callback that is closing the store may hold in another thread.
+        if self._has_left:
             return
         if self._forks != lifecycle.forks or not self._backend.is_open:
+            # The membership belongs to the parent process, or has ended with the store.
             self._member = None
             self._sends.close()
             return
@@ -239,15 +266,19 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         # A thread whose loop was ended by `close` leaves its block next, while the last commit may still be running.
         timeout = DEFAULT_TIMEOUT if self._closer.is_another_caller() else CLOSE_TIMEOUT
         with _Call(self, needs_member=False, timeout=timeout):
-            if not self.member_id:  # checked under the lock, because another thread may be joining or leaving
+            # The membership is checked under the lock, because another thread may be joining or leaving.
+            if not self.member_id:
                 return
             member = self._checked_member()
             self._interrupt()
             self._store_position(confirms=False)
-            self._sends.is_leaving = True  # `on_revoked` may commit
-            on_revoked, self._on_revoked = self._on_revoked, None  # it may call `close` too
+
+            # `on_revoked` may commit, which is then part of leaving. It may also call `close`, which must not run it
+            # again.
+            self._sends.is_leaving = True
+            on_revoked, self._on_revoked = self._on_revoked, None
             try:
-                if self._in_doubt is None:
+                if self._offsets_in_doubt is None:
                     if self.settings["enable_auto_commit"] and member.uncommitted(member.positions):
                         self._sends.flush_before_leaving()
                     member.commit_confirmed()
@@ -255,15 +286,20 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                     on_revoked(self, self.assignment)
             finally:
                 self._on_revoked = on_revoked
-                self._leave(member, is_final=self.settings["group_instance_id"] is None)
+                is_static_member = self.settings["group_instance_id"] is not None
+                self._leave(member, is_final=not is_static_member)
 
     def _leave(self, member: Member[Any], *, is_final: bool) -> None:
-        if self._member is member:  # unless a callback has closed the group
-            # An async iterator refers to this group, and that cycle would keep the member's file mapped.
-            self._member = self._in_flight = self._requester = None
-            self._sends.close()
-            member.leave(is_final=is_final)
-            self._has_left = True
+        """End the membership. Without `is_final`, a static member's partitions wait for its return."""
+        if self._member is not member:
+            # A callback has already closed the group.
+            return
+
+        # An async requester refers to this group, and that cycle would keep the member's file mapped.
+        self._member = self._in_flight = self._requester = None
+        self._sends.close()
+        member.leave(is_final=is_final)
+        self._has_left = True
 
     def stop(self) -> None:
         """Stop the iteration as if there were no more records. Safe to call from any thread or signal handler."""
@@ -278,14 +314,15 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             member.wake()
 
     def _interrupt(self) -> None:
-        run = self._in_flight
-        if run is not None:
-            run.interrupt()
+        """End the current run before its next record. This takes no lock, so it reads `_in_flight` only once."""
+        in_flight = self._in_flight
+        if in_flight is not None:
+            in_flight.interrupt()
 
     # Records
 
     def __iter__(self) -> Iterator[Record[K, V]]:
-        """All records, without an end; waits while there are none. `stop()` ends it."""
+        """Iterate over the records, waiting for new ones until `stop` is called. Same as `records()`."""
         return self.records()
 
     def records(
@@ -310,12 +347,22 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             ConfigError: An argument is invalid.
         """
         _check_reading(until, max_records, timeout)
-        requester, ends = object(), self._ends(until, timeout)
-        found = chain.from_iterable(runs(partial(self._next_run, requester, ends, timeout, max_records)))
+        requester = object()
+        ends = self._ends(until, timeout)
+
+        # All these iterators are written in C, so no Python code runs between the records of a run.
+        next_run = partial(self._next_run, requester, ends, timeout, max_records)
+        records = chain.from_iterable(runs(next_run))
         if max_records is None:
-            return found
-        some = map(itemgetter(1), zip(repeat(None, max_records), found, strict=False))  # `islice` ends at an error
-        return chain(some, iter(partial(self._confirm, requester), None))  # calls it once, and yields nothing
+            return records
+
+        # This is `islice(records, max_records)`, except that it can continue after an error.
+        counted_records = zip(repeat(None, max_records), records, strict=False)
+        first_records = map(itemgetter(1), counted_records)
+
+        # `_confirm` returns None, so this iterator calls it once, and yields nothing.
+        confirm_at_end: Iterator[Record[K, V]] = iter(partial(self._confirm, requester), None)
+        return chain(first_records, confirm_at_end)
 
     @lifecycle.call
     def _confirm(self, requester: object) -> None:
@@ -361,6 +408,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         timer = self._batch_timer(max_records, max_wait)
         requester = object()
         ends = self._ends(until, timeout)
+
         # Unlike a generator, this iterator can continue after an error.
         return iter(lambda: self._next_batch(requester, ends, None, Deadline(timeout), timer), None)
 
@@ -373,6 +421,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         return BatchTimer(self._batch_size(max_records), max_wait)
 
     def _batch_size(self, max_records: int | None) -> int:
+        """Validate `max_records`, and return it or its default."""
         size = self.settings["max_poll_records"] if max_records is None else max_records
         if type(size) is not int or size < 1:
             raise ConfigError(f"max_records={max_records!r} is not valid: pass 1 or more")
@@ -398,6 +447,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         limit = self._batch_size(max_records)
         check_timeout(timeout)
         self._closer.check_open()
+
         batch = self._next_batch(POLL, None, limit, Deadline(timeout))
         return [] if batch is None else list(batch)
 
@@ -405,42 +455,64 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
     def _next_batch(
         self, requester: object, ends: Ends, limit: int | None, deadline: Deadline, timer: BatchTimer | None = None
     ) -> RecordBatch[K, V] | None:
+        """Confirm the requester's previous batch, and return the next one. Returns None at the end, or the deadline."""
         with self._closer, _Call(self):
             self._begin_request(requester)
-            if (taken := self._take_next(ends, limit, deadline, timer)) is None:
+            next_records = self._take_next(ends, limit, deadline, timer)
+            if next_records is None:
                 return None
-            self._in_flight = InFlightBatch(self._taking, taken[0])
-            return taken[1]
-        return None  # another thread has closed the group
+
+            fetched, batch = next_records
+            self._in_flight = InFlightBatch(self._taking_from, fetched)
+            return batch
+
+        # `_closer` has suppressed an error, because another thread has closed the group.
+        return None
 
     @lifecycle.resumable
     def _next_run(
         self, requester: object, ends: Ends, timeout: float | None, limit: int | None = None
     ) -> Iterator[Record[K, V]] | None:
-        """Return the next run of records, or None at the end."""
+        """Confirm the requester's previous records, and return the next run. Returns None at the end, or a timeout."""
         with self._closer, _Call(self):
             self._begin_request(requester)
-            if (taken := self._take_next(ends, limit, Deadline(timeout))) is None:
+            next_records = self._take_next(ends, limit, Deadline(timeout))
+            if next_records is None:
                 return None
-            self._in_flight = run = InFlight(self._taking, *taken, self._checked_member().tracker(self._taking))
+
+            fetched, batch = next_records
+            store_offset = self._checked_member().tracker(self._taking_from)
+            self._in_flight = run = InFlight(self._taking_from, fetched, batch, store_offset)
+
+            # If `_wake` was called while the records were being taken, it found no run to interrupt.
             if self._stop_requested or self._sends.needs_check:
                 run.interrupt()
             return run.records
-        return None  # another thread has closed the group
+
+        # `_closer` has suppressed an error, because another thread has closed the group.
+        return None
 
     def _take_next(
         self, ends: Ends, limit: int | None, deadline: Deadline, timer: BatchTimer | None = None
     ) -> tuple[Fetched, RecordBatch[K, V]] | None:
-        """Wait for the next records, whose partition is then `_taking`. Returns None at the end, or the deadline."""
-        while (partition := calls.within(deadline, self._next_partition, ends, deadline, timer)) is not None:
+        """Wait for the next records, and return them both raw and decoded. Their partition is then `_taking_from`.
+
+        Returns None at the end, at the deadline, or after `stop`.
+        """
+        while True:
+            partition = calls.within(deadline, self._next_partition, ends, deadline, timer)
+            if partition is None:
+                return None
+
             try:
-                if (taken := self._take(partition, limit, ends, deadline, timer)) is not None:
-                    return taken
-            except (KafkaTimeoutError, OutcomeUnknownError):  # of a dead letter, which the next call resolves
+                next_records = self._take(partition, limit, ends, deadline, timer)
+            except (KafkaTimeoutError, OutcomeUnknownError):
+                # The commit of a dead letter ran out of time. The next call resolves its outcome.
                 if self._backend.is_remote and deadline.passed():
-                    break
+                    return None
                 raise
-        return None
+            if next_records is not None:
+                return next_records
 
     def _begin_request(self, requester: object) -> None:
         """Confirm the records last delivered to this requester, and make it the current one."""
@@ -454,24 +526,32 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._closer.check_open()
         if until is None:
             return None
-        return MovingEnds(self._backend.topics, calls.patiently(timeout, self._checked_member().end_offsets))
+
+        end_offsets = calls.patiently(timeout, self._checked_member().end_offsets)
+        return MovingEnds(self._backend.topics, end_offsets)
 
     def _next_partition(self, ends: Ends, deadline: Deadline, timer: BatchTimer | None) -> Hashable:
-        """Wait for a partition that has records. Returns None at the end, or when the deadline passes."""
+        """Wait for a partition with records, and return its key. Returns None at the end, the deadline, or `stop`."""
         requester = self._requester
         while True:
             member = self._checked_member()
-            if self._in_doubt is not None and not self._wait_for_rewind(deadline):
+            if self._offsets_in_doubt is not None and not self._wait_for_rewind(deadline):
                 return None
-            if self._sends.failed or self._sends.needs_check:  # saves a call for each request
+            # `check` tests these flags too. Testing them here saves a call for each request.
+            if self._sends.failed or self._sends.needs_check:
                 self._sends.check()
+
+            # `sync` runs the rebalance callbacks. If one of them polls, it changes the requester, and leaves records in
+            # flight. Those are confirmed now that the enclosing loop asks for more.
             member.sync()
-            if self._in_flight is not None:  # a callback asked for records, and now the loop asks for more
+            if self._in_flight is not None:
                 self._store_position(confirms=self._requester in (POLL, ANY_REQUESTER))
             self._requester = requester
+
             if self._stop_requested:
                 self._stop_requested = False
                 return None
+
             lifecycle.before_waiting()
             partition: Hashable = member.ready(ends)
             if partition is not None and timer is not None:
@@ -484,13 +564,19 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
             if member.wait(ends, deadline):
                 continue
-            self._sends.check()  # at the end, the member has flushed the last sends
-            if ends is None or deadline.passed() or not ends.extend_at_end(member.positions, member.owned):
+
+            # At the end, the member has flushed the last sends, which may have failed.
+            self._sends.check()
+            if ends is None or deadline.passed():
+                return None
+            # Compaction may have replaced unread records with later ones. The iteration then continues to those.
+            if not ends.extend_at_end(member.positions, member.owned):
                 return None
 
     def _sleep(self, seconds: float) -> None:
-        """Sleep briefly. With asyncio this ends the step, so that a canceled task is noticed."""
-        if self._wait is None or self._backend.is_remote:  # an event loop waits only for a local store
+        """Sleep briefly. With asyncio, `_wait` raises to end the blocking call, so that a canceled task is noticed."""
+        # An event loop takes over the waiting only for a local store.
+        if self._wait is None or self._backend.is_remote:
             clock.sleep(seconds)
         if self._wait is not None:
             self._wait(NO_LOGS, never, Deadline(seconds))
@@ -498,93 +584,123 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
     def _take(
         self, partition: Hashable, limit: int | None, ends: Ends, deadline: Deadline, timer: BatchTimer | None
     ) -> tuple[Fetched, RecordBatch[K, V]] | None:
-        """Take a partition's next records, up to the first that cannot be decoded. None if there are none."""
+        """Take a partition's next records, up to the first that cannot be decoded, and return them raw and decoded.
+
+        Returns None if there are none, or if `on_error` has disposed of the first one.
+        """
         member = self._checked_member()
         position = member.positions[partition]
-        self._taking = partition
+        self._taking_from = partition
         try:
             if timer is None:
                 fetched = member.take(partition, limit, ends)
             else:
                 fetched = member.take_batch(partition, timer.max_records, ends)
-        except CorruptRecordError:  # the reader has moved past the damage
-            self._taking = None
+        except CorruptRecordError:
+            # The reader has moved past the damage, and must not be returned to it.
+            self._taking_from = None
             raise
+
+        # Compaction may have removed the missing offsets in favor of records after the end.
         if ends is not None and (fetched is None or has_gaps(position, fetched.columns.offsets)):
             ends.extend({partition: position}, member.owned)
         if fetched is None:
-            self._taking = None
+            self._taking_from = None
             return None
+
         try:
             return fetched, decode_batch(fetched)
         except DeserializationError as error:
-            if error.record is None:  # one by one they can be decoded: the user's serde is not consistent
+            if error.record is None:
+                # The records can be decoded one by one, so the user's serde is inconsistent, and no record is to blame.
                 raise
-            good = bisect_left(fetched.columns.offsets, error.record.offset)
-            if not good:
-                calls.within(
-                    deadline, self._handle_undecodable, partition, member.shorten(partition, fetched, 1), error
-                )
+            valid_count = bisect_left(fetched.columns.offsets, error.record.offset)
+            if not valid_count:
+                invalid_record = member.shorten(partition, fetched, 1)
+                calls.within(deadline, self._handle_undecodable, partition, invalid_record, error)
                 return None
-        fetched = member.shorten(partition, fetched, good)
+
+        # Deliver the valid records first. The next request starts at the invalid one.
+        fetched = member.shorten(partition, fetched, valid_count)
         return fetched, decode_batch(fetched)
 
     def _handle_undecodable(self, partition: Hashable, fetched: Fetched, error: DeserializationError) -> None:
         """Apply `on_error` to the partition's next record, which cannot be decoded."""
-        policy, text = self.settings["on_error"], str(error)
+        policy = self.settings["on_error"]
+        message = str(error)
         self._in_flight = InFlightBatch(partition, fetched)
+
         if policy == "dead_letter":
             try:
-                self._send_dead_letter(partition, fetched, undecodable(error), 0)
-            except RecordTooLargeError as too_large:  # on Apache Kafka
-                policy, text = "raise", f"{text}; it does not fit the dead letter topic: {too_large}"
+                self._send_dead_letter(partition, fetched, undecodable(error), delivery_count=0)
+            except RecordTooLargeError as size_error:
+                # Apache Kafka refuses a dead letter that its added headers have made too large.
+                policy = "raise"
+                message = f"{message}; it does not fit the dead letter topic: {size_error}"
             except BaseException as failure:
                 self._store_position(confirms=False)
-                if isinstance(failure, FencedMemberError):  # another member owns the partition now
+                if isinstance(failure, FencedMemberError):
+                    # Another member owns the partition now, and will handle the record.
                     return
                 raise
+
         if policy == "raise":
             self._requester = ANY_REQUESTER
-            fix = "" if self.settings["dead_letter"] else f". To avoid this error, pass {CHOICES}"
-            raise DeserializationError(f"{text}; reading continues with the next record{fix}", error.record) from error
-        rarely.warning("group %r: %s; %s", self.group_id, text, _ACTIONS[policy])
+            message += "; reading continues with the next record"
+            if not self.settings["dead_letter"]:
+                message += f". To avoid this error, pass {CHOICES}"
+            raise DeserializationError(message, error.record) from error
+
+        rarely.warning("group %r: %s; %s", self.group_id, message, _LOGGED_ACTIONS[policy])
         self._store_position(confirms=True)
 
-    def _send_dead_letter(self, partition: Hashable, fetched: Fetched, why: str, tries: int) -> None:
+    def _send_dead_letter(self, partition: Hashable, fetched: Fetched, reason: str, delivery_count: int) -> None:
         """Append the first of these records to the dead letter topic, and commit its offset in the same transaction."""
-        member, topics = self._checked_member(), self._backend.topics
-        source, number, columns = fetched.source, fetched.partition, fetched.columns
-        target = TopicEncoder(
-            topics.get(self.settings["dead_letter"]), resolve_key(None), resolve(None), topics.current
-        )
-        letter = dead_letter_append(target, (source.topic.name, number), columns, 0, self.group_id, tries, why)
+        member = self._checked_member()
+        topics = self._backend.topics
+        letter_topic = topics.get(self.settings["dead_letter"])
+        encoder = TopicEncoder(letter_topic, resolve_key(None), resolve(None), topics.current)
+        source = (fetched.source.topic.name, fetched.partition)
+        letter = dead_letter_append(encoder, source, fetched.columns, 0, self.group_id, delivery_count, reason)
+
+        # The offset also passes all earlier records, so whatever was sent for those must be stored first.
         self._sends.flush()
+
         commit = LetterCommit([letter], priority=Priority.COPYING)
-        commit.member_offsets = MemberOffsets(member, {partition: columns.offsets[0] + 1})
+        next_offset = fetched.columns.offsets[0] + 1
+        commit.member_offsets = MemberOffsets(member, {partition: next_offset})
         try:
             self._store._handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)
         except BaseException as error:
-            if any(isinstance(one, OutcomeUnknownError) for one in (error, error.__cause__)):
+            # An interrupt, such as Ctrl-C, reports an unknown outcome as its cause.
+            if isinstance(error, OutcomeUnknownError) or isinstance(error.__cause__, OutcomeUnknownError):
                 self._begin_rewind(commit.member_offsets.offsets)
             raise
         member.record_commit(commit.member_offsets.offsets)
 
     def _store_position(self, *, confirms: bool) -> None:
         """Store the position of the in-flight records: after the last one, or with `confirms=False` before it."""
-        member, run, taking = self._member, self._in_flight, self._taking
-        if member is not None and run is None and taking in member.positions:
-            member.confirm_up_to(taking, member.positions[taking], is_consumed=False)
-        if member is not None and run is not None and run.partition in member.positions:
-            position = run.position(confirms=confirms)
-            member.confirm_up_to(run.partition, position, is_consumed=position > run.columns[-1])
-        self._in_flight = self._taking = None  # last: if Ctrl-C interrupts this, the next call repeats it
+        member = self._member
+        in_flight = self._in_flight
+        partition = self._taking_from
+
+        if member is not None and in_flight is None and partition in member.positions:
+            # Taking records was interrupted before any was delivered. Return the reader to the position.
+            member.confirm_up_to(partition, member.positions[partition], is_consumed=False)
+        if member is not None and in_flight is not None and in_flight.partition in member.positions:
+            position = in_flight.position(confirms=confirms)
+            member.confirm_up_to(in_flight.partition, position, is_consumed=position > in_flight.offsets[-1])
+
+        # These are cleared last, so that the next call repeats the work if Ctrl-C interrupts this one.
+        self._in_flight = self._taking_from = None
 
     def _refuse_forked(self) -> None:
         if self._forks != lifecycle.forks:
             raise ForkedError(f"this membership of {self.group_id!r} is the parent process's: join in the child")
 
     def _checked_member(self) -> Member[Any]:
-        if (member := self._member) is None:
+        member = self._member
+        if member is None:
             raise ClosedError(f"group {self.group_id!r} is used outside of its block: enter it with `with`")
         return member
 
@@ -615,21 +731,24 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             self._refuse_transaction("commit()")
             self._rewind(DEFAULT_TIMEOUT)
             self._sends.flush()
+
             if offsets is not None:
-                wanted, texts = check_offsets(offsets, metadata)
-                by_key = {self._key_of(one): offset for one, offset in wanted.items()}
-                member.commit(by_key, {self._key_of(one): text for one, text in texts.items()}, is_explicit=True)
+                checked_offsets, checked_metadata = check_offsets(offsets, metadata)
+                offsets_by_key = {self._key_of(partition): offset for partition, offset in checked_offsets.items()}
+                metadata_by_key = {self._key_of(partition): text for partition, text in checked_metadata.items()}
+                member.commit(offsets_by_key, metadata_by_key, is_explicit=True)
                 return
-            member.commit(self._delivered(member), {}, is_explicit=False)
+
+            member.commit(self._delivered_offsets(member), {}, is_explicit=False)
             member.has_forfeited = False
             if self._in_flight is not None:
                 self._in_flight.commit()
 
     def _refuse_transaction(self, call: str) -> None:
-        if self._held is not None:
+        if self._transaction_member is not None:
             raise TransactionStateError(f"{call} of {self!r} while a transaction holds its offsets: end that first")
 
-    def _delivered(self, member: Member[Any]) -> dict[Any, int]:
+    def _delivered_offsets(self, member: Member[Any]) -> dict[Any, int]:
         """Return the offsets after the uncommitted records that were delivered, including the in-flight one."""
         offsets = member.uncommitted(member.positions)
         if self._in_flight is not None:
@@ -644,7 +763,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         """
         with _Call(self):
             member = self._checked_member()
-            return {name: member.committed(key) for key, name in self._partitions().items()}
+            return {partition: member.committed(key) for key, partition in self._partitions().items()}
 
     def position(self) -> dict[TopicPartition, int]:
         """Look up this member's positions.
@@ -657,10 +776,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         """
         with _Call(self):
             self._rewind(DEFAULT_TIMEOUT)
-            found = dict(self._checked_member().positions)
+            positions = dict(self._checked_member().positions)
             if self._in_flight is not None:
-                found[self._in_flight.partition] = self._in_flight.position(confirms=False)
-            return {name: found[key] for key, name in self._partitions().items()}
+                positions[self._in_flight.partition] = self._in_flight.position(confirms=False)
+            return {partition: positions[key] for key, partition in self._partitions().items()}
 
     @property
     def member_id(self) -> str:
@@ -689,23 +808,30 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             member = self._checked_member()
             self._refuse_transaction("seek()")
             self._rewind(DEFAULT_TIMEOUT)
+
             key = self._key_of(partition)
             first, end = member.bounds(key)
             if offset == "latest" and self.settings["isolation_level"] == "read_committed":
                 topic, number = member.owned[key]
                 _, end = self._backend.topics.stable_bounds(topic, [number])[number]
-            wanted: Any = {"earliest": first, "latest": end}.get(offset, offset) if isinstance(offset, str) else offset
-            if type(wanted) is not int or not first <= wanted <= end:
+
+            target: Any = offset
+            if isinstance(offset, str):
+                target = {"earliest": first, "latest": end}.get(offset, offset)
+            if type(target) is not int or not first <= target <= end:
+                topic_name, number = partition
                 raise OffsetOutOfRangeError(
-                    f"offset {offset!r} is outside of {partition[0]!r}, partition {partition[1]}, which has offsets "
+                    f"offset {offset!r} is outside of {topic_name!r}, partition {number}, which has offsets "
                     f"{first} to {end}"
                 )
+
             if self.settings["enable_auto_commit"]:
+                # The seek commits the new position, which must not pass a send that is not stored.
                 self._sends.flush()
             if self._in_flight is not None and self._in_flight.partition == key:
                 self._in_flight.interrupt()
                 self._store_position(confirms=False)
-            member.seek(key, wanted)
+            member.seek(key, target)
 
     def pause(self, partitions: Iterable[TopicPartition]) -> None:
         """Suspend delivery from partitions until `resume` is called. They remain assigned to this member.
@@ -718,7 +844,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         """
         with _Call(self):
             paused = self._checked_member().paused
-            paused.update([self._key_of(one) for one in partitions])
+            paused.update([self._key_of(partition) for partition in partitions])
             if self._in_flight is not None and self._in_flight.partition in paused:
                 self._in_flight.interrupt()
 
@@ -732,7 +858,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             FencedMemberError: A partition is not assigned to this member.
         """
         with _Call(self):
-            self._checked_member().paused.difference_update([self._key_of(one) for one in partitions])
+            paused = self._checked_member().paused
+            paused.difference_update([self._key_of(partition) for partition in partitions])
 
     def lag(self) -> dict[TopicPartition, int]:
         """Measure the lag from this member's positions. `Admin.groups` measures it from the committed offsets.
@@ -742,8 +869,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         """
         with _Call(self):
             positions = self.position()
-            ends = {name: self._checked_member().bounds(key)[1] for key, name in self._partitions().items()}
-            return {name: max(0, end - positions[name]) for name, end in ends.items()}
+            lags = {}
+            for key, partition in self._partitions().items():
+                _, end = self._checked_member().bounds(key)
+                lags[partition] = max(0, end - positions[partition])
+            return lags
 
     def members(self) -> dict[str, list[TopicPartition]]:
         """List the members of the group.
@@ -756,18 +886,25 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     def _partitions(self) -> dict[Hashable, TopicPartition]:
         """Return this member's partitions by their keys. Any thread may call this."""
-        if (member := self._member) is None:
+        member = self._member
+        if member is None:
             return {}
+
+        # Both mappings are copied, and may disagree, because the member's thread may be changing them.
         owned = dict(member.owned)
-        return {
-            key: TopicPartition(owned[key][0].name, owned[key][1]) for key in list(member.positions) if key in owned
-        }
+        partitions = {}
+        for key in list(member.positions):
+            if key in owned:
+                topic, number = owned[key]
+                partitions[key] = TopicPartition(topic.name, number)
+        return partitions
 
     def _key_of(self, partition: TopicPartition) -> Hashable:
+        """Return the member's key for one of its partitions. Raises `FencedMemberError` for any other partition."""
         name, number = check_partition(partition)
         owned: Mapping[Hashable, tuple[TopicState, int]] = self._checked_member().owned
-        for key, (topic, other) in owned.items():
-            if (topic.name, other) == (name, number):
+        for key, (topic, owned_number) in owned.items():
+            if topic.name == name and owned_number == number:
                 return key
         raise FencedMemberError(
             f"{name!r}, partition {number}, is not this member's: its partitions are {self.assignment}"
@@ -782,77 +919,109 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 f"group {self.group_id!r} commits its offsets itself: pass enable_auto_commit=False to "
                 "consumer_group(), so that the transaction can commit them"
             )
+
         with _Call(self):
             member = self._checked_member()
-            if self._held is not None:
+            if self._transaction_member is not None:
                 raise TransactionStateError(f"group {self.group_id!r} is already in a transaction: end that one first")
+
+            # Apply the group's changes before the partitions are held, but not if that could release the partition of
+            # a record that was delivered and is not committed.
             is_rebalancing = self._callback_depth > 0
-            if not is_rebalancing and self._in_doubt is None and not member.uncommitted(self._delivered(member)):
-                member.sync()  # otherwise this could release an in-flight record
-            self._held = member
+            must_rewind = self._offsets_in_doubt is not None
+            if not is_rebalancing and not must_rewind and not member.uncommitted(self._delivered_offsets(member)):
+                member.sync()
+
+            self._transaction_member = member
             member.hold(True)
 
     def _transaction_offsets(self) -> MemberOffsets | None:
-        """Return the offsets for the transaction to commit. Raises `FencedMemberError`, `ClosedError`."""
+        """Return the offsets for the transaction to commit, if any. Raises `FencedMemberError`, `ClosedError`."""
         with _Call(self):
             member = self._checked_member()
-            if member is not self._held or member.has_forfeited:
+            if member is not self._transaction_member or member.has_forfeited:
                 raise FencedMemberError(
                     f"this member was removed from group {self.group_id!r}, or lost partitions after their records "
                     "were delivered, and other members get those records: iterate again, and begin the transaction "
                     "before you take records"
                 )
-            offsets = member.uncommitted(self._delivered(member)) if self._in_doubt is None else {}
-            if offsets:
-                self._sends.flush()
-            # A replay that ends at the committed offset would leave no trace from which `_rewind` learns its outcome.
-            replays = {key: at for key, at in member.seek_offsets.items() if key in offsets and at != offsets[key]}
-            if replays := {key: at for key, at in replays.items() if member.committed(key) == offsets[key]}:
-                member.commit(replays, {}, is_explicit=True)
-            return MemberOffsets(member, offsets) if offsets else None
+
+            if self._offsets_in_doubt is not None:
+                return None
+            offsets = member.uncommitted(self._delivered_offsets(member))
+            if not offsets:
+                return None
+            self._sends.flush()
+
+            # After a seek backward, the transaction may end exactly at the committed offset. It would then leave no
+            # trace from which `_rewind` learns its outcome. So the offset where it started is committed first.
+            replay_starts = {}
+            for key, seek_offset in list(member.seek_offsets.items()):
+                has_advanced = key in offsets and seek_offset != offsets[key]
+                if has_advanced and member.committed(key) == offsets[key]:
+                    replay_starts[key] = seek_offset
+            if replay_starts:
+                member.commit(replay_starts, {}, is_explicit=True)
+            return MemberOffsets(member, offsets)
 
     def _end_transaction(self, offsets: Mapping[Any, int], *, is_committed: bool) -> None:
-        """Record the offsets that the transaction has committed; or else rewind, given those that it may have."""
-        member, self._held = self._held, None
+        """Release the member from its transaction, and rewind it unless that was committed.
+
+        With `is_committed`, the transaction has stored `offsets`. Otherwise it may have, and they are empty if it has
+        certainly stored nothing.
+        """
+        member, self._transaction_member = self._transaction_member, None
         if member is None:
             return
         member.hold(False)
         member.has_forfeited = False
         if member is not self._member or not self._backend.is_open:
             return
+
         if is_committed:
-            with contextlib.suppress(ClosedError, ConcurrentUseError), _Call(self):  # the commit has succeeded
+            # The commit has succeeded, so an error here must not make it look like a failure.
+            with contextlib.suppress(ClosedError, ConcurrentUseError), _Call(self):
                 member.record_commit(offsets)
                 if self._in_flight is not None:
                     self._in_flight.commit()
             return
-        if self._in_doubt is None:
+
+        if self._offsets_in_doubt is None:
             self._begin_rewind(offsets)
             if not offsets:
-                with contextlib.suppress(*_UNAVAILABLE), _Call(self):
+                # No outcome has to be waited for, so try to rewind now. If that fails, the next request tries again.
+                with contextlib.suppress(*_UNAVAILABLE_ERRORS), _Call(self):
                     self._rewind(REWIND_TIMEOUTS.initial)
 
-    def _begin_rewind(self, in_doubt: Mapping[Any, int]) -> None:
-        self._in_doubt, self._rewind_attempt, self._resolving = in_doubt, 1, calls.Resumable()
+    def _begin_rewind(self, offsets: Mapping[Any, int]) -> None:
+        """Drop the in-flight records, and deliver no more until `_rewind`. `offsets` may have been committed."""
+        # One statement assigns all three, so that Ctrl-C cannot pair these offsets with an earlier rewind's call.
+        self._offsets_in_doubt, self._rewind_attempt, self._resolve_call = offsets, 1, calls.Resumable()
         self._interrupt()
-        self._in_flight = self._taking = None
+        self._in_flight = self._taking_from = None
 
     def _rewind(self, timeout: float) -> None:
-        """Return to the offsets that the store has, if that is due. Raises `KafkaTimeoutError`."""
-        member, offsets = self._checked_member(), self._in_doubt
+        """Return to the committed offsets, if `_begin_rewind` has asked for that. Raises `KafkaTimeoutError`."""
+        member = self._checked_member()
+        offsets = self._offsets_in_doubt
         if offsets is None:
             return
+
         try:
             if offsets:
-                self._resolving.run(partial(self._store._handle.writer.resolve_in_doubt, timeout), is_repeatable=True)
-                sought = offsets.keys() & member.seek_offsets.keys()
-                member.record_commit({key: offsets[key] for key in sought if member.committed(key) == offsets[key]})
+                wait_for_outcome = partial(self._store._handle.writer.resolve_in_doubt, timeout)
+                self._resolve_call.run(wait_for_outcome, is_repeatable=True)
+
+                # `member.rewind` returns to the target of a seek, unless it knows of a later commit in that partition.
+                seek_keys = offsets.keys() & member.seek_offsets.keys()
+                stored_offsets = {key: offsets[key] for key in seek_keys if member.committed(key) == offsets[key]}
+                member.record_commit(stored_offsets)
             member.rewind(timeout)
-        except _UNAVAILABLE as error:
+        except _UNAVAILABLE_ERRORS as error:
             raise KafkaTimeoutError(
                 f"group {self.group_id!r} cannot tell where to continue after its last transaction ({error}): try again"
             ) from error
-        self._in_doubt = None
+        self._offsets_in_doubt = None
 
     def _wait_for_rewind(self, deadline: Deadline) -> bool:
         """Try to rewind until that succeeds. Return False at the deadline, or after `stop`."""
@@ -861,14 +1030,16 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             try:
                 self._rewind(REWIND_TIMEOUTS.delay(self._rewind_attempt))
             except KafkaTimeoutError as error:
-                self._rewinding.fail(error)
+                self._rewind_outage.fail(error)
                 self._rewind_attempt += 1
             else:
-                self._rewinding.end()
+                self._rewind_outage.end()
                 return True
+
             if deadline.passed():
                 break
             self._sleep(min(REWIND_BACKOFF_SECONDS, deadline.left()))
+
         self._stop_requested = False
         return False
 
@@ -948,6 +1119,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
 
 def _check_reading(until: object, max_records: int | None, timeout: float | None) -> None:
+    """Raise `ConfigError` for invalid arguments of `records`."""
     if until not in ("end", None):
         raise ConfigError(f"until={until!r} is not valid: pass 'end', or None to read forever")
     if max_records is not None and (type(max_records) is not int or max_records < 0):
@@ -964,22 +1136,30 @@ class _Listener:
         self.has_on_revoked = group._on_revoked is not None
 
     def on_assigned(self, partitions: list[TopicPartition]) -> None:
-        if (group := self._group()) is not None and group._on_assigned is not None:
-            self._run(group._on_assigned, group, partitions)
+        group = self._group()
+        if group is not None and group._on_assigned is not None:
+            self._run_callback(group._on_assigned, group, partitions)
 
     def on_revoked(self, partitions: list[TopicPartition]) -> None:
-        if (group := self._group()) is not None and group._on_revoked is not None:
-            self._run(group._on_revoked, group, partitions)
+        group = self._group()
+        if group is not None and group._on_revoked is not None:
+            self._run_callback(group._on_revoked, group, partitions)
 
     def on_lost(self, partitions: list[TopicPartition]) -> None:
-        if (group := self._group()) is not None:
-            group._interrupt()
-            group._in_flight = None
-            if partitions and (callback := group._on_lost or group._on_revoked) is not None:
-                self._run(callback, group, partitions)
+        """Drop the in-flight records, and call the user's `on_lost`. As in Kafka, that defaults to `on_revoked`."""
+        group = self._group()
+        if group is None:
+            return
+
+        group._interrupt()
+        group._in_flight = None
+        if partitions:
+            callback = group._on_lost or group._on_revoked
+            if callback is not None:
+                self._run_callback(callback, group, partitions)
 
     @staticmethod
-    def _run(callback: Callable[..., object], group: ConsumerGroup[Any, Any], partitions: list[TopicPartition]) -> None:
+    def _run_callback(callback: Callback, group: ConsumerGroup[Any, Any], partitions: list[TopicPartition]) -> None:
         """Run a callback. If it closes the group, abort the rebalance, which would otherwise join again."""
         member = group._member
         group._callback_depth += 1
@@ -987,19 +1167,26 @@ class _Listener:
             calls.unlimited(callback, group, partitions)
         finally:
             group._callback_depth -= 1
+
         if group._member is not member:
             raise ClosedError(f"group {group.group_id!r} was closed by its rebalance callback")
 
     def interrupt(self) -> None:
-        if (group := self._group()) is not None:
+        group = self._group()
+        if group is not None:
             group._interrupt()
 
     def is_stopping(self) -> bool:
-        return (group := self._group()) is None or group._stop_requested
+        group = self._group()
+        return group is None or group._stop_requested
 
 
 class _Call:
-    """One call on a group. It refuses a second thread, a forked child, a closed store, and a group not entered."""
+    """Holds a group's lock for one call.
+
+    It refuses a forked child, a closed store, and with `needs_member` a group that was not entered. It also refuses a
+    second thread, unless there is a `timeout`: it then stops the first thread, and waits that long for the lock.
+    """
 
     __slots__ = ("_group", "_needs_member", "_timeout")
 
@@ -1015,13 +1202,14 @@ class _Call:
             group._backend.check_open()
         if self._needs_member:
             group._checked_member()
+
         if not group._lock.acquire(blocking=False) and not self._stop_other_thread():
             raise ConcurrentUseError(
                 f"another thread uses this member of group {group.group_id!r}: create one for each thread"
             )
 
     def _stop_other_thread(self) -> bool:
-        """For `close`: stop the thread that uses the group, and return whether it finished its call in time."""
+        """For `close`: stop the thread that uses the group, and return whether the lock was acquired in time."""
         if not self._timeout:
             return False
         self._group.stop()

@@ -3,7 +3,7 @@
 The consumer group `resend-TOPIC` reads the letters. One transaction resends some of them and commits its offsets.
 
 That offset also passes the letters that a filter skips. So the same transaction appends their offsets to the topic
-`TOPIC.skipped`, as one JSON record per partition:
+`TOPIC.skipped`, as one JSON record per partition, called a *listing*:
 
     {"topic_id": "…", "partition": 0, "offsets": [3, 4, 9]}
 
@@ -11,15 +11,14 @@ Each call first consumes that topic in the same way, with a group of its own, an
 letter that has not been resent is therefore always in one of two places: after the group's offset, or in one unconsumed
 record of `TOPIC.skipped`.
 
-Concurrent calls share the partitions, so one call may skip a letter that the other wants. Each therefore repeats these
-steps, until its own filter has rejected all letters that are left.
+Concurrent calls share the partitions, so one call may skip a letter that the other wants. Each therefore keeps
+consuming both topics, until its own filter has rejected all letters that are left.
 """
 
 import contextlib
 import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from functools import cache, cached_property, partial
 from typing import Any, Final, NamedTuple
 
@@ -51,6 +50,8 @@ LETTER_BYTES: Final = 100
 RETRY_SECONDS: Final = 0.2
 MAX_STALL_SECONDS: Final = 120.0
 """How long to wait for a member that commits nothing. Apache Kafka needs up to 70 seconds to clean up after a crash."""
+_RESERVED_TOPICS: Final = ("_sql", "_schemas")
+"""kafkalite's own topics have one of these names, alone or before a hyphen."""
 
 RawRecord = Record[bytes, bytes | None]
 RawTopic = Topic[bytes, bytes | None]
@@ -107,7 +108,8 @@ def dead_letters(store: Store, topic: str) -> Iterator[DeadLetter]:
         InvalidGroupIdError: The topic's name is too long for the group `resend-TOPIC`.
         OffsetOutOfRangeError: During iteration, unread letters were removed.
     """
-    return map(_letter, _Backlog(store, store.topic(topic, create=False)).records())
+    backlog = _Backlog(store, store.topic(topic, create=False))
+    return map(_parse_letter, backlog.records())
 
 
 def resend(
@@ -148,33 +150,41 @@ def resend(
     """
     if where is not None and not callable(where):
         raise ConfigError(f"where={where!r} is not valid: pass a function that takes a DeadLetter")
+
     letters = store.topic(topic, create=False)
     with store.producer() as producer:
-        producer._writer.resolve_in_doubt(DEFAULT_TIMEOUT)  # an earlier call may have timed out
+        # The last commit of an earlier call may have timed out. Its outcome decides which letters are left.
+        producer._writer.resolve_in_doubt(DEFAULT_TIMEOUT)
         return _Resender(store, producer, letters, where, to).run()
 
 
-def _letter(record: RawRecord) -> DeadLetter:
+def _parse_letter(record: RawRecord) -> DeadLetter:
+    """Parse the headers of a dead letter. A source topic that is invalid or reserved counts as missing."""
     letter = DeadLetter(record, *parse_headers(record.headers))
     try:
         check_name(letter.source_topic or "")
     except InvalidTopicError:
         return letter._replace(source_topic=None)
-    is_own = str(letter.source_topic).partition("-")[0] in ("_sql", "_schemas")  # anyone may have written the header
-    return letter._replace(source_topic=None) if is_own else letter
+
+    # Anyone may have written the header, and must not get a record into kafkalite's own topics that way.
+    base_name, _, _ = str(letter.source_topic).partition("-")
+    if base_name in _RESERVED_TOPICS:
+        return letter._replace(source_topic=None)
+    return letter
 
 
 def _skipped_topic(store: Store, letters: RawTopic) -> RawTopic | None:
+    """Return `TOPIC.skipped`, or None if it does not exist, or cannot because the suffix makes its name too long."""
     try:
         return store.topic(f"{letters.name}.skipped", create=False)
-    except (UnknownTopicError, InvalidTopicError):  # the suffix can make a name too long
+    except (UnknownTopicError, InvalidTopicError):
         return None
 
 
-def _listing(record: RawRecord) -> _Listing:
+def _parse_listing(record: RawRecord) -> _Listing:
     try:
-        found = json.loads(record.value or b"")
-        return _Listing(found["topic_id"], int(found["partition"]), set(map(int, found["offsets"])))
+        fields = json.loads(record.value or b"")
+        return _Listing(fields["topic_id"], int(fields["partition"]), set(map(int, fields["offsets"])))
     except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
         raise ConfigError(
             f"resend keeps its state in the topic {record.topic!r}, which has another record at offset "
@@ -184,31 +194,42 @@ def _listing(record: RawRecord) -> _Listing:
 
 def _read_offsets(letters: RawTopic, offsets: Mapping[int, set[int]]) -> Iterator[RawRecord]:
     """Yield the records at these offsets, by partition, that still exist."""
-    starts = {
-        partition: max(first, min(offsets[partition]))
-        for partition, first in letters.beginning_offsets().items()
-        if max(offsets.get(partition, ()), default=-1) >= first
-    }
-    if starts:
-        for record in letters.read(start=starts, until={one: max(offsets[one]) + 1 for one in starts}):
-            if record.offset in offsets[record.partition]:
-                yield record
+    starts = {}
+    ends = {}
+    for partition, log_start in letters.beginning_offsets().items():
+        partition_offsets = offsets.get(partition)
+        if partition_offsets and max(partition_offsets) >= log_start:
+            starts[partition] = max(log_start, min(partition_offsets))
+            ends[partition] = max(partition_offsets) + 1
+    if not starts:
+        return
+
+    for record in letters.read(start=starts, until=ends):
+        if record.offset in offsets[record.partition]:
+            yield record
 
 
 def _positions(store: Store, topic: RawTopic) -> dict[int, int]:
     """Return where the group of `resend` continues in each partition of a topic."""
     try:
-        progress = store.admin.groups(f"resend-{topic.name}")[0].partitions
+        partitions = store.admin.groups(f"resend-{topic.name}")[0].partitions
     except GroupNotFoundError:
-        progress = ()
-    committed = {one.partition: one.committed or 0 for one in progress if one.topic == topic.name}
-    return {number: max(first, committed.get(number, 0)) for number, first in topic.beginning_offsets().items()}
+        partitions = ()
+
+    committed_offsets = {}
+    for progress in partitions:
+        if progress.topic == topic.name:
+            committed_offsets[progress.partition] = progress.committed or 0
+
+    log_starts = topic.beginning_offsets()
+    return {number: max(start, committed_offsets.get(number, 0)) for number, start in log_starts.items()}
 
 
 class _Backlog:
     """Where the letters are that have not been resent.
 
-    A concurrent `resend` moves letters to the end of `TOPIC.skipped`. Reading that last cannot miss one.
+    A concurrent `resend` moves letters to the end of `TOPIC.skipped`. That topic is therefore read after the groups'
+    offsets, so that no letter is missed.
     """
 
     def __init__(self, store: Store, letters: RawTopic) -> None:
@@ -217,14 +238,22 @@ class _Backlog:
         self._skipped: defaultdict[int, set[int]] = defaultdict(set)
         self.is_complete = True
         """False if an open transaction hides the end of `TOPIC.skipped`."""
-        if (topic := _skipped_topic(store, letters)) is None:
+
+        skipped_topic = _skipped_topic(store, letters)
+        if skipped_topic is None:
             return
-        starts = _positions(store, topic)
-        topics = topic._backend.topics
-        end = topics.bounds(topic._state, [0])[0][1]
-        self.is_complete = topics.stable_bounds(topic._state, [0])[0][1] >= end
-        for listing in map(_listing, topic.read(start=starts)):
+        listing_starts = _positions(store, skipped_topic)
+
+        # All listings are in partition 0.
+        topics = skipped_topic._backend.topics
+        _, high_watermark = topics.bounds(skipped_topic._state, [0])[0]
+        _, last_stable_offset = topics.stable_bounds(skipped_topic._state, [0])[0]
+        self.is_complete = last_stable_offset >= high_watermark
+
+        for listing in map(_parse_listing, skipped_topic.read(start=listing_starts)):
+            # A listing with another id belongs to a deleted topic of the same name.
             if listing.topic_id == letters.topic_id:
+                # `records` reads all letters from `start` on anyway, and must not yield one twice.
                 start = self._starts.get(listing.partition, 0)
                 self._skipped[listing.partition].update(offset for offset in listing.offsets if offset < start)
 
@@ -234,7 +263,8 @@ class _Backlog:
 
     def progress(self) -> object:
         """Return a value that changes when a letter is resent, or skipped for the first time."""
-        return self._starts, sum(map(len, self._skipped.values()))
+        skipped_count = sum(map(len, self._skipped.values()))
+        return self._starts, skipped_count
 
     def records(self) -> Iterator[RawRecord]:
         """Yield the letters, the skipped ones first."""
@@ -242,74 +272,109 @@ class _Backlog:
         yield from self._letters.read(start=self._starts)
 
 
-@dataclass(eq=False)
 class _Resender:
     """One call of `resend`."""
 
-    _store: Store
-    _producer: Producer
-    _letters: RawTopic
-    _where: Callable[[DeadLetter], bool] | None
-    _to: str | None
+    def __init__(
+        self,
+        store: Store,
+        producer: Producer,
+        letters: RawTopic,
+        where: Callable[[DeadLetter], bool] | None,
+        to: str | None,
+    ) -> None:
+        self._store = store
+        self._producer = producer
+        self._letters = letters
+        self._where = where
+        self._to = to
 
-    def __post_init__(self) -> None:
-        self._sent: Counter[str] = Counter()
-        self._lost = 0
+        self._sent_counts: Counter[str] = Counter()
+        """How many letters were resent, by destination."""
+        self._lost_count = 0
+        """How many skipped letters were removed from their topic before this call."""
         self._rejected: defaultdict[int, set[int]] = defaultdict(set)
         """The offsets that `where` rejected, by partition."""
-        self._destination = cache(partial(_destination, self._store, self._letters))
-        if self._to is not None:
-            self._destination(self._to)
+
+        self._destination = cache(partial(_destination, store, letters))
+        if to is not None:
+            # Refuse an invalid destination even if there are no letters.
+            self._destination(to)
 
     def run(self) -> ResendReport:
         """Consume both topics, until all letters that exist now were resent or rejected."""
-        ends, progress, deadline = self._letters.end_offsets(), None, clock.Deadline(MAX_STALL_SECONDS)
+        ends = self._letters.end_offsets()
+        progress = None
+        deadline = clock.Deadline(MAX_STALL_SECONDS)
         self._consume_skipped()
         self._consume_new()
+
+        # A concurrent call may still hold letters that this one selects, or may have skipped them.
         while True:
             backlog = _Backlog(self._store, self._letters)
-            left = (one for one in backlog.records() if one.offset < ends.get(one.partition, 0))
-            unseen = next((one for one in left if one.offset not in self._rejected[one.partition]), None)
-            if unseen is None and backlog.is_complete:
-                return ResendReport(dict(self._sent), sum(map(len, self._rejected.values())), self._lost)
+            unseen_letter = self._first_unseen(backlog, ends)
+            if unseen_letter is None and backlog.is_complete:
+                skipped_count = sum(map(len, self._rejected.values()))
+                return ResendReport(dict(self._sent_counts), skipped_count, self._lost_count)
+
             if backlog.progress() != progress:
-                progress, deadline = backlog.progress(), clock.Deadline(MAX_STALL_SECONDS)
+                progress = backlog.progress()
+                deadline = clock.Deadline(MAX_STALL_SECONDS)
             elif deadline.passed():
                 name = self._letters.name
                 raise GroupNotEmptyError(
                     f"another member of the group 'resend-{name}' or 'resend-{name}.skipped' holds dead letters, and "
                     f"has committed nothing for {MAX_STALL_SECONDS:g} seconds: stop it, and resend again. This call "
-                    f"resent {self._sent.total()}"
+                    f"resent {self._sent_counts.total()}"
                 )
+
             clock.sleep(RETRY_SECONDS)
-            if unseen is not None:
-                (self._consume_skipped if backlog.is_skipped(unseen) else self._consume_new)()
+            if unseen_letter is None:
+                continue
+            if backlog.is_skipped(unseen_letter):
+                self._consume_skipped()
+            else:
+                self._consume_new()
+
+    def _first_unseen(self, backlog: _Backlog, ends: Mapping[int, int]) -> RawRecord | None:
+        """Return the backlog's first letter before `ends` that this call's filter has not rejected, if any."""
+        for record in backlog.records():
+            if record.offset < ends.get(record.partition, 0) and record.offset not in self._rejected[record.partition]:
+                return record
+        return None
 
     def _consume_skipped(self) -> None:
-        if (topic := _skipped_topic(self._store, self._letters)) is not None:
-            self._consume(topic, self._listed)
+        topic = _skipped_topic(self._store, self._letters)
+        if topic is not None:
+            self._consume(topic, self._listed_letters)
 
     def _consume_new(self) -> None:
         self._consume(self._letters, lambda record: [record])
 
-    def _listed(self, record: RawRecord) -> list[RawRecord | None]:
+    def _listed_letters(self, record: RawRecord) -> list[RawRecord | None]:
         """Return the letters that a record of skipped offsets lists, and None for each one that is lost."""
-        listing = _listing(record)
-        offsets = {listing.partition: listing.offsets} if listing.topic_id == self._letters.topic_id else {}
-        found = list(_read_offsets(self._letters, offsets))
-        return [*found, *[None] * (len(listing.offsets) - len(found))]
+        listing = _parse_listing(record)
+        offsets = {}
+        if listing.topic_id == self._letters.topic_id:
+            offsets[listing.partition] = listing.offsets
+
+        letters: list[RawRecord | None] = list(_read_offsets(self._letters, offsets))
+        lost_count = len(listing.offsets) - len(letters)
+        return letters + [None] * lost_count
 
     def _consume(self, topic: RawTopic, letters_of: Callable[[RawRecord], Iterable[RawRecord | None]]) -> None:
         """Resend or skip the letters for the records of a topic, in the partitions that this member gets."""
         group = self._store.consumer_group(f"resend-{topic.name}", topic, enable_auto_commit=False)
-        with contextlib.suppress(FencedMemberError), group:  # `run` finds the letters of the aborted transaction
-            some = map(letters_of, group.records(until="end"))
+
+        # If the member is fenced, `run` finds the letters of its aborted transaction in the backlog.
+        with contextlib.suppress(FencedMemberError), group:
+            letter_lists = map(letters_of, group.records(until="end"))
             has_more = True
             while has_more:
                 with self._producer.transaction(group) as transaction:
-                    sent, lost, has_more = self._fill(transaction, some)
-                self._sent += sent
-                self._lost += lost
+                    sent_counts, lost_count, has_more = self._fill(transaction, letter_lists)
+                self._sent_counts += sent_counts
+                self._lost_count += lost_count
 
     @cached_property
     def _listings(self) -> Topic[Any, Any]:
@@ -317,50 +382,66 @@ class _Resender:
         return self._store.topic(f"{self._letters.name}.skipped", value=JSON, retention_ms=-1)
 
     def _fill(
-        self, transaction: Transaction, some: Iterator[Iterable[RawRecord | None]]
+        self, transaction: Transaction, letter_lists: Iterator[Iterable[RawRecord | None]]
     ) -> tuple[Counter[str], int, bool]:
-        """Add letters to a transaction until it is full. Return those sent and lost, and whether there may be more."""
-        sent: Counter[str] = Counter()
-        skipped: defaultdict[int, list[int]] = defaultdict(list)
-        size = lost = 0
-        limit = transaction._writer.max_commit_bytes()
-        room = limit - self._letters._state.max_record_bytes - MAX_ADDED_BYTES  # for the last letter
-        max_bytes = min(MAX_BYTES, max(0, room // 2))
-        for records in some:
+        """Add letters to a transaction until it is full.
+
+        Each list belongs to one consumed record. The transaction commits that record's offset, so it takes whole lists.
+
+        Returns the numbers of letters sent by destination, the number of lost letters, and whether there may be more.
+        """
+        # The last letter crosses `max_bytes`, so the commit needs room for one more of the largest size.
+        max_commit_bytes = transaction._writer.max_commit_bytes()
+        usable_bytes = max_commit_bytes - self._letters._state.max_record_bytes - MAX_ADDED_BYTES
+        max_bytes = min(MAX_BYTES, max(0, usable_bytes // 2))
+
+        sent_counts: Counter[str] = Counter()
+        skipped_offsets: defaultdict[int, list[int]] = defaultdict(list)
+        lost_count = 0
+        size = 0
+        for records in letter_lists:
             for record in records:
                 if record is None:
-                    lost += 1
+                    lost_count += 1
                     continue
+
                 size += LETTER_BYTES + record_size(record.key, record.value, record.headers)
-                letter, rejected = _letter(record), self._rejected[record.partition]
-                if record.offset not in rejected and (self._where is None or self._where(letter)):
-                    sent[self._send(transaction, letter)] += 1
+                letter = _parse_letter(record)
+                rejected_offsets = self._rejected[record.partition]
+                if record.offset not in rejected_offsets and (self._where is None or self._where(letter)):
+                    destination = self._send(transaction, letter)
+                    sent_counts[destination] += 1
                 else:
-                    rejected.add(record.offset)
-                    skipped[record.partition].append(record.offset)
+                    rejected_offsets.add(record.offset)
+                    skipped_offsets[record.partition].append(record.offset)
             if size > max_bytes:
                 break
-        for partition, offsets in skipped.items():
+
+        for partition, offsets in skipped_offsets.items():
             listing = {"topic_id": self._letters.topic_id, "partition": partition, "offsets": offsets}
             transaction.send(self._listings, listing, partition=0)
-        return sent, lost, size > max_bytes
+        return sent_counts, lost_count, size > max_bytes
 
     def _send(self, transaction: Transaction, letter: DeadLetter) -> str:
-        """Add a letter to a transaction, and return its destination."""
-        record, name = letter.record, self._to or letter.source_topic
+        """Add a letter to a transaction, without the headers that describe its failure. Return its destination."""
+        record = letter.record
+        name = self._to or letter.source_topic
         if name is None:
             raise ConfigError(
                 f"the dead letter in {record.topic!r}, partition {record.partition}, offset {record.offset} has no "
                 "source topic: choose a destination, or filter it out"
             )
-        headers = [one for one in record.headers if not one[0].startswith(HEADER_PREFIX)]
+
+        headers = [(key, value) for key, value in record.headers if not key.startswith(HEADER_PREFIX)]
         transaction.send(self._destination(name), record.value, key=record.key, headers=headers)
         return name
 
 
 def _destination(store: Store, letters: RawTopic, name: str) -> RawTopic:
+    """Open a topic to resend letters to. Raises `ConfigError`, `UnknownTopicError`."""
     if name in (letters.name, f"{letters.name}.skipped"):
         raise ConfigError(f"the dead letters of {letters.name!r} cannot be resent to {name!r}: choose another topic")
+
     try:
         return store.topic(name, create=False)
     except UnknownTopicError as error:

@@ -11,36 +11,54 @@ from kafkalite.scalars import plain
 from kafkalite.system import clock
 
 MIN_DEFERRAL: Final = 0.001
-"""Seconds. Without a delay, a deferred record would be the next one again, and no other would have its turn."""
+"""The shortest deferral, in seconds. Without a delay, a deferred record would come next again, and starve others."""
 EXPIRES: Final = "the topic's retention would remove it before its next attempt"
+"""The reason that is reported for a record that is not retried because of `expires_within`."""
 
 
 def expires_within(seconds: float, record: Record[Any, Any], retention_ms: float) -> bool:
     """Return whether retention may remove a record while it waits this long for a retry."""
-    return seconds > 0 and 0 <= record.timestamp_ms < clock.now_ms() + 1000 * seconds - retention_ms
+    has_timestamp = record.timestamp_ms >= 0
+    if seconds <= 0 or not has_timestamp:
+        return False
+
+    retry_ms = clock.now_ms() + 1000 * seconds
+    return record.timestamp_ms < retry_ms - retention_ms
 
 
-def _from_header(name: str, text: str) -> float:
-    """Return the seconds that a `Retry-After` header states as a number or as a date."""
+def _parse_retry_after(name: str, text: str) -> float:
+    """Return the seconds that a `Retry-After` header states as a number or as a date. Errors call the text `name`."""
     from email.utils import parsedate_to_datetime  # noqa: PLC0415  (slow to import)
 
     with suppress(ValueError):
         return float(text)
+
     try:
-        when = parsedate_to_datetime(text)
+        due_time = parsedate_to_datetime(text)
     except ValueError:
         raise ConfigError(f"{name}={text!r} is not valid: pass seconds or an HTTP date") from None
-    return when.replace(tzinfo=when.tzinfo or UTC).timestamp() - clock.now_ms() / 1000
+    if due_time.tzinfo is None:
+        due_time = due_time.replace(tzinfo=UTC)
+    return due_time.timestamp() - clock.now_ms() / 1000
 
 
 class _Delay(Exception):  # noqa: N818  (an instruction, like StopIteration)
+    """The base of the exceptions that carry a delay, which it converts to seconds."""
+
     def __init__(self, delay: float | timedelta | str) -> None:
         name = f"{type(self).__name__}'s delay"
-        given = _from_header(name, delay) if isinstance(delay, str) else delay
-        seconds = given.total_seconds() if isinstance(given, timedelta) else plain(given)
-        if isinstance(seconds, int | float) and seconds < 0:  # computed from a time that has just passed
+        if isinstance(delay, str):
+            seconds = _parse_retry_after(name, delay)
+        elif isinstance(delay, timedelta):
+            seconds = delay.total_seconds()
+        else:
+            seconds = plain(delay)
+
+        # A negative delay is not an error: it may have been computed from a time that has just passed.
+        if isinstance(seconds, int | float) and seconds < 0:
             seconds = 0
         check_range(name, seconds, 0, MAX_SECONDS, "a timedelta, or seconds")
+
         super().__init__(seconds)
         self.seconds: float = seconds
 
@@ -83,7 +101,7 @@ class Defer(_Delay):
     """
 
 
-class DoNotRetry(Exception):  # noqa: N818  (as above)
+class DoNotRetry(Exception):  # noqa: N818  (an instruction, like StopIteration)
     """Raise this in a pool's handler to fail a record permanently, as if it had no attempts left.
 
     Its message, and the exception that it is raised from, go into the log and the dead letter.

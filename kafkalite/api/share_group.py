@@ -3,6 +3,11 @@
 Members acquire records from the same partitions. An acquired record is locked for one member for `acquire_timeout_ms`.
 The member accepts it, releases it for another delivery, or rejects it. The record also becomes available again when its
 lock expires or the member's process exits. Records are not processed in order, even within a partition.
+
+An acquired record is *ready* until it is delivered to the application, and then *in flight* until it is acknowledged.
+
+An iteration with `until="end"` reads in *laps*. The first lap goes to the end offsets at its start. If compaction has
+meanwhile replaced unread records with later ones, another lap goes to those (`catch_up`).
 """
 
 import threading
@@ -41,8 +46,9 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 MAX_POLL_RECORDS: Final = 2**31 - 1
-MAX_DELAY: Final = MAX_DELAY_MS // 1000
-"""Seconds."""
+MAX_ITERATED_RECORDS: Final = 2**63 - 1
+MAX_DELAY_SECONDS: Final = MAX_DELAY_MS // 1000
+_UNLIMITED: Final = -1
 
 
 @lifecycle.guarded(exempt=("archived_count", "run"))
@@ -64,21 +70,25 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
     """
 
     def __init__(self, store: Owner, config: ShareConfig, *, is_worker: bool = False) -> None:
+        # If this method raises, `__del__` must find nothing to close.
         self._closed = True
         self._store = store
         """Keeps the store open as long as this group is in use."""
         self._backend = store._handle.backend
         self._config = config
         self.group_id = config.group_id
+
         self._acquisitions = Acquisitions(self._backend, config, is_worker=is_worker)
         self._closer = Closer(config.group_id, threading.current_thread)
-        self._leaving = threading.RLock()
+        self._leave_lock = threading.RLock()
         self._busy = threading.Lock()
+        """Held while a thread requests records."""
         self._is_entered = False
         self._closed = False
 
     def __repr__(self) -> str:
-        return f"<ShareGroup {self.group_id!r} of {self._backend.location!r}{', closed' if self._closed else ''}>"
+        status = ", closed" if self._closed else ""
+        return f"<ShareGroup {self.group_id!r} of {self._backend.location!r}{status}>"
 
     @property
     def archived_count(self) -> int:
@@ -113,17 +123,19 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             KafkaliteError: The acknowledgements could not be written. The member has left anyway, and the records will
                 be delivered again.
         """
-        if not self._store._handle.is_closed:  # if the whole store is closing, its readers raise `ClosedError`
+        # Closing the whole store is not a regular end for a loop, which then has to raise `ClosedError`.
+        if not self._store._handle.is_closed:
             self._closer.record()
         self._close()
 
     def _close(self) -> None:
+        """Leave the group, without recording who has closed it."""
         if not self._is_entered or not self._acquisitions.is_usable:
             self._closed = True
             return
 
         # The thread whose loop this ends may close the store next. It has to wait for the last acknowledgements.
-        with self._leaving:
+        with self._leave_lock:
             if not self._closed:
                 self._closed = True
                 self._acquisitions.leave()
@@ -189,11 +201,16 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         """
         check_reading(until, max_records, timeout)
         self._closer.check_open()
-        reading = calls.patiently(timeout, self._reading, until, max_records)
-        return iter(partial(self._next, reading, timeout), None)  # survives an error
+        iteration = calls.patiently(timeout, self._reading, until, max_records)
+
+        # Unlike a generator, this iterator can continue after an error. It ends when `_next` returns None.
+        return iter(partial(self._next, iteration, timeout), None)
 
     def _reading(self, until: Literal["end"] | None, max_records: int | None) -> "IterationState":
-        laps = self._laps(self._checked_acquisitions().member) if until == "end" else None
+        """Return the state of a new iteration. With `until="end"`, this looks up the end offsets, which may block."""
+        laps = None
+        if until == "end":
+            laps = self._laps(self._checked_acquisitions().member)
         return IterationState(laps, max_records)
 
     def _laps(self, member: ShareMember) -> GroupLaps:
@@ -234,44 +251,55 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         check_timeout(timeout)
         deadline = Deadline(timeout)
         acquisitions = self._checked_acquisitions()
+
         with self._closer, self._exclusive():
             acquisitions.confirm(is_poll=True)
             acquisitions.switch_to(Unacknowledged(is_poll=True))
-            found: list[ShareRecord[K, V]] = []
-            while not acquisitions.is_stopped and len(found) < max_records:
-                item = acquisitions.take()
-                if item is None:
-                    if found or not acquisitions.fetch(max_records, None, deadline):
+
+            records: list[ShareRecord[K, V]] = []
+            while not acquisitions.is_stopped and len(records) < max_records:
+                acquired = acquisitions.take()
+                if acquired is None:
+                    # A poll waits only for its first record.
+                    if records or not acquisitions.fetch(max_records, None, deadline):
                         break
+                    # The group may have been closed during the wait.
                     self._checked_acquisitions()
-                elif item.error is None:
-                    found.append(item.record)
-                elif found:
-                    acquisitions.put_back(item)
+                elif acquired.error is None:
+                    records.append(acquired.record)
+                elif records:
+                    # Return the valid records first. The next poll raises the error.
+                    acquisitions.put_back(acquired)
                     break
                 else:
-                    raise item.error
-            acquisitions.is_stopped = acquisitions.is_stopped and bool(found)
-            return found
-        return []  # another thread has closed the group
+                    raise acquired.error
+
+            # A `stop` stays in effect until a poll has reported it with an empty list.
+            if not records:
+                acquisitions.is_stopped = False
+            return records
+
+        # `_closer` has suppressed an error, because another thread has closed the group.
+        return []
 
     @lifecycle.resumable
-    def _next(self, reading: "IterationState", timeout: float | None) -> ShareRecord[K, V] | None:
-        """Return the next record, or None at the end."""
-        if reading.is_over:
+    def _next(self, iteration: "IterationState", timeout: float | None) -> ShareRecord[K, V] | None:
+        """Accept the iteration's previous record, and wait for the next one. Returns None at the end."""
+        if iteration.is_over:
             return None
-        try:  # not `with self._closer`, which would cost two calls for each record
+
+        # This `try` stands in for `with self._closer`, which would cost two calls for each record.
+        try:
             self._checked_acquisitions()
             with self._exclusive():
                 deadline = None
-                while (record := self._next_ready(reading)) is None:
-                    deadline = deadline or Deadline(timeout)
-                    if not self._fetch(reading, deadline):
-                        reading.is_over = True
-                        self._acquisitions.is_stopped = False
-                        self._acquisitions.in_time(self._acquisitions.return_ready, deadline)
-                        self._acquisitions.sends.check()
+                while (record := self._next_ready(iteration)) is None:
+                    if deadline is None:
+                        deadline = Deadline(timeout)
+                    if not self._fetch(iteration, deadline):
+                        self._end_iteration(iteration, deadline)
                         return None
+                    # The group may have been closed during the wait.
                     self._checked_acquisitions()
                 return record
         except ClosedError:
@@ -279,36 +307,57 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
                 return None
             raise
 
-    def _next_ready(self, reading: "IterationState") -> ShareRecord[K, V] | None:
-        """Return the next record if it is already acquired. The group must be entered. Takes no store lock."""
+    def _end_iteration(self, iteration: "IterationState", deadline: Deadline) -> None:
+        """Write the acknowledgements, and return the undelivered records, so that other members can acquire them."""
         acquisitions = self._acquisitions
-        if acquisitions.in_flight is not reading.in_flight:
-            acquisitions.switch_to(reading.in_flight)
+        iteration.is_over = True
+        acquisitions.is_stopped = False
+        acquisitions.exchange_within(acquisitions.return_ready, deadline)
+        acquisitions.sends.check()
+
+    def _next_ready(self, iteration: "IterationState") -> ShareRecord[K, V] | None:
+        """Accept the iteration's previous record, and return the next one if it is already acquired.
+
+        The group must be entered. This takes no lock of the store, so asyncio calls it in the event loop.
+        """
+        acquisitions = self._acquisitions
+        if acquisitions.in_flight is not iteration.in_flight:
+            acquisitions.switch_to(iteration.in_flight)
         acquisitions.confirm(is_poll=False)
-        item = acquisitions.take() if not acquisitions.is_stopped and reading.left else None
-        if item is None:
+
+        if acquisitions.is_stopped or not iteration.remaining_count:
             return None
-        reading.left -= 1
-        if item.error is not None:
-            raise item.error
-        record: ShareRecord[K, V] = item.record
-        if reading.laps is not None and reading.laps.compacted_topics:  # saves a call for each record
-            reading.laps.record_delivery(record.topic, record.partition, record.offset)
+        acquired = acquisitions.take()
+        if acquired is None:
+            return None
+        iteration.remaining_count -= 1
+        if acquired.error is not None:
+            raise acquired.error
+
+        record: ShareRecord[K, V] = acquired.record
+        # Deliveries matter only in compacted topics. Testing for those here saves a call for each record.
+        if iteration.laps is not None and iteration.laps.compacted_topics:
+            iteration.laps.record_delivery(record.topic, record.partition, record.offset)
         return record
 
-    def _fetch(self, reading: "IterationState", deadline: Deadline) -> bool:
-        """Acquire more records, or wait for them. Return False at the end."""
+    def _fetch(self, iteration: "IterationState", deadline: Deadline) -> bool:
+        """Acquire more records, or wait for them. Return False if the iteration has to end."""
         acquisitions = self._acquisitions
-        if acquisitions.is_stopped or not reading.left:
+        if acquisitions.is_stopped or not iteration.remaining_count:
             return False
-        count = acquisitions.next_count() if reading.left < 0 else min(acquisitions.next_count(), reading.left)
-        if reading.laps is None:
+
+        count = acquisitions.next_count()
+        if iteration.remaining_count > 0:
+            count = min(count, iteration.remaining_count)
+
+        if iteration.laps is None:
             return acquisitions.fetch(count, None, deadline)
-        if acquisitions.fetch(count, reading.laps.ends, deadline):
+        if acquisitions.fetch(count, iteration.laps.ends, deadline):
             return True
-        if deadline.passed() and self._backend.is_remote:  # the server may be down
+        if deadline.passed() and self._backend.is_remote:
+            # The server may be down, so do not ask it whether another lap is needed.
             return False
-        return reading.laps.begin_next()
+        return iteration.laps.begin_next()
 
     def _exclusive(self) -> threading.Lock:
         """Return the lock to hold while requesting records. Raises `ConcurrentUseError` if another thread holds it.
@@ -335,7 +384,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
-        self._checked_acquisitions().acknowledge(_checked(record), AcknowledgeType.ACCEPT)
+        self._checked_acquisitions().acknowledge(_checked_record(record), AcknowledgeType.ACCEPT)
 
     def release(self, record: Record[K, V], delay: float | timedelta = 0.0) -> None:
         """Have a record delivered again, to any member. At `max_delivery_count`, it is archived instead.
@@ -370,10 +419,14 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         self._give_back(record, AcknowledgeType.RETURN, delay)
 
     def _give_back(self, record: Record[K, V], kind: AcknowledgeType, delay: float | timedelta) -> None:
+        """Make a record available again after a delay. `RELEASE` counts its delivery, and `RETURN` does not."""
         seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
-        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= MAX_DELAY:
-            raise ConfigError(f"delay={delay!r} is not valid: pass seconds, 0 to {MAX_DELAY}")
-        acquisitions, record = self._checked_acquisitions(), _checked(record)
+        is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
+        if not is_number or not 0 <= seconds <= MAX_DELAY_SECONDS:
+            raise ConfigError(f"delay={delay!r} is not valid: pass seconds, 0 to {MAX_DELAY_SECONDS}")
+        acquisitions = self._checked_acquisitions()
+        record = _checked_record(record)
+
         if seconds:
             retention_ms = self._config.retention_ms(record.topic)
             if 1000 * seconds >= retention_ms:
@@ -384,9 +437,10 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             if self._config.dead_letter is not None and expires_within(seconds, record, retention_ms):
                 acquisitions.acknowledge(record, AcknowledgeType.REJECT, message=f"was released, but {EXPIRES}")
                 return
-        acquisitions.acknowledge(
-            record, kind, max(seconds, MIN_DEFERRAL) if kind is AcknowledgeType.RETURN else seconds
-        )
+
+        if kind is AcknowledgeType.RETURN:
+            seconds = max(seconds, MIN_DEFERRAL)
+        acquisitions.acknowledge(record, kind, seconds)
 
     def reject(self, record: Record[K, V]) -> None:
         """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.
@@ -397,7 +451,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
-        self._checked_acquisitions().acknowledge(_checked(record), AcknowledgeType.REJECT)
+        self._checked_acquisitions().acknowledge(_checked_record(record), AcknowledgeType.REJECT)
 
     def commit(self) -> None:
         """Write all acknowledgements now. When this returns, they are as durable as any other commit to the store.
@@ -491,7 +545,8 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         Raises:
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        return dict(sorted(self._checked_acquisitions().member.lag().items()))
+        lags = self._checked_acquisitions().member.lag()
+        return dict(sorted(lags.items()))
 
     def describe(self) -> list[dict[str, object]]:
         """Return the state of the group's partitions, for debugging.
@@ -509,13 +564,15 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
 
 
 class IterationState:
-    """One iterator's progress. `left` is how many more records it may return, or negative for no limit."""
+    """One iterator's progress."""
 
-    __slots__ = ("in_flight", "is_over", "laps", "left")
+    __slots__ = ("in_flight", "is_over", "laps", "remaining_count")
 
     def __init__(self, laps: GroupLaps | None, max_records: int | None) -> None:
         self.laps = laps
-        self.left = -1 if max_records is None else max_records
+        """Where the iteration ends, or None if it waits for new records."""
+        self.remaining_count = _UNLIMITED if max_records is None else max_records
+        """How many more records the iterator may return. Any negative number means that there is no limit."""
         self.in_flight = Unacknowledged()
         self.is_over = False
 
@@ -534,7 +591,7 @@ def check_reading(until: object, max_records: int | None, timeout: float | None)
     if until not in ("end", None):
         raise ConfigError(f"until={until!r} is not valid: pass 'end', or None to wait for more")
     if max_records is not None:
-        _check_number("max_records", max_records, 2**63 - 1)
+        _check_number("max_records", max_records, MAX_ITERATED_RECORDS)
     check_timeout(timeout)
 
 
@@ -543,7 +600,7 @@ def _check_number(name: str, value: Any, maximum: int) -> None:
         raise ConfigError(f"{name}={value!r} is not valid: pass an int, 1 to {maximum}")
 
 
-def _checked(record: Record[K, V]) -> Record[K, V]:
+def _checked_record(record: Record[K, V]) -> Record[K, V]:
     if not isinstance(record, Record):
         raise ConfigError(f"record={record!r} is not valid: pass a record that this share group delivered")
     return record
@@ -551,7 +608,9 @@ def _checked(record: Record[K, V]) -> Record[K, V]:
 
 def listed(topics: Any) -> list[Any]:
     """Return the `topics` argument of `Store.share_group` as a list."""
-    return list(topics) if isinstance(topics, Iterable) and not isinstance(topics, str | bytes | Topic) else [topics]
+    if isinstance(topics, Iterable) and not isinstance(topics, str | bytes | Topic):
+        return list(topics)
+    return [topics]
 
 
 def check_topics(backend: Backend, names: list[str], dead_letter: str | None) -> None:

@@ -10,14 +10,17 @@ offsets together.
           --commit-->  OPEN                           `commit()` found the store busy or full, or too few replicas
 
 Every outcome other than COMMITTED rewinds the group to its committed offsets; after UNKNOWN, once the store has
-resolved the commit. The keys that `get` has read are preconditions of the commit (`topic_view`).
+resolved the commit. The keys that `get` has read are preconditions (*expectations*) of the commit
+(`writing.topic_view`).
+
+A *log id* is the store's number for one partition. A record with a delay is *scheduled*: it is appended to its topic
+only when it is due. To *seal* a batch is to close it to further records.
 """
 
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
-from itertools import count
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, overload
 
@@ -85,46 +88,53 @@ class TransactionPhase(Enum):
 class _Batches:
     """The records of a transaction, in batches by topic and partition, in order."""
 
-    def __init__(self, full_at: int) -> None:
+    def __init__(self, batch_size: int) -> None:
         self.all: list[tuple[PendingBatch, TopicEncoder[Any, Any], int | None]] = []
+        """Each batch, with its topic's encoder, and the offset that its first record is expected to get, if any."""
         self.bytes = 0
-        self._full_at = full_at
+        """An upper bound of the commit's size."""
+        self.batch_size = batch_size
         self.forks = lifecycle.forks
         self._open: dict[tuple[TopicState, int, bool], PendingBatch] = {}
-        """By topic, partition, and whether the records are scheduled."""
-        self._sticky: dict[TopicState, int] = {}
+        """The batches that take more records, by topic, partition, and whether the records are scheduled."""
+        self._sticky_partitions: dict[TopicState, int] = {}
         self._first_log_ids: dict[TopicState, Sequence[int]] = {}
+        """Each topic's partitions at its first send, from which a later `get` notices that they have changed."""
 
-    def choose(self, encoder: TopicEncoder[Any, Any], key: bytes | None) -> int:
+    def choose_partition(self, encoder: TopicEncoder[Any, Any], key: bytes | None) -> int:
         """Choose a record's partition: by its key, or else the sticky partition, which rotates as batches fill."""
         if key is not None:
             return encoder.partition_of(key)
-        if encoder.state not in self._sticky:
-            self._sticky[encoder.state] = encoder.next_keyless_partition()
-        return self._sticky[encoder.state]
+        if encoder.state not in self._sticky_partitions:
+            self._sticky_partitions[encoder.state] = encoder.next_keyless_partition()
+        return self._sticky_partitions[encoder.state]
 
-    def open(
+    def open_batch(
         self,
         encoder: TopicEncoder[Any, Any],
         partition: int,
         log_ids: Sequence[int],
-        expected: int | None,
+        expected_offset: int | None,
         is_scheduled: bool,
     ) -> PendingBatch:
-        """The batch for the partition's next record. A record with an expected offset begins a new batch.
+        """Return the batch for the partition's next record. A record with an expected offset begins a new batch.
 
         `log_ids` are the topic's, taken before the partition was chosen.
         """
-        if expected is not None:  # later records must not join an earlier batch, and count toward it
-            self._close(encoder.state, partition)
-        place = (encoder.state, partition, is_scheduled)
-        batch = self._open.get(place)
+        if expected_offset is not None:
+            # If later records joined an earlier batch, they would count toward the expected offset.
+            self._close_batches(encoder.state, partition)
+
+        batch_key = (encoder.state, partition, is_scheduled)
+        batch = self._open.get(batch_key)
         if batch is None:
-            batch = self._open[place] = self._new(encoder, partition, log_ids, expected)
+            batch = self._new_batch(encoder, partition, log_ids, expected_offset)
+            self._open[batch_key] = batch
             batch.is_scheduled = is_scheduled
         return batch
 
-    def _close(self, topic: TopicState, partition: int) -> None:
+    def _close_batches(self, topic: TopicState, partition: int) -> None:
+        """Make the partition's next record begin a new batch."""
         for is_scheduled in (False, True):
             self._open.pop((topic, partition, is_scheduled), None)
 
@@ -132,46 +142,59 @@ class _Batches:
         """Count a record that was added to a batch; a full batch takes no more."""
         batch.size += size
         self.bytes += size
-        if batch.size >= self._full_at or len(batch.rows) >= MAX_BATCH_RECORDS * ROW:
+        # `rows` is a flat list, with `ROW` entries for each record.
+        if batch.size >= self.batch_size or len(batch.rows) >= MAX_BATCH_RECORDS * ROW:
             del self._open[batch.topic, batch.partition, batch.is_scheduled]
-            self._sticky.pop(batch.topic, None)
+            self._sticky_partitions.pop(batch.topic, None)
 
-    def add(
+    def add_columns(
         self,
         encoder: TopicEncoder[Any, Any],
         parts: Sequence[tuple[int, RawColumns]],
         log_ids: Sequence[int],
-        expected: int | None,
+        expected_offset: int | None,
         size: int,
         due_ms: int | None,
     ) -> list[PendingBatch]:
-        """Add whole columns as batches, after the existing batches of their partitions."""
-        added: list[PendingBatch] = []
-        for number, part in parts:
-            self._close(encoder.state, number)
-            for run in part.split(self._full_at):
-                batch = self._new(encoder, number, log_ids, expected)
+        """Add each partition's columns as new batches, after its existing ones. Return the new batches."""
+        batches: list[PendingBatch] = []
+        for partition, columns in parts:
+            self._close_batches(encoder.state, partition)
+            for batch_columns in columns.split(self.batch_size):
+                batch = self._new_batch(encoder, partition, log_ids, expected_offset)
                 batch.is_scheduled = bool(due_ms)
-                batch.columns = run
-                batch.count = len(run.values)
-                added.append(batch)
-                expected = expected if expected is None or due_ms else expected + batch.count
-        self.bytes += size
-        return added
+                batch.columns = batch_columns
+                batch.count = len(batch_columns.values)
+                batches.append(batch)
 
-    def _new(
-        self, encoder: TopicEncoder[Any, Any], partition: int, log_ids: Sequence[int], expected: int | None
+                # Scheduled records get no offsets yet, so they do not move the end of the partition.
+                if expected_offset is not None and not due_ms:
+                    expected_offset += batch.count
+
+        self.bytes += size
+        return batches
+
+    def _new_batch(
+        self, encoder: TopicEncoder[Any, Any], partition: int, log_ids: Sequence[int], expected_offset: int | None
     ) -> PendingBatch:
+        # Only the commit delivers a transaction's batches, so they need no expiry time.
         batch = PendingBatch(self, self._deliver, encoder.state, partition, 0.0)
-        self.all.append((batch, encoder, expected))
+        self.all.append((batch, encoder, expected_offset))
         self._first_log_ids.setdefault(encoder.state, log_ids)
         self.bytes += MAX_OVERHEAD
         return batch
 
-    def count(self, log_id: int, encoder: TopicEncoder[Any, Any]) -> int:
-        """Return how many records the batches so far will append to a log. An expected end offset includes them."""
-        own = (one for one, _, _ in self.all if one.topic is encoder.state and one.log_id == log_id)
-        return sum(one.count or len(one.rows) // ROW for one in own if not one.is_scheduled)
+    def record_count(self, log_id: int, encoder: TopicEncoder[Any, Any]) -> int:
+        """Return how many records the batches so far will append to a partition."""
+        total = 0
+        for batch, _, _ in self.all:
+            if batch.topic is encoder.state and batch.log_id == log_id and not batch.is_scheduled:
+                if batch.count:
+                    total += batch.count
+                else:
+                    # A batch from `send` has no count until it is sealed, only `ROW` entries for each record.
+                    total += len(batch.rows) // ROW
+        return total
 
     def view(self, backend: Backend, topic: TopicState) -> TopicView:
         """Return a new view of a topic, with the records that were sent to it so far."""
@@ -181,12 +204,13 @@ class _Batches:
     def appends(self, codec: int) -> list[Append]:
         """Seal all batches and return their appends. A repeated call includes what was sent since."""
         self._open.clear()
-        self._sticky.clear()
-        for batch, encoder, expected in self.all:
+        self._sticky_partitions.clear()
+
+        for batch, encoder, expected_offset in self.all:
             if not batch.is_sealed:
                 batch.seal(batch.columns)
                 if batch.count:
-                    batch.to_append(encoder, codec, expected)
+                    batch.to_append(encoder, codec, expected_offset)
         return [batch.append for batch, _, _ in self.all if batch.append is not None]
 
     def _deliver(self, _batch: PendingBatch, _deadline: Deadline) -> None:
@@ -204,16 +228,20 @@ class _Batches:
 
     def complete(self, commit: Commit | None, error: BaseException | None) -> None:
         """Complete all deliveries with their offsets in the commit, or with an error."""
-        indexes, batches, self.all = count(), self.all, []  # a batch refers to this object: leave no cycle to collect
+        # Each batch refers to this object. Emptying the list leaves no cycle for the garbage collector.
+        batches, self.all = self.all, []
+
+        append_index = 0
         for batch, _, _ in batches:
             if not batch.is_sealed:
                 batch.seal(batch.columns)
             if commit is None or not batch.count:
                 batch.set_outcome((), error)
             else:
-                index = next(indexes)
-                batch.append = commit.appends[index]  # with the broker's timestamp
-                batch.set_outcome(commit.offsets_of(index))
+                # Each batch that has records has one append. The commit's version of it has the broker's timestamp.
+                batch.append = commit.appends[append_index]
+                batch.set_outcome(commit.offsets_of(append_index))
+                append_index += 1
 
 
 @lifecycle.guarded()
@@ -245,18 +273,22 @@ class Transaction:
         """`on_begin` and `on_end` notify the producer when the transaction begins and ends."""
         if group is not None and not hasattr(group, "_begin_transaction"):
             raise ConfigError(f"group={group!r} is not valid: pass a group of this store, from store.consumer_group()")
+
         self._backend = handle.backend
         self._writer = writer
-        self._topics = topics
+        self._open_topic = topics
         self._group = group
-        self._has_id = settings["transactional_id"] is not None
+        self._has_transactional_id = settings["transactional_id"] is not None
         self._on_begin = on_begin
         self._on_end = on_end
-        self._group_offsets: list[GroupOffsets] = []
         self._max_block: float = settings["max_block_ms"] / 1000
+
         self._phase = TransactionPhase.NEW
-        self._why = ""
+        self._failure_reason = ""
+        """Why the transaction or its last commit failed. Unless this is empty, exiting the block raises an error."""
         self._lock = threading.RLock()
+
+        self._group_offsets: list[GroupOffsets] = []
         self._encoders: dict[Any, TopicEncoder[Any, Any]] = {}
         self._batches = _Batches(max(1, settings["batch_size"]))
         self._expectations: list[Expectation] = []
@@ -279,9 +311,12 @@ class Transaction:
                 raise ConfigError(
                     f"group {self._group.group_id!r} belongs to another store: a transaction is for one store"
                 )
+
             self._writer.claim(self._max_block)
-            if self._backend.is_remote:  # this may block, and `send` must not
+            if self._backend.is_remote:
+                # Asking a server for its limit may block, which `send` must not.
                 self._max_bytes = self._writer.max_commit_bytes()
+
             self._on_begin(self)
             try:
                 if self._group is not None:
@@ -294,18 +329,22 @@ class Transaction:
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
         if self._batches.forks != lifecycle.forks:
-            return  # the parent process ends its own transaction
+            # This is a forked child. The parent process ends its own transaction.
+            return
+
         with self._lock:
             if error is not None:
                 with noted_on(error, "aborting the transaction"):
                     self._abort(f"the transaction was aborted by {type(error).__name__}: {text_of(error)}")
-            elif self._phase is TransactionPhase.OPEN and not self._why:
+            elif self._phase is TransactionPhase.OPEN and not self._failure_reason:
                 self._commit(self._max_block, may_try_again=False)
             elif self._phase is TransactionPhase.UNKNOWN:
-                raise OutcomeUnknownError(self._why)
-            elif self._why:
-                self._abort(self._why)  # if it is still open, its user was told that nothing was stored
-                raise TransactionStateError(f"nothing was committed: {self._why}")
+                raise OutcomeUnknownError(self._failure_reason)
+            elif self._failure_reason:
+                # The transaction may still be open after a failed `commit()`. Its user was told that nothing was
+                # stored, so it must not be committed now.
+                self._abort(self._failure_reason)
+                raise TransactionStateError(f"nothing was committed: {self._failure_reason}")
 
     # Reading
 
@@ -347,12 +386,16 @@ class Transaction:
             raw_key = encoder.raw_key(key)
             if partition is not None:
                 encoder.check_partition(partition)
+
             state = encoder.state
             if state not in self._views:
                 self._views[state] = self._batches.view(self._backend, state)
             source = Source(state, encoder.key_serde, encoder.value_serde)
-            found = self._views[state].get(source, encoder, raw_key, partition)
-        return None if found is None else next(decode_records(found))
+            fetched = self._views[state].get(source, encoder, raw_key, partition)
+
+        if fetched is None:
+            return None
+        return next(decode_records(fetched))
 
     def has_outdated_reads(self) -> bool:
         """Look up the keys that `get` has read again, and return whether the commit would have a conflict on one.
@@ -376,10 +419,11 @@ class Transaction:
         encoder = self._encoders.get(topic)
         if encoder is None or encoder.state not in self._views or not isinstance(partition, int | None):
             return False
+
         raw_key = encoder.raw_key(key)
-        return self._views[encoder.state].has_read(
-            encoder.partition_of(raw_key) if partition is None else partition, raw_key
-        )
+        if partition is None:
+            partition = encoder.partition_of(raw_key)
+        return self._views[encoder.state].has_read(partition, raw_key)
 
     # Sending
 
@@ -438,6 +482,7 @@ class Transaction:
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
+        # This method runs for each record, so it is not split into helpers. All checks precede adding the record.
         self._batches.refuse_forked()
         with self._lock:
             encoder = self._encoder(topic)
@@ -445,37 +490,53 @@ class Transaction:
             log_ids = state.log_ids
             if expected_end_offset is not None:
                 encoder.check_expected(expected_end_offset, partition)
-            raw, raw_key = encoder.serialize_value(value), None if key is None else encoder.serialize_key(key)
+
+            raw_value = encoder.serialize_value(value)
+            raw_key = None if key is None else encoder.serialize_key(key)
             if encoder.accepting_settings is not state.settings:
-                encoder.check_formats((raw_key,), (raw,), self._max_block)
+                # The topic's current settings are not yet known to accept this handle's formats.
+                encoder.check_formats((raw_key,), (raw_value,), self._max_block)
             if raw_key is None and state.is_compacted:
                 raise missing_key(state)
-            pairs = header_tuple(headers) if headers else None
-            due_ms = None if delay is None and deliver_at is None else due_time(delay, deliver_at, self._writer)
-            if timestamp_ms is None:
-                stamp = due_ms or clock.now_ms()
+            header_pairs = header_tuple(headers) if headers else None
+
+            due_ms = None
+            if delay is not None or deliver_at is not None:
+                due_ms = due_time(delay, deliver_at, self._writer)
+            if timestamp_ms is not None:
+                timestamp_ms = encoder.checked_timestamp(timestamp_ms, due_ms, self._max_block)
+            elif due_ms:
+                timestamp_ms = due_ms
             else:
-                stamp = encoder.checked_timestamp(timestamp_ms, due_ms, self._max_block)
+                timestamp_ms = clock.now_ms()
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
-            self._writer.validate((stamp,), (pairs or (),), is_conditional)
-            size = record_size(raw_key, raw, pairs)
+            self._writer.validate((timestamp_ms,), (header_pairs or (),), is_conditional)
+
+            size = record_size(raw_key, raw_value, header_pairs)
             encoder.check_size(size, self._max_block)
-            size += RECORD_OVERHEAD + (HEADER_OVERHEAD * len(pairs) if pairs else 0)
+            size += RECORD_OVERHEAD
+            if header_pairs:
+                size += HEADER_OVERHEAD * len(header_pairs)
+            # The record may begin a new batch, which has an overhead of its own.
             self._check_size(size + MAX_OVERHEAD)
+
             if partition is None:
-                partition = self._batches.choose(encoder, raw_key) if len(log_ids) > 1 else 0
+                partition = self._batches.choose_partition(encoder, raw_key) if len(log_ids) > 1 else 0
             else:
                 encoder.check_partition(partition, self._max_block)
             if expected_key_offset is not None:
                 log_id = state.log_ids[partition]
                 self._expectations.append(encoder.expectation(log_id, (key,), expected_key_offset))
-            batch = self._batches.open(encoder, partition, log_ids, expected_end_offset, bool(due_ms))
+
+            batch = self._batches.open_batch(encoder, partition, log_ids, expected_end_offset, bool(due_ms))
+            # The token lets the delivery find its record in the batch. A scheduled record uses its schedule id.
             token = next(tokens) if due_ms is None else new_id(due_ms)
-            batch.has_headers = batch.has_headers or bool(pairs)
-            batch.rows += (raw, raw_key, stamp, pairs, token)
+            if header_pairs:
+                batch.has_headers = True
+            batch.rows += (raw_value, raw_key, timestamp_ms, header_pairs, token)
             self._batches.record_added(batch, size)
             if state in self._views and not due_ms:
-                self._views[state].write(partition, raw_key, (raw, stamp, pairs))
+                self._views[state].write(partition, raw_key, (raw_value, timestamp_ms, header_pairs))
         return delivery_of(batch, token)
 
     @overload
@@ -553,33 +614,44 @@ class Transaction:
                 encoder.check_expected(expected_end_offset, partition)
             if partition is not None:
                 encoder.check_partition(partition, self._max_block)
-            keys = keys if expected_key_offset is None or keys is None else list(keys)
+
+            if expected_key_offset is not None and keys is not None:
+                # The keys are read twice: for the columns, and for the expectation.
+                keys = list(keys)
             due_ms = due_time(delay, deliver_at, self._writer)
             columns = encoder.columns(
                 values, keys, headers, timestamps_ms, due_ms, validate=validate, max_block=self._max_block
             )
-            self._check_open()  # the iterable may have ended the transaction
+            # Iterating over the arguments runs the user's code, which may have ended the transaction.
+            self._check_open()
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
             self._writer.validate(columns.stamps or (), columns.headers or (), is_conditional)
+
             size = columns.size + RECORD_OVERHEAD * len(columns.values)
             size += HEADER_OVERHEAD * header_count(columns.headers or ())
             log_ids = encoder.state.log_ids
             parts = encoder.by_partition(columns, partition) if columns.values else []
-            batches = sum(len(part.split(self._batches._full_at)) for _, part in parts)
-            self._check_size(size + batches * MAX_OVERHEAD)
+            batch_count = sum(len(part.split(self._batches.batch_size)) for _, part in parts)
+            self._check_size(size + batch_count * MAX_OVERHEAD)
+
             if not parts:
-                for one in encoder.expectations_without_records(partition, expected_end_offset, expected_key_offset):
-                    self._expectations.append(
-                        one._replace(offset=one.offset - self._batches.count(one.log_id, encoder))
-                    )
+                # No batch can carry the expected end offset, so it becomes an expectation. Those are checked before
+                # anything is appended, whereas the user's offset includes the transaction's earlier records.
+                expectations = encoder.expectations_without_records(partition, expected_end_offset, expected_key_offset)
+                for expectation in expectations:
+                    earlier_count = self._batches.record_count(expectation.log_id, encoder)
+                    self._expectations.append(expectation._replace(offset=expectation.offset - earlier_count))
             elif expected_key_offset is not None:
-                log_id = encoder.state.log_ids[parts[0][0]]
+                # All records must have the same key, and therefore the same partition.
+                key_partition, _ = parts[0]
+                log_id = encoder.state.log_ids[key_partition]
                 self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))
-            added = self._batches.add(encoder, parts, log_ids, expected_end_offset, size, due_ms)
+
+            batches = self._batches.add_columns(encoder, parts, log_ids, expected_end_offset, size, due_ms)
             if encoder.state in self._views and not due_ms:
                 for number, part in parts:
                     self._views[encoder.state].write_many(number, part)
-            return delivery_of(PendingGroup([added]))
+            return delivery_of(PendingGroup([batches]))
 
     def cancel(self, topic: Topic[Any, Any] | str, schedule_id: str, *, missing_ok: bool = False) -> None:
         """Cancel a scheduled record when the transaction commits. With `send`, this moves a timer atomically.
@@ -600,11 +672,13 @@ class Transaction:
         self._batches.refuse_forked()
         with self._lock:
             state = self._encoder(topic).state
-            wanted = cancellation(state, schedule_id, self._writer, missing_ok=missing_ok)
+            request = cancellation(state, schedule_id, self._writer, missing_ok=missing_ok)
+
+            # A cancellation is stored as a record whose key identifies the topic and the scheduled record.
             size = RECORD_OVERHEAD + len(state.name) + len(state.topic_id) + SUFFIX.size
             self._check_size(size + MAX_OVERHEAD)
             self._batches.bytes += size
-            self._cancellations.append(wanted)
+            self._cancellations.append(request)
 
     def send_offsets(
         self,
@@ -636,14 +710,18 @@ class Transaction:
             if not isinstance(group, GroupMetadata):
                 raise ConfigError(f"group={group!r} is not valid: pass GroupMetadata(group_id, member_id, epoch)")
             check_group_id(group.group_id)
-            wanted, texts = check_offsets(offsets, metadata)
-            topics = {name: self._backend.topics.get(name) for name in {name for name, _ in wanted}}
-            for name, number in wanted:
-                topics[name].log_id(number)  # raises UnknownPartitionError
-            sent = GroupOffsets(group, wanted, texts, topics)
-            self._writer.check_offsets(sent)
-            if wanted:
-                self._group_offsets.append(sent)
+            checked_offsets, checked_metadata = check_offsets(offsets, metadata)
+
+            topic_names = {name for name, _ in checked_offsets}
+            topics = {name: self._backend.topics.get(name) for name in topic_names}
+            for name, number in checked_offsets:
+                # This lookup raises `UnknownPartitionError` if the partition does not exist.
+                topics[name].log_id(number)
+
+            group_offsets = GroupOffsets(group, checked_offsets, checked_metadata, topics)
+            self._writer.check_offsets(group_offsets)
+            if checked_offsets:
+                self._group_offsets.append(group_offsets)
 
     def require_free_space(self, fraction: float) -> None:
         """Make it a precondition of the commit that a part of the store remains free. This call does no I/O.
@@ -682,30 +760,40 @@ class Transaction:
         return function(self)
 
     def _encoder(self, topic: Any) -> TopicEncoder[Any, Any]:
+        """Check that the transaction is open, and return the encoder for a topic or its name."""
         self._check_open()
-        found = self._encoders.get(topic) if isinstance(topic, (Topic, str)) else None
-        if found is None:
-            deadline = Deadline(self._max_block)
-            handle = calls.within(deadline, self._topics, topic) if isinstance(topic, str) else topic
-            found = encoder_of(handle, self._backend)
-            calls.within(deadline, self._backend.topics.recent, found.state)
-            self._encoders[topic] = found
-        return found
+        # An argument of another type may not be hashable. `encoder_of` raises the error for it.
+        if isinstance(topic, (Topic, str)):
+            encoder = self._encoders.get(topic)
+            if encoder is not None:
+                return encoder
 
-    def _check_size(self, more: int) -> None:
-        if self._batches.bytes + more > self._max_bytes and not self._backend.is_remote:
+        deadline = Deadline(self._max_block)
+        handle = topic
+        if isinstance(topic, str):
+            handle = calls.within(deadline, self._open_topic, topic)
+        encoder = encoder_of(handle, self._backend)
+
+        # The topic's partitions and settings are refreshed once for each transaction.
+        calls.within(deadline, self._backend.topics.recent, encoder.state)
+        self._encoders[topic] = encoder
+        return encoder
+
+    def _check_size(self, added_bytes: int) -> None:
+        """Raise `RecordTooLargeError` unless the transaction has room for this many more bytes."""
+        if self._batches.bytes + added_bytes > self._max_bytes and not self._backend.is_remote:
+            # For a local store, `_max_bytes` starts as a lower bound. Look up the actual limit.
             self._max_bytes = self._writer.max_commit_bytes()
-        if self._batches.bytes + more > self._max_bytes:
+        if self._batches.bytes + added_bytes > self._max_bytes:
             raise RecordTooLargeError(
-                f"the transaction has {self._batches.bytes} bytes, and {more} more would exceed the store's "
+                f"the transaction has {self._batches.bytes} bytes, and {added_bytes} more would exceed the store's "
                 f"max_commit_bytes={self._max_bytes}: commit it in parts, or raise the limit with store.alter()"
             )
 
     def _check_open(self) -> None:
         if self._phase is not TransactionPhase.OPEN:
-            raise TransactionStateError(
-                f"this transaction {self._phase.value}{': ' if self._why else ''}{self._why}; begin another with `with`"
-            )
+            detail = f": {self._failure_reason}" if self._failure_reason else ""
+            raise TransactionStateError(f"this transaction {self._phase.value}{detail}; begin another with `with`")
         self._backend.check_open()
 
     # Ending
@@ -734,7 +822,8 @@ class Transaction:
         with self._lock:
             self._check_open()
             check_timeout(timeout)
-            self._commit(self._max_block if timeout is None else timeout, may_try_again=True)
+            seconds = self._max_block if timeout is None else timeout
+            self._commit(seconds, may_try_again=True)
 
     def abort(self) -> None:
         """Abort the transaction before its block exits, and rewind its group to the committed offsets.
@@ -746,7 +835,8 @@ class Transaction:
         with self._lock:
             self._check_open()
             self._abort("the transaction was aborted")
-            self._why = ""
+            # The user has asked for this abort, so exiting the block must not raise an error.
+            self._failure_reason = ""
 
     def close(self) -> None:
         """Abort the transaction if it is open. Closing its producer or store calls this."""
@@ -756,66 +846,102 @@ class Transaction:
             if self._phase is TransactionPhase.OPEN:
                 self._abort("its producer or store was closed while it was open")
 
-    def _abort(self, why: str, cause: BaseException | None = None) -> None:
+    def _abort(self, reason: str, cause: BaseException | None = None) -> None:
+        """Abort the transaction, unless it has ended. Its deliveries fail with `cause`, or else with the reason."""
         if self._phase not in (TransactionPhase.OPEN, TransactionPhase.COMMITTING):
             return
-        self._why = why
-        self._finish(TransactionPhase.ABORTED, None, cause or TransactionStateError(f"nothing was committed: {why}"))
+
+        self._failure_reason = reason
+        error = cause or TransactionStateError(f"nothing was committed: {reason}")
+        self._finish(TransactionPhase.ABORTED, None, error)
 
     def _finish(self, phase: TransactionPhase, commit: Commit | None, error: BaseException | None) -> None:
-        """End the transaction. Without an error, `commit` is stored; with one, it may be."""
+        """End the transaction, and notify its group, its producer and its deliveries.
+
+        Without an error, `commit` is stored. With one, it may be stored, or is None if certainly nothing is.
+        """
         self._phase = phase
         try:
             if self._group is not None:
-                offsets = commit.member_offsets.offsets if commit is not None and commit.member_offsets else {}
+                offsets: Mapping[Any, int] = {}
+                if commit is not None and commit.member_offsets:
+                    offsets = commit.member_offsets.offsets
                 self._group._end_transaction(offsets, is_committed=error is None)
         finally:
             self._on_end()
-            self._batches.complete(commit if error is None else None, error)
+            stored_commit = commit if error is None else None
+            self._batches.complete(stored_commit, error)
 
     def _commit(self, seconds: float, *, may_try_again: bool) -> None:
-        self._phase, self._why = TransactionPhase.COMMITTING, ""
-        commit, deadline = Commit(), Deadline(seconds)
+        """Commit within this many seconds. The caller holds `_lock`.
+
+        With `may_try_again`, the transaction stays open if the store is busy or full, or has too few replicas.
+        """
+        self._phase = TransactionPhase.COMMITTING
+        self._failure_reason = ""
+        commit = Commit()
+        deadline = Deadline(seconds)
+
         try:
             if self._group is not None:
                 commit.member_offsets = calls.within(deadline, self._group._transaction_offsets)
             if self._group_offsets:
+                # No offset may be committed before the earlier sends of this process's producers are stored.
                 with temporary_barrier("the transaction") as sends:
                     calls.within(deadline, sends.flush)
+
             commit.appends = self._batches.appends(self._writer.codec)
-            commit.expectations, commit.group_offsets = self._expectations, self._group_offsets
+            commit.group_offsets = self._group_offsets
+            commit.expectations = self._expectations
             for view in self._views.values():
+                # A new list leaves `_expectations` unchanged for another attempt.
                 commit.expectations = [*commit.expectations, *view.expectations()]
-            commit.cancellations, commit.min_free = self._cancellations, self._min_free
-            has_state = commit.member_offsets or commit.group_offsets or self._has_id
+            commit.cancellations = self._cancellations
+            commit.min_free = self._min_free
+
+            has_state = commit.member_offsets or commit.group_offsets or self._has_transactional_id
             commit.priority = Priority.of_transaction(has_records=commit.appends, has_state=has_state)
             if commit.appends or commit.expectations or commit.cancellations or has_state:
                 calls.within(deadline, self._writer.commit_transaction, commit, seconds)
         except BaseException as failure:
-            if may_try_again and isinstance(failure, StoreBusyError) and not commit.is_done and commit.error is None:
+            is_untouched = not commit.is_done and commit.error is None
+            if may_try_again and isinstance(failure, StoreBusyError) and is_untouched:
                 self._phase = TransactionPhase.OPEN
             else:
                 self._handle_failed_commit(commit, failure, may_try_again)
             raise
+
         self._finish(TransactionPhase.COMMITTED, commit, None)
 
     def _handle_failed_commit(self, commit: Commit, failure: BaseException, may_try_again: bool) -> None:
-        """End or reopen a transaction whose commit raised, by the rules of `Writer.commit_transaction`."""
+        """End or reopen a transaction whose commit raised, by the rules of `Writer.commit_transaction`.
+
+        If this returns, the caller raises `failure` again. An interrupt, such as Ctrl-C, is never replaced.
+        """
         is_refused = commit.error is not None and not isinstance(commit.error, OutcomeUnknownError)
-        if commit.is_done and commit.error is None and not isinstance(failure, KafkaliteError):  # interrupted
+        is_interrupt = not isinstance(failure, KafkaliteError)
+        if commit.is_done and commit.error is None and is_interrupt:
             self._finish(TransactionPhase.COMMITTED, commit, None)
-        elif is_refused or not any(isinstance(one, OutcomeUnknownError) for one in (failure, failure.__cause__)):
-            self._phase, self._why = TransactionPhase.OPEN, f"its commit failed: {failure}"
-            if not (may_try_again and isinstance(failure, StoreFullError | NotEnoughReplicasError)):
-                self._abort(self._why, failure)
-        else:
-            reason = failure.__cause__ if isinstance(failure.__cause__, KafkaTimeoutError) else failure
-            unknown = OutcomeUnknownError(
-                f"it is unknown whether the transaction was committed ({reason}): do not just send it again. With a "
-                "group, keep iterating: it resumes at the right record. Without one, call store.flush(), and read the "
-                "topics first"
-            )
-            self._why = str(unknown)
-            self._finish(TransactionPhase.UNKNOWN, commit, unknown)
-            if isinstance(failure, KafkaliteError):
-                raise unknown from failure
+            return
+
+        # An interrupt reports an unknown outcome as its cause.
+        is_unknown = isinstance(failure, OutcomeUnknownError) or isinstance(failure.__cause__, OutcomeUnknownError)
+        if is_refused or not is_unknown:
+            # The reason is set first, because `__exit__` would commit an open transaction that has none.
+            self._failure_reason = f"its commit failed: {failure}"
+            self._phase = TransactionPhase.OPEN
+            stays_open = may_try_again and isinstance(failure, StoreFullError | NotEnoughReplicasError)
+            if not stays_open:
+                self._abort(self._failure_reason, failure)
+            return
+
+        reason = failure.__cause__ if isinstance(failure.__cause__, KafkaTimeoutError) else failure
+        error = OutcomeUnknownError(
+            f"it is unknown whether the transaction was committed ({reason}): do not just send it again. With a "
+            "group, keep iterating: it resumes at the right record. Without one, call store.flush(), and read the "
+            "topics first"
+        )
+        self._failure_reason = str(error)
+        self._finish(TransactionPhase.UNKNOWN, commit, error)
+        if not is_interrupt:
+            raise error from failure

@@ -2,6 +2,8 @@
 
     ready  --take-->  in flight  --accept, release, reject-->  pending  --exchange-->  written
 
+An *exchange* is one request to the backend, which writes acknowledgements and may acquire more records.
+
 The next acquisition writes the pending acknowledgements; without one, the background thread does so within 100 ms. A
 member acquires as many records as it processes in about `BATCH_SECONDS`, so slow work is shared evenly and fast work
 needs few commits. Ready records that were never delivered return to the group, and that delivery does not count.
@@ -9,8 +11,8 @@ needs few commits. Ready records that were never delivered return to the group, 
 An acknowledgement that finishes a record waits for the earlier sends of this process (`common.unstored_sends`). The
 member acquires no records meanwhile.
 
-`_exchanging` lets one thread at a time exchange with the backend: an application thread or the background thread.
-`_lock` briefly guards the collections above, and is acquired second.
+`_exchange_lock` lets one thread at a time exchange with the backend: an application thread or the background thread.
+`_lock` briefly guards the ready, in-flight and pending records, and is acquired second.
 """
 
 import math
@@ -57,14 +59,15 @@ BATCH_SECONDS: Final = 0.1
 PREFETCH_SECONDS: Final = 0.5
 """How long a pool's worker keeps records that it has not started. After that, other workers may acquire them."""
 PRIORITY_PREFETCH_SECONDS: Final = 0.08
-"""The same for any member with priorities. With the next exchange, an urgent record then waits at most 100 ms."""
+"""`PREFETCH_SECONDS` for any member with priorities. With the next exchange, an urgent record waits at most 100 ms."""
 WRITE_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 1.0
 SEND_WAIT_SECONDS: Final = 1.0
 """The longest single wait for earlier sends. After it, `stop` and a canceled task are noticed."""
-_FINISHING: Final = AcknowledgeType.ACCEPT, AcknowledgeType.REJECT
+_FINISHING_TYPES: Final = AcknowledgeType.ACCEPT, AcknowledgeType.REJECT
 
-_new = tuple.__new__
+_new_tuple = tuple.__new__
+"""Creates a named tuple without calling its `__new__`, which is Python code and too slow for each record."""
 
 
 class AcquiredRecord(NamedTuple):
@@ -74,16 +77,19 @@ class AcquiredRecord(NamedTuple):
     record: ShareRecord[Any, Any]
     error: DeserializationError | None
     until_ms: int
+    """When the record's lock expires."""
     was_delivered: bool = False
+    """Whether an earlier loop left the record in flight. That delivery counts, even if the record is ready again."""
 
 
 class Unacknowledged:
     """The in-flight records of one iterator, or of the last `poll`."""
 
-    __slots__ = ("is_poll", "items")
+    __slots__ = ("is_poll", "records")
 
     def __init__(self, *, is_poll: bool = False) -> None:
-        self.items: dict[tuple[str, int, int], AcquiredRecord] = {}
+        self.records: dict[tuple[str, int, int], AcquiredRecord] = {}
+        """The records by topic, partition and offset."""
         self.is_poll = is_poll
 
 
@@ -103,26 +109,36 @@ class Acquisitions:
         self.sleep: Wait | None = None
         """Replaces the backend's own way to sleep; asyncio sets one that raises."""
         self.names: dict[tuple[str, int, int], str] = {}
-        """What a pool calls the jobs whose acknowledgements are pending, by position."""
+        """A pool's names for the jobs whose acknowledgements are pending, by topic, partition and offset."""
+
         self._backend = backend
         self._group_id = config.group_id
         self._outage = Outage(f"acknowledging records of share group {config.group_id!r}")
         self._is_worker = is_worker
-        self._prefetch_seconds = PRIORITY_PREFETCH_SECONDS if config.has_priority else is_worker * PREFETCH_SECONDS
+        self._is_closed = False
+
+        self._prefetch_seconds = 0.0
+        """How long records may stay ready before they are returned to the group, or 0 for no limit."""
+        if config.has_priority:
+            self._prefetch_seconds = PRIORITY_PREFETCH_SECONDS
+        elif is_worker:
+            self._prefetch_seconds = PREFETCH_SECONDS
         self._prefetch_end_ms = math.inf
         """When to return the ready records, by `_now_ms`."""
-        self._is_closed = False
         self._sizer = AcquisitionSizer()
         self._record_bytes: dict[TopicPartition, int] = {}
-        self._exchanging = threading.RLock()
+        """The approximate size of a record in the last batch from each partition."""
+
+        self._exchange_lock = threading.RLock()
         self._lock = threading.RLock()
-        lifecycle.register_lock(self._exchanging)
+        lifecycle.register_lock(self._exchange_lock)
         lifecycle.register_lock(self._lock)
         self._ready: deque[AcquiredRecord] = deque()
         self._pending: dict[TopicPartition, list[Acknowledgement]] = {}
-        self._refused: list[str] = []
+        self._refusals: list[str] = []
+        """Descriptions of the acknowledgements that were refused since the last `commit`."""
         self._is_write_scheduled = False
-        self._step = calls.Resumable()
+        self._remote_call = calls.Resumable()
 
     @property
     def is_usable(self) -> bool:
@@ -130,8 +146,11 @@ class Acquisitions:
         return self.forks == lifecycle.forks and self._backend.is_open
 
     def _now_ms(self) -> int:
-        """Read the clock of the locks. A server keeps running while this machine is suspended."""
-        return clock.boot_ms() if self._backend.is_remote else clock.awake_ms()
+        """Read the clock by which the records' locks expire."""
+        if self._backend.is_remote:
+            # A server keeps running while this machine is suspended, so that time counts.
+            return clock.boot_ms()
+        return clock.awake_ms()
 
     def join(self) -> None:
         """Join the group."""
@@ -143,10 +162,10 @@ class Acquisitions:
         self._is_closed = True
         self.member.wake()
         with self._lock:
-            for item in self.in_flight.items.values():
-                self._add_pending(item, AcknowledgeType.RELEASE)
-            self.in_flight.items.clear()
-            self._return_ready()
+            for acquired in self.in_flight.records.values():
+                self._add_pending(acquired, AcknowledgeType.RELEASE)
+            self.in_flight.records.clear()
+            self._queue_returns()
 
         try:
             if self.sends.holds_back(self._last_send):
@@ -162,7 +181,7 @@ class Acquisitions:
         with self._lock:
             for acknowledgements in self._pending.values():
                 for index, acknowledgement in enumerate(acknowledgements):
-                    if acknowledgement.type in _FINISHING:
+                    if acknowledgement.type in _FINISHING_TYPES:
                         acknowledgements[index] = acknowledgement._replace(type=AcknowledgeType.RETURN, message=None)
             self._last_send = 0
 
@@ -179,73 +198,86 @@ class Acquisitions:
         A record that could not be deserialized is rejected instead, so that the new loop does not raise it again.
         """
         with self._lock:
-            for item in reversed(self.in_flight.items.values()):
-                if item.error is None:
-                    self._ready.appendleft(item._replace(was_delivered=True))
+            for acquired in reversed(self.in_flight.records.values()):
+                if acquired.error is None:
+                    self._ready.appendleft(acquired._replace(was_delivered=True))
                 else:
-                    self._add_pending(item, AcknowledgeType.REJECT)
-            self.in_flight.items.clear()
+                    self._add_pending(acquired, AcknowledgeType.REJECT)
+            self.in_flight.records.clear()
             self.in_flight = in_flight
+
         if self._pending:
             self._schedule_write()
 
     def confirm(self, *, is_poll: bool) -> None:
-        """Accept the in-flight records, and reject those that could not be deserialized."""
+        """Accept the in-flight records, and reject those that could not be deserialized.
+
+        A poll does not confirm the records of an iterator, nor an iterator those of a poll.
+        """
         in_flight = self.in_flight
-        if in_flight.items and in_flight.is_poll is is_poll:
+        if in_flight.records and in_flight.is_poll is is_poll:
             with self._lock:
-                for item in in_flight.items.values():
-                    self._add_pending(item, AcknowledgeType.ACCEPT if item.error is None else AcknowledgeType.REJECT)
-                in_flight.items.clear()
+                for acquired in in_flight.records.values():
+                    kind = AcknowledgeType.ACCEPT if acquired.error is None else AcknowledgeType.REJECT
+                    self._add_pending(acquired, kind)
+                in_flight.records.clear()
             self._schedule_write()
 
     def take(self) -> AcquiredRecord | None:
-        """Put the next ready record in flight. Skips records whose locks have expired."""
+        """Put the next ready record in flight, and return it, if there is one. Skips those whose locks have expired."""
         if self.sends.failed:
             self.sends.check()
+
         now_ms = self._now_ms()
         with self._lock:
             if now_ms >= self._prefetch_end_ms:
                 self._end_prefetch()
+
             while self._ready:
-                item = self._ready.popleft()
-                if item.until_ms > now_ms:
-                    record = item.record
-                    self.in_flight.items[record.topic, record.partition, record.offset] = item
-                    return item
-                if self._is_worker:  # its lock was probably renewed
-                    self._add_pending(item, AcknowledgeType.RETURN)
+                acquired = self._ready.popleft()
+                if acquired.until_ms > now_ms:
+                    record = acquired.record
+                    self.in_flight.records[record.topic, record.partition, record.offset] = acquired
+                    return acquired
+                if self._is_worker:
+                    # The supervisor has probably renewed the lock, so the record would not become available by itself.
+                    self._add_pending(acquired, AcknowledgeType.RETURN)
         return None
 
     def wait_for_write(self) -> None:
-        """Wait for the background thread's exchange. A job that holds the GIL would stop it under the store's lock."""
-        with self._exchanging:
+        """Wait for the background thread's exchange, if one is running.
+
+        A worker calls this before a job. A job that holds the GIL would stall that thread under the store's lock.
+        """
+        with self._exchange_lock:
             pass
 
-    def put_back(self, item: AcquiredRecord) -> None:
+    def put_back(self, acquired: AcquiredRecord) -> None:
         """Make an in-flight record the next ready one."""
+        record = acquired.record
         with self._lock:
-            del self.in_flight.items[item.record[:3]]
-            self._ready.appendleft(item)
+            del self.in_flight.records[record.topic, record.partition, record.offset]
+            self._ready.appendleft(acquired)
 
     def withdraw(self) -> None:
         """Return all records to the group, even those in flight: the task that they were taken for was canceled."""
         with self._lock:
-            self._ready.extendleft(reversed(self.in_flight.items.values()))
-            self.in_flight.items.clear()
+            self._ready.extendleft(reversed(self.in_flight.records.values()))
+            self.in_flight.records.clear()
         self.return_ready()
 
     def return_ready(self) -> None:
         """Return the ready records to the group, and write the acknowledgements."""
         with self._lock:
-            self._return_ready()
+            self._queue_returns()
         if self._exchange() is None:
             self._schedule_write()
 
-    def _return_ready(self) -> None:
-        """The caller holds `_lock`."""
-        for item in self._ready:
-            self._add_pending(item, AcknowledgeType.RELEASE if item.was_delivered else AcknowledgeType.RETURN)
+    def _queue_returns(self) -> None:
+        """Queue the acknowledgements that return the ready records to the group. The caller holds `_lock`."""
+        for acquired in self._ready:
+            kind = AcknowledgeType.RELEASE if acquired.was_delivered else AcknowledgeType.RETURN
+            self._add_pending(acquired, kind)
         self._ready.clear()
 
     # Acknowledging
@@ -256,15 +288,18 @@ class Acquisitions:
         """Acknowledge an in-flight record whose lock has not expired. `message` goes into its dead letter."""
         if delay:
             self.member.check_delay()
+
         with self._lock:
-            item = self.in_flight.items.pop((record.topic, record.partition, record.offset), None)
-            if item is None or (item.until_ms <= self._now_ms() and not self._is_worker):
-                why = "is not in flight" if item is None else "was in flight until its lock expired"
+            acquired = self.in_flight.records.pop((record.topic, record.partition, record.offset), None)
+            # A worker cannot tell when its locks expire, because its supervisor renews them.
+            if acquired is None or (acquired.until_ms <= self._now_ms() and not self._is_worker):
+                status = "is not in flight" if acquired is None else "was in flight until its lock expired"
                 raise InvalidRecordStateError(
-                    f"offset {record.offset} of topic {record.topic!r}, partition {record.partition}, {why}: it is "
+                    f"offset {record.offset} of topic {record.topic!r}, partition {record.partition}, {status}: it is "
                     "already finished, or will be delivered again; allow more time with acquire_timeout_ms="
                 )
-            self._add_pending(item, kind, math.ceil(delay * 1000), message)
+            delay_ms = math.ceil(delay * 1000)
+            self._add_pending(acquired, kind, delay_ms, message)
         self._schedule_write()
 
     def commit(self) -> None:
@@ -272,25 +307,29 @@ class Acquisitions:
         self.sends.check()
         while self._exchange() is None:
             self.sends.flush()
+
         with self._lock:
-            refused, self._refused = self._refused, []
-        if refused:
+            refusals, self._refusals = self._refusals, []
+        if refusals:
             raise InvalidRecordStateError(
-                f"the share group {self._group_id!r} did not confirm some acknowledgements ({'; '.join(refused)}), so "
+                f"the share group {self._group_id!r} did not confirm some acknowledgements ({'; '.join(refusals)}), so "
                 "expect these records again; if their locks expired, allow more time with acquire_timeout_ms="
             )
 
     def _add_pending(
-        self, item: AcquiredRecord, kind: AcknowledgeType, delay_ms: int = 0, message: str | None = None
+        self, acquired: AcquiredRecord, kind: AcknowledgeType, delay_ms: int = 0, message: str | None = None
     ) -> None:
         """Queue an acknowledgement, merged with the previous one if possible. The caller holds `_lock`."""
-        if item.error is not None and kind is AcknowledgeType.REJECT:
-            message = undecodable(item.error)
-        if kind in _FINISHING:
+        if acquired.error is not None and kind is AcknowledgeType.REJECT:
+            message = undecodable(acquired.error)
+        if kind in _FINISHING_TYPES:
             self._last_send = unstored_sends.last_number
-        offset, pending = item.record.offset, self._pending.setdefault(item.partition, [])
+
+        offset = acquired.record.offset
+        pending = self._pending.setdefault(acquired.partition, [])
+        # This runs for each record, so one slice compares the fields `last`, `type`, `delay_ms` and `message`.
         if pending and message is None and pending[-1][1:] == (offset - 1, kind, delay_ms, None):
-            pending[-1] = _new(Acknowledgement, (pending[-1].first, offset, kind, delay_ms, None))
+            pending[-1] = _new_tuple(Acknowledgement, (pending[-1].first, offset, kind, delay_ms, None))
         else:
             pending.append(Acknowledgement(offset, offset, kind, delay_ms, message))
 
@@ -298,39 +337,51 @@ class Acquisitions:
         """Have the background thread write the acknowledgements, unless an exchange does so first."""
         if not self._is_write_scheduled:
             self._is_write_scheduled = True
-            background.after(WRITE_SECONDS, _weak_task(self._write))
+            background.after(WRITE_SECONDS, _weak_task(self._write_pending))
 
-    def _write(self, *, is_scheduled: bool = True) -> None:
-        if is_scheduled:  # otherwise that task is still to come, and a second one would double the commits
+    def _write_pending(self, *, is_scheduled: bool = True) -> None:
+        """Write the pending acknowledgements in the background thread, and try again later if that fails.
+
+        Without `is_scheduled`, this is not the task of `_schedule_write`. That task may still be to come, and its flag
+        stays set, because a second one would double the commits.
+        """
+        if is_scheduled:
             self._is_write_scheduled = False
         if self._is_closed or not self.is_usable or not self._pending:
             return
+
         try:
-            if self._exchange(send_timeout=0) is None:  # the background thread has other tasks, and must not wait
+            # The background thread has other tasks, so it must not wait for sends.
+            if self._exchange(send_timeout=0) is None:
                 self._schedule_write()
         except ClosedError:
             return
-        except Exception as error:  # noqa: BLE001  (they stay pending; `commit` and `close` raise the error)
+        except Exception as error:  # noqa: BLE001
+            # The acknowledgements stay pending. If the error persists, `commit` and `close` raise it.
             self._outage.fail(error)
             self._is_write_scheduled = True
-            background.after(RETRY_SECONDS, _weak_task(self._write))
+            background.after(RETRY_SECONDS, _weak_task(self._write_pending))
 
     # Acquiring
 
     def next_count(self) -> int:
         """Return how many records to acquire next, based on the member's pace and the size of the records."""
-        size = max(self._record_bytes.values(), default=0)
-        return max(1, min(self._sizer.next(), MAX_ACQUIRED_BYTES // max(1, size)))
+        record_bytes = max(self._record_bytes.values(), default=0)
+        max_count = MAX_ACQUIRED_BYTES // max(1, record_bytes)
+        return max(1, min(self._sizer.next(), max_count))
 
     def fetch(self, max_records: int, ends: ShareEnds, deadline: Deadline) -> bool:
         """Acquire records, or wait until there may be some. Return False if there is nothing more to wait for."""
         if not self._flush_sends(deadline):
             return not deadline.passed()
 
-        found = self.in_time(partial(self._acquire, max_records, ends), deadline)
-        if found is None:
+        may_have_records = self.exchange_within(partial(self._acquire, max_records, ends), deadline)
+        if may_have_records is None:
+            # The server did not respond before the deadline.
             return False
-        return found or self.member.wait(ends, deadline, lambda: self.is_stopped or self._is_closed, self.sleep)
+        if may_have_records:
+            return True
+        return self.member.wait(ends, deadline, lambda: self.is_stopped or self._is_closed, self.sleep)
 
     def _flush_sends(self, deadline: Deadline) -> bool:
         """Wait briefly for the sends that hold back the acknowledgements. Return whether they are stored."""
@@ -341,28 +392,42 @@ class Acquisitions:
 
         self.sends.check()
         lifecycle.before_waiting()
-        clock.sleep(POLL_SECONDS)  # another thread may be about to take the error of its send
+        # Another thread may be about to take the error of its send.
+        clock.sleep(POLL_SECONDS)
         if self.sleep is not None and not deadline.passed():
-            self.sleep(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
+            # With asyncio this returns control to the event loop, which notices a canceled task.
+            self.sleep(NO_LOGS, never, Deadline(0))
         return False
 
-    def in_time(self, exchange: Callable[[], bool | None], deadline: Deadline) -> bool | None:
-        """Return an exchange's result, or None if a server is late. Abandoning the request would lose all locks."""
+    def exchange_within(self, exchange: Callable[[], bool | None], deadline: Deadline) -> bool | None:
+        """Call a function that exchanges with the backend, and return its result.
+
+        Returns None if a server has not responded by the deadline, and False after an earlier timeout. A late request
+        continues in a thread, and the next call gets its result, because abandoning it would lose all locks.
+        """
         if not self._backend.is_remote or self._is_worker:
             return exchange()
+
         with suppress(KafkaTimeoutError):
-            return bool(calls.within(deadline, self._step.run, exchange))
-        return None if deadline.passed() else False
+            return bool(calls.within(deadline, self._remote_call.run, exchange))
+        if deadline.passed():
+            return None
+        return False
 
     def _acquire(self, max_records: int, ends: ShareEnds) -> bool:
+        """Write the acknowledgements, and acquire records. Return False if the caller has to wait for records."""
         exchange = self._exchange(max_records, ends)
-        if exchange is None:  # another thread has just acknowledged a record, so the caller must try again
+        if exchange is None:
+            # Another thread has just acknowledged a record whose sends are not stored, so the caller must try again.
             return True
-        acquired = exchange.acquired
-        for topic in {one.fetched.source.topic for one in acquired} if self._backend.is_remote else ():
-            with suppress(KafkaliteError):  # a release needs the current retention, and must not block
-                self._backend.topics.recent(topic)
-        return bool(acquired)
+
+        if self._backend.is_remote:
+            # Refresh the topics' settings now: `release` needs the current retention, and must not block.
+            topics = {batch.fetched.source.topic for batch in exchange.acquired}
+            for topic in topics:
+                with suppress(KafkaliteError):
+                    self._backend.topics.recent(topic)
+        return bool(exchange.acquired)
 
     def _exchange(
         self,
@@ -374,17 +439,20 @@ class Acquisitions:
     ) -> Exchange | None:
         """Write the acknowledgements, and acquire records. Returns None if earlier sends still prevent that."""
         self.sends.try_flush(send_timeout, self._last_send)
-        with self._exchanging:
+        with self._exchange_lock:
             if self._is_closed and not is_last:
                 raise ClosedError(f"the share group {self._group_id!r} was closed during this call")
+
             with self._lock:
                 if self.sends.holds_back(self._last_send):
                     return None
+                # One statement moves the acknowledgements, so that an interrupt finds them in exactly one place.
                 exchange, self._pending = Exchange(self._pending, max_records, ends, is_last), {}
             try:
                 self.member.exchange(exchange)
             finally:
                 self._apply_outcome(exchange)
+
         self._outage.end()
         return exchange
 
@@ -393,85 +461,115 @@ class Acquisitions:
         self.archived_count += exchange.archived_count
         with self._lock:
             if not exchange.is_acknowledged:
-                for partition, earlier in exchange.acknowledgements.items():
-                    self._pending[partition] = [*earlier, *self._pending.get(partition, ())]
+                # Queue the unwritten acknowledgements again, before those that other threads have added since.
+                for partition, acknowledgements in exchange.acknowledgements.items():
+                    self._pending[partition] = [*acknowledgements, *self._pending.get(partition, ())]
             if exchange.has_lost_locks:
                 self._ready.clear()
-        why = "the connection was lost" if exchange.has_lost_locks else "the lock was no longer held"
-        for (topic, number), one in exchange.refused:
-            if one.type not in (AcknowledgeType.RETURN, AcknowledgeType.SKIP):
-                names = filter(None, (self.names.get((topic, number, at)) for at in range(one.first, one.last + 1)))
-                place = f"offsets {one.first} to {one.last} of topic {topic!r}, partition {number}"
-                what = f"{one.type} {text_of(', '.join(names)) or place}: {why}"
-                rarely.warning("share group %r could not %s", self._group_id, what)
-                with self._lock:
-                    self._refused.append(what)
+
+        reason = "the connection was lost" if exchange.has_lost_locks else "the lock was no longer held"
+        for partition, acknowledgement in exchange.refused:
+            if acknowledgement.type not in (AcknowledgeType.RETURN, AcknowledgeType.SKIP):
+                self._report_refusal(partition, acknowledgement, reason)
+
         if exchange.acquired:
             self._add_ready(exchange.acquired)
 
+    def _report_refusal(self, partition: TopicPartition, acknowledgement: Acknowledgement, reason: str) -> None:
+        """Log a refused acknowledgement, and keep its description for the error of the next `commit`."""
+        topic, number = partition
+        first = acknowledgement.first
+        last = acknowledgement.last
+        job_names = (self.names.get((topic, number, offset)) for offset in range(first, last + 1))
+        subject = text_of(", ".join(name for name in job_names if name))
+        if not subject:
+            subject = f"offsets {first} to {last} of topic {topic!r}, partition {number}"
+
+        description = f"{acknowledgement.type} {subject}: {reason}"
+        rarely.warning("share group %r could not %s", self._group_id, description)
+        with self._lock:
+            self._refusals.append(description)
+
     def _add_ready(self, batches: Sequence[AcquiredBatch]) -> None:
-        items: list[AcquiredRecord] = []
+        """Deserialize the records that were just acquired, and make them ready."""
+        records: list[AcquiredRecord] = []
         for batch in batches:
             partition = TopicPartition(batch.fetched.source.topic.name, batch.fetched.partition)
             self._record_bytes[partition] = batch.record_bytes
-            items += _deserialize(partition, batch)
-        is_limited = self._prefetch_seconds and len(items) > 1
+            records += _deserialize(partition, batch)
+
+        # A single record needs no time limit, because one record of each acquisition is always delivered.
+        has_time_limit = self._prefetch_seconds > 0 and len(records) > 1
         with self._lock:
-            self._sizer.begin(len(items))
-            self._ready.extend(items)
-            self._prefetch_end_ms = self._now_ms() + 1000 * self._prefetch_seconds if is_limited else math.inf
-        if is_limited:
+            self._sizer.begin(len(records))
+            self._ready.extend(records)
+            if has_time_limit:
+                self._prefetch_end_ms = self._now_ms() + 1000 * self._prefetch_seconds
+            else:
+                self._prefetch_end_ms = math.inf
+
+        if has_time_limit:
             background.after(self._prefetch_seconds, _weak_task(self._check_prefetch, self._prefetch_end_ms))
 
     def _check_prefetch(self, end_ms: float) -> None:
+        """Give up the ready records at their time limit, in the background thread: the member may be in a long job."""
         with self._lock:
-            is_ended = end_ms == self._prefetch_end_ms and self._end_prefetch()
-        if is_ended:
-            self._write(is_scheduled=False)
+            if end_ms != self._prefetch_end_ms:
+                # The ready records belong to a later acquisition.
+                return
+            has_returned_records = self._end_prefetch()
+
+        if has_returned_records:
+            self._write_pending(is_scheduled=False)
 
     def _end_prefetch(self) -> bool:
-        """Return the records that are still ready, so that a slow job delays neither them nor more urgent ones.
+        """Give the ready records back to the group, so that a slow job delays neither them nor more urgent ones.
 
-        At least one record of each acquisition is delivered. The caller holds `_lock`.
+        Returns whether it did: at least one record of each acquisition is delivered first. The caller holds `_lock`.
         """
-        if not self._ready or self._ready[0].was_delivered or not self._sizer.give_up(len(self._ready)):
+        if not self._ready or self._ready[0].was_delivered:
             return False
-        self._return_ready()
+        if not self._sizer.give_up(len(self._ready)):
+            return False
+        self._queue_returns()
         return True
 
 
 class AcquisitionSizer:
     """How many records to acquire at a time: as many as the member processes in `BATCH_SECONDS`, found by doubling."""
 
-    __slots__ = ("_began", "_count", "_want")
+    __slots__ = ("_acquired_count", "_start_time", "_target_count")
 
     def __init__(self) -> None:
-        self._want = 1
-        self._count = 0
-        self._began = 0.0
+        self._target_count = 1
+        self._acquired_count = 0
+        """The size of the acquisition that is being timed, or 0 if there is none."""
+        self._start_time = 0.0
 
     def begin(self, count: int) -> None:
         """Start timing the records that were just acquired."""
-        self._count = count
-        self._began = clock.monotonic()
+        self._acquired_count = count
+        self._start_time = clock.monotonic()
 
-    def give_up(self, unused: int) -> bool:
+    def give_up(self, unused_count: int) -> bool:
         """Acquire only as many records next time as were used now. Return False, and change nothing, if none was."""
-        if unused >= self._count:
+        if unused_count >= self._acquired_count:
             return False
-        self._want, self._count = self._count - unused, 0
+        self._target_count = self._acquired_count - unused_count
+        self._acquired_count = 0
         return True
 
     def next(self) -> int:
         """Return how many records to acquire next, now that the previous ones are processed."""
-        if self._count:
-            seconds = clock.monotonic() - self._began
+        if self._acquired_count:
+            # The target stays as it is while the time is within a factor of two of `BATCH_SECONDS`.
+            seconds = clock.monotonic() - self._start_time
             if seconds > 2 * BATCH_SECONDS:
-                self._want = max(1, int(self._count * BATCH_SECONDS / seconds))
-            elif seconds < BATCH_SECONDS / 2 and self._count >= self._want:
-                self._want = min(MAX_ACQUIRED, self._want * 2)
-            self._count = 0
-        return self._want
+                self._target_count = max(1, int(self._acquired_count * BATCH_SECONDS / seconds))
+            elif seconds < BATCH_SECONDS / 2 and self._acquired_count >= self._target_count:
+                self._target_count = min(MAX_ACQUIRED, self._target_count * 2)
+            self._acquired_count = 0
+        return self._target_count
 
 
 def _weak_task(method: Callable[..., None], *arguments: object) -> Callable[[], None]:
@@ -479,50 +577,71 @@ def _weak_task(method: Callable[..., None], *arguments: object) -> Callable[[], 
     reference = weakref.WeakMethod(method)
 
     def task() -> None:
-        if (alive := reference()) is not None:
-            alive(*arguments)
+        live_method = reference()
+        if live_method is not None:
+            live_method(*arguments)
 
     return task
 
 
 def _deserialize(partition: TopicPartition, batch: AcquiredBatch) -> list[AcquiredRecord]:
-    source, columns = batch.fetched.source, batch.fetched.columns
+    """Deserialize a batch by columns. If that fails, deserialize each record, so that only invalid ones get errors."""
+    source = batch.fetched.source
+    columns = batch.fetched.columns
+    keys: Sequence[Any] = columns.keys
+    values: Sequence[Any] = columns.values
     try:
-        keys = columns.keys if source.key.is_identity else source.key.deserialize_many(columns.keys)
-        values = columns.values if source.value.is_identity else source.value.deserialize_many(columns.values)
+        if not source.key.is_identity:
+            keys = source.key.deserialize_many(columns.keys)
+        if not source.value.is_identity:
+            values = source.value.deserialize_many(columns.values)
     except DeserializationError:
-        raw = _records(partition, batch, columns.keys, columns.values)
-        return [_deserialize_one(source, AcquiredRecord(partition, record, None, batch.until_ms)) for record in raw]
-    records = _records(partition, batch, keys, values)
+        raw_records = _share_records(partition, batch, columns.keys, columns.values)
+        return [
+            _deserialize_one(source, AcquiredRecord(partition, record, None, batch.until_ms)) for record in raw_records
+        ]
+
+    records = _share_records(partition, batch, keys, values)
+    # Each row has the fields of an `AcquiredRecord`.
     rows = zip(repeat(partition), records, repeat(None), repeat(batch.until_ms), repeat(False))
-    return [_new(AcquiredRecord, row) for row in rows]
+    return [_new_tuple(AcquiredRecord, row) for row in rows]
 
 
-def _deserialize_one(source: Source, item: AcquiredRecord) -> AcquiredRecord:
-    """Deserialize one record of a batch that cannot be deserialized as a whole."""
-    raw = item.record
+def _deserialize_one(source: Source, acquired: AcquiredRecord) -> AcquiredRecord:
+    """Deserialize one record of a batch that cannot be deserialized as a whole. If it is invalid, set its `error`."""
+    record = acquired.record
     try:
-        row = (*raw[:4], source.key.deserialize(raw.key), source.value.deserialize(raw.value), raw.headers)
+        key = source.key.deserialize(record.key)
+        value = source.value.deserialize(record.value)
     except DeserializationError as error:
-        where = f"topic {raw.topic!r}, partition {raw.partition}, offset {raw.offset}"
-        named = DeserializationError(f"{where}: {error}; asking for more rejects it", raw)
-        named.__cause__ = error
-        return item._replace(error=named)
-    return item._replace(record=_share_record(row, raw.delivery_count))
+        location = f"topic {record.topic!r}, partition {record.partition}, offset {record.offset}"
+        record_error = DeserializationError(f"{location}: {error}; asking for more rejects it", record)
+        record_error.__cause__ = error
+        return acquired._replace(error=record_error)
+
+    row = (record.topic, record.partition, record.offset, record.timestamp_ms, key, value, record.headers)
+    return acquired._replace(record=_share_record(row, record.delivery_count))
 
 
-def _records(
+def _share_records(
     partition: TopicPartition, batch: AcquiredBatch, keys: Sequence[Any], values: Sequence[Any]
 ) -> Iterator[ShareRecord[Any, Any]]:
+    """Return the records of a batch, with these keys and values."""
     columns = batch.fetched.columns
     rows = zip(
-        repeat(partition.topic), repeat(partition.partition),
-        columns.offsets, columns.timestamps_ms, keys, values, columns.headers,
-    )  # fmt: skip
+        repeat(partition.topic),
+        repeat(partition.partition),
+        columns.offsets,
+        columns.timestamps_ms,
+        keys,
+        values,
+        columns.headers,
+    )
     return map(_share_record, rows, repeat(batch.delivery_count))
 
 
 def _share_record(row: tuple[Any, ...], delivery_count: int) -> ShareRecord[Any, Any]:
-    record: ShareRecord[Any, Any] = _new(ShareRecord, row)
+    """Create a record from the fields of a `Record`. The delivery count is an attribute, not part of the tuple."""
+    record: ShareRecord[Any, Any] = _new_tuple(ShareRecord, row)
     record.delivery_count = delivery_count
     return record

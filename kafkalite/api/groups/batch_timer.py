@@ -26,7 +26,8 @@ class BatchTimer:
         """Where each partition's last due batch ends. If an invalid record splits it, the rest does not wait again."""
 
     def due_partition(self, member: Member[Any], ends: Mapping[Any, int] | None) -> Hashable:
-        """Return a partition whose batch is due, or None."""
+        """Return a partition whose batch is complete or has waited for `max_wait`, or None if there is none."""
+        # A partition has a deadline from when its unread records (its backlog) are first noticed, until it has none.
         backlogs = member.backlogs(ends, self.max_records)
         for partition in self._deadlines.keys() - backlogs.keys():
             del self._deadlines[partition]

@@ -1,8 +1,11 @@
-"""Runs: the records of one batch, which a group delivers using only C functions.
+"""The in-flight records of a consumer group's member: those that it is delivering, and has not confirmed yet.
 
-The member's file holds the offset of the record that the member is handling (`member_file`). The column of offsets
-passes through `filterfalse(write, offsets)`: `write` stores each offset in the file's map and returns None,
-so `filterfalse` yields the offset. Thus the offset is stored before the user gets the record, and no Python code runs.
+A loop receives a *run*, the records of one decoded batch, from an iterator that consists only of C functions.
+
+The member's file holds the offset of the record that the member is handling (`system.member_file`). The column of
+offsets passes through `filterfalse(store_offset, offsets)`: that function stores each offset in the file's map and
+returns None, so `filterfalse` yields the offset. Thus the offset is stored before the user gets the record, and no
+Python code runs.
 """
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
@@ -14,59 +17,76 @@ from kafkalite.api.batches import RecordBatch
 from kafkalite.backend import Fetched
 from kafkalite.model import Record
 
-_new: Final[Callable[..., Any]] = tuple.__new__
-Write = Callable[[int], None]
+_new_tuple: Final[Callable[..., Any]] = tuple.__new__
+"""Creates a named tuple without calling its `__new__`, which is Python code."""
 
 
 class InFlight:
-    """The in-flight records of one batch. The heartbeat thread may truncate `offsets` at any time."""
+    """A run of records, which `records` delivers one at a time."""
 
-    __slots__ = ("_stamps", "columns", "fetched", "offsets", "partition", "records", "start")
+    __slots__ = ("_offsets_to_deliver", "_start", "_timestamps", "fetched", "offsets", "partition", "records")
 
-    def __init__(self, partition: Hashable, fetched: Fetched, batch: RecordBatch[Any, Any], write: Write) -> None:
+    def __init__(
+        self, partition: Hashable, fetched: Fetched, batch: RecordBatch[Any, Any], store_offset: Callable[[int], None]
+    ) -> None:
         self.partition = partition
         self.fetched = fetched
-        self.columns: Sequence[int] = batch.offsets
-        self.start = self.columns[0]
-        self.offsets = list(batch.offsets)
-        self._stamps = iter(batch.timestamps_ms)
+        self.offsets: Sequence[int] = batch.offsets
+        self._start = self.offsets[0]
+        """The position never falls below this offset, which `commit` advances."""
+        self._offsets_to_deliver = list(batch.offsets)
+        """A copy that `interrupt` empties, which ends `records`."""
+        self._timestamps = iter(batch.timestamps_ms)
+
         rows = zip(
-            repeat(batch.topic), repeat(batch.partition), filterfalse(write, self.offsets),
-            self._stamps, batch.keys, batch.values, batch.headers,
-        )  # fmt: skip
-        self.records: Iterator[Any] = map(_new, repeat(Record), rows)
+            repeat(batch.topic),
+            repeat(batch.partition),
+            filterfalse(store_offset, self._offsets_to_deliver),
+            self._timestamps,
+            batch.keys,
+            batch.values,
+            batch.headers,
+        )
+        self.records: Iterator[Any] = map(_new_tuple, repeat(Record), rows)
 
     def position(self, *, confirms: bool) -> int:
         """Return the offset after the last delivered record, or without `confirms` that record's offset."""
-        # Timestamps are consumed after offsets, so truncation skips none.
-        count = len(self.columns) - length_hint(self._stamps)
-        if not count:
-            return self.start
-        return self.columns[count - 1] + 1 if confirms else max(self.start, self.columns[count - 1])
+        # `zip` takes a timestamp only after it got an offset. So the timestamps count the delivered records exactly,
+        # even after an interrupt.
+        delivered_count = len(self.offsets) - length_hint(self._timestamps)
+        if not delivered_count:
+            return self._start
+
+        last_offset = self.offsets[delivered_count - 1]
+        if confirms:
+            return last_offset + 1
+        return max(self._start, last_offset)
 
     def commit(self) -> None:
         """Mark all delivered records as processed."""
-        self.start = self.position(confirms=True)
+        self._start = self.position(confirms=True)
 
     def interrupt(self) -> None:
-        """End the run before its next record."""
-        self.offsets.clear()
+        """End the run before its next record. Another thread, such as the heartbeat's, may call this at any time."""
+        self._offsets_to_deliver.clear()
 
 
 class InFlightBatch:
     """Records that are delivered together, and confirmed together by the next request."""
 
-    __slots__ = ("_start", "columns", "fetched", "partition")
+    __slots__ = ("_start", "fetched", "offsets", "partition")
 
     def __init__(self, partition: Hashable, fetched: Fetched) -> None:
         self.partition = partition
         self.fetched = fetched
-        self.columns = fetched.columns.offsets
-        self._start = self.columns[0]
+        self.offsets = fetched.columns.offsets
+        self._start = self.offsets[0]
 
     def position(self, *, confirms: bool) -> int:
-        """Return the offset after the batch, or without `confirms` the offset of the first."""
-        return self.columns[-1] + 1 if confirms else self._start
+        """Return the offset after the batch, or without `confirms` that of its first uncommitted record."""
+        if confirms:
+            return self.offsets[-1] + 1
+        return self._start
 
     def commit(self) -> None:
         """Mark the batch as processed."""
