@@ -2,6 +2,9 @@
 
 An exchange is one commit that writes acknowledgements and acquires records. More commits follow only for acquired
 offsets that cannot be delivered, and for the dead letters of records that the member does not hold.
+
+Each commit is one *step* of the partitions' state machines (`state`). Before it, a *scan* without the write lock finds
+the *candidates*: the partitions that seem to have work. A *gap* is a range of offsets without records to deliver.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -58,43 +61,57 @@ class LocalShareMember:
         client_id: str | None = None,
         charge: Callable[[int], None] | None = None,
     ) -> None:
-        """A server passes the `client_id` of the client that it acts for, and gets the bytes of its dead letters."""
+        """A server passes the `client_id` of the client that it acts for.
+
+        It also passes `charge`, which is called with the bytes of the dead letters in each commit.
+        """
         self._charge = charge
         self._timeout: float = DEFAULT_TIMEOUT
         self._engine = engine
         self._config = config
+
         self._file_name = new_name()
         self._file: MemberFile | None = None
-        self.member_id = (LOCAL_PREFIX if client_id is None else "remote-") + self._file_name
+        id_prefix = LOCAL_PREFIX if client_id is None else "remote-"
+        self.member_id = id_prefix + self._file_name
         self._state = ShareState(
-            engine, config.group_id,
-            max_delivery_count=config.max_delivery_count, acquire_timeout_ms=config.acquire_timeout_ms,
-            has_dead_letter=config.dead_letter is not None, client=Client(client_id or ""),
-        )  # fmt: skip
+            engine,
+            config.group_id,
+            max_delivery_count=config.max_delivery_count,
+            acquire_timeout_ms=config.acquire_timeout_ms,
+            has_dead_letter=config.dead_letter is not None,
+            client=Client(client_id or ""),
+        )
+
         self._partition_counts = [0] * len(config.sources)
+        """For each topic, how many of its partitions are in `_keys` and `_readers`."""
         self._keys: dict[TopicPartition, SharePartitionKey] = {}
         self._readers: dict[SharePartitionKey, SharePartitionReader] = {}
-        self._undecided: dict[SharePartitionKey, tuple[int, int]] = {}
+        self._open_transactions: dict[SharePartitionKey, tuple[int, int]] = {}
         """The first offset of an open transaction, and when to try it again (ms of the awake clock)."""
-        self._touched: set[SharePartitionKey] = set()
+        self._keys_with_locks: set[SharePartitionKey] = set()
         """The partitions in which the member may hold locks."""
         self._held = HeldRecords()
-        self._caching: set[SharePartitionKey] = set()
+        self._keys_with_batches: set[SharePartitionKey] = set()
         """The partitions whose readers may have a batch."""
         self._watched_count = 0
-        self._found: Sequence[SharePartitionKey] = ()
+        self._wait_candidates: Sequence[SharePartitionKey] = ()
         """The candidates that ended the last wait. Like any others, they may have no work by the time of the step."""
         self._ranks = {source.topic.name: rank for rank, source in enumerate(config.sources)}
+        """Each topic's place in the order of priority. The most urgent one has 0."""
 
     def join(self) -> None:
-        self._engine.check_open()  # a forked child reopens the store, with member files of its own
+        # In a forked child this reopens the store, which then has member files of its own.
+        self._engine.check_open()
         self._check_group_config()
         names = [source.topic.name for source in self._config.sources]
 
         def enter(snapshot: WritableSnapshot) -> list[Append]:
-            assignment = membership.assign(snapshot, self._config.group_id, filter(None, map(snapshot.topic, names)))
+            existing_topics = filter(None, map(snapshot.topic, names))
+            assignment = membership.assign(snapshot, self._config.group_id, existing_topics)
             return [*self._state.enter(snapshot, self.member_id, names), *assignment]
 
+        # The file comes first, because other processes consider a member without one dead.
         file = self._engine.member_files.create(self._file_name)
         try:
             self._engine.decide(enter)
@@ -102,6 +119,7 @@ class LocalShareMember:
             self._engine.member_files.end(file)
             raise
         self._file = file
+
         try:
             self._watch()
         except BaseException:
@@ -127,7 +145,7 @@ class LocalShareMember:
             self.exchange(Exchange({}, is_last=True))
 
     def check_delay(self) -> None:
-        """A store supports delays."""
+        """Do nothing: a local store supports delays."""
 
     def renew(self, member_ids: Collection[str], timeout: float) -> None:
         keys = self._all_keys()
@@ -139,18 +157,22 @@ class LocalShareMember:
         self._engine.decide(decide, timeout, waits=False)
 
     def acknowledge_for(self, member_id: str, exchange: Exchange, timeout: float) -> None:
-        other = LocalShareMember(self._engine, self._config, charge=self._charge)
-        other._state.owner, other._timeout = member_id, timeout
-        other._add_partitions()
-        other.exchange(exchange)
+        # A temporary member acts under the other member's id, without joining the group.
+        proxy = LocalShareMember(self._engine, self._config, charge=self._charge)
+        proxy._state.owner = member_id
+        proxy._timeout = timeout
+        proxy._add_partitions()
+        proxy.exchange(exchange)
 
     # Partitions
 
     def end_offsets(self) -> dict[TopicPartition, int]:
-        return {_partition(key): end for key, end in self._state.ends(self._all_keys()).items()}
+        ends = self._state.ends(self._all_keys())
+        return {_topic_partition(key): end for key, end in ends.items()}
 
     def lag(self) -> dict[TopicPartition, int]:
-        return {_partition(key): one.unfinished for key, one in self._state.progress(self._all_keys()).items()}
+        progress_by_key = self._state.progress(self._all_keys())
+        return {_topic_partition(key): progress.unfinished for key, progress in progress_by_key.items()}
 
     def describe(self) -> list[dict[str, Any]]:
         return self._state.describe(self._all_keys())
@@ -170,12 +192,14 @@ class LocalShareMember:
             self._watched_count = len(keys)
 
     def _add_partitions(self) -> None:
+        """Create a key and a reader for each partition that has none yet."""
         for index, source in enumerate(self._config.sources):
             topic = self._engine.current(source.topic)
             count = topic.partition_count
             for number in range(self._partition_counts[index], count):
-                new = SharePartitionKey(self._config.group_id, topic, number)
-                key = self._keys.setdefault(_partition(new), new)  # another thread may be here too
+                # Another thread may be adding the same partition. Keys compare by identity, so both must use one key.
+                new_key = SharePartitionKey(self._config.group_id, topic, number)
+                key = self._keys.setdefault(_topic_partition(new_key), new_key)
                 self._readers.setdefault(key, SharePartitionReader(self._engine, key, source))
             self._partition_counts[index] = count
 
@@ -184,161 +208,225 @@ class LocalShareMember:
         return any(source.topic.partition_count > count for source, count in counts)
 
     def _scan(self, snapshot: Snapshot, ends: ShareEnds) -> PartitionScan:
-        """Scan the active partitions."""
+        """Scan the partitions that may have work, the most urgent topics first."""
+        # A retry that is not due yet is no work, but it keeps an iteration from reaching its end.
         keys = self._state.active(snapshot, with_retries=ends is not None)
         if self._config.has_priority:
             keys.sort(key=self._rank)
-        return self._state.scan_partitions(snapshot, keys, self._readable(keys, ends))
+        return self._state.scan_partitions(snapshot, keys, self._readable_ends(keys, ends))
 
     def _rank(self, key: SharePartitionKey) -> int:
         return self._ranks[key.topic.name]
 
     def _most_urgent(self, step: ShareStep) -> list[SharePartitionKey]:
-        """Return the candidates of one topic. The scan has not seen the records that this step makes available."""
+        """Return the candidates of the most urgent topic that has any."""
         keys = [*step.candidates]
-        for key, some in step.acknowledgements.items():
-            if any(one.type in (AcknowledgeType.RELEASE, AcknowledgeType.RETURN) and not one.delay_ms for one in some):
-                keys.append(key)
-        first = min(map(self._rank, keys), default=0)
-        return [key for key in keys if self._rank(key) == first]
 
-    def _readable(self, keys: Iterable[SharePartitionKey], ends: ShareEnds) -> dict[SharePartitionKey, int] | None:
-        """Return these ends, lowered to the open transactions that the member has met recently."""
-        first = {key: at for key, (at, until_ms) in list(self._undecided.items()) if until_ms > clock.awake_ms()}
-        if ends is None and not first:
+        # The scan has not seen the records that this step makes available.
+        for key, acknowledgements in step.acknowledgements.items():
+            for acknowledgement in acknowledgements:
+                is_given_back = acknowledgement.type in (AcknowledgeType.RELEASE, AcknowledgeType.RETURN)
+                if is_given_back and not acknowledgement.delay_ms:
+                    keys.append(key)
+                    break
+
+        best_rank = min(map(self._rank, keys), default=0)
+        return [key for key in keys if self._rank(key) == best_rank]
+
+    def _readable_ends(self, keys: Iterable[SharePartitionKey], ends: ShareEnds) -> dict[SharePartitionKey, int] | None:
+        """Return these ends, lowered to the open transactions that the member has met recently. None means no limit."""
+        transaction_starts = {}
+        for key, (offset, until_ms) in list(self._open_transactions.items()):
+            if until_ms > clock.awake_ms():
+                transaction_starts[key] = offset
+        if ends is None and not transaction_starts:
             return None
-        return {
-            key: min(MAX_OFFSET if ends is None else ends.get(_partition(key), 0), first.get(key, MAX_OFFSET))
-            for key in keys
-        }
+
+        readable_ends = {}
+        for key in keys:
+            end = MAX_OFFSET if ends is None else ends.get(_topic_partition(key), 0)
+            readable_ends[key] = min(end, transaction_starts.get(key, MAX_OFFSET))
+        return readable_ends
 
     # Waiting
 
     def wait(self, ends: ShareEnds, deadline: Deadline, is_stopping: Callable[[], bool], sleep: Wait | None) -> bool:
-        """Sleep until a record is appended or released, a lock or delay expires, or a lock's owner may have exited."""
+        """Sleep until a record is appended or released, a lock or delay expires, or a lock's owner may have exited.
+
+        Returns False, without sleeping, if all records before `ends` are finished or the deadline has passed.
+        """
         self._watch()
         scan = self._engine.read(self._scan, ends)
         if scan.candidates:
             return True
         if (ends is not None and scan.is_finished) or deadline.passed():
             return False
+
         interest = self._state.interest
-        if ends is not None:  # only a wait for the end depends on what other members finish
+        if ends is not None:
+            # Only a wait for the end depends on what other members finish, which they append to `SHARE_LOG`.
             interest = Interest([*interest.slots, SHARE_LOG])
         seconds = deadline.timeout()
         if scan.recheck_ms is not None:
-            seconds = min(deadline.left(), max(0, scan.recheck_ms - clock.awake_ms() + 1) / 1000)
+            # The clock counts whole milliseconds. One more ensures that the time has come.
+            wait_ms = max(0, scan.recheck_ms - clock.awake_ms() + 1)
+            seconds = min(deadline.left(), wait_ms / 1000)
 
         def is_ready() -> bool:
             if is_stopping():
                 return True
-            now = self._engine.read(self._scan, ends)
-            self._found = now.candidates
-            if now.candidates or (ends is not None and now.is_finished) or self._has_new_partitions():
+            new_scan = self._engine.read(self._scan, ends)
+            self._wait_candidates = new_scan.candidates
+            if new_scan.candidates or (ends is not None and new_scan.is_finished) or self._has_new_partitions():
                 return True
-            return now.recheck_ms is not None and now.recheck_ms < (scan.recheck_ms or MAX_OFFSET) - 1
 
-        (sleep or partial(self._engine.wakeup.wait, keeps=True))(interest, is_ready, Deadline(seconds))
+            # A new lock or retry may need a shorter sleep. A difference of one millisecond can be due to rounding.
+            planned_ms = scan.recheck_ms or MAX_OFFSET
+            return new_scan.recheck_ms is not None and new_scan.recheck_ms < planned_ms - 1
+
+        if sleep is None:
+            # The named pipe is kept for the next wait. The member's last exchange closes it.
+            sleep = partial(self._engine.wakeup.wait, keeps=True)
+        sleep(interest, is_ready, Deadline(seconds))
         return True
 
     def wake(self) -> None:
+        # The member waits for all its partitions, so notifying the first one is enough.
         self._engine.wakeup.notify([source.topic.log_ids[0] for source in self._config.sources[:1]])
 
     # Exchanging
 
     def exchange(self, exchange: Exchange, max_bytes: int | None = None) -> None:
-        """A server passes `max_bytes`, which limits the acquired records and the batches that the member caches."""
+        """Write the acknowledgements, acquire and read records, and send the dead letters that are due.
+
+        A server passes `max_bytes`, which limits the acquired records and the batches that the member caches.
+        """
         step = ShareStep(max_records=exchange.max_records, is_last=exchange.is_last)
         try:
             self._plan(exchange, step)
             if step.is_last or step.candidates or step.acknowledgements:
                 self._commit(step, exchange)
             exchange.is_acknowledged = True
+
             if step.taken:
                 self._read(step, exchange, max_bytes)
                 if not exchange.acquired:
+                    # None of the acquired offsets had a record to deliver, so they may be the start of a long gap.
                     key, acquired = step.taken[-1]
                     self._skip_gap(key, acquired.last + 1, exchange)
             if step.archiving:
                 self._send_dead_letters(step, exchange)
         finally:
-            if exchange.is_last and self._file is not None:  # this frees the records even if the commit failed
+            if exchange.is_last and self._file is not None:
+                # Without its file the member counts as dead, which frees its records even if the commit failed.
                 file, self._file = self._file, None
                 self._engine.member_files.end(file)
                 self._engine.wakeup.close_kept()
 
     def _plan(self, exchange: Exchange, step: ShareStep) -> None:
         """Choose the partitions of a step. Each acquisition starts at another one."""
-        known = self._keys
-        step.acknowledgements = {known[one]: some for one, some in exchange.acknowledgements.items() if one in known}
+        step.acknowledgements = {
+            self._keys[partition]: acknowledgements
+            for partition, acknowledgements in exchange.acknowledgements.items()
+            if partition in self._keys
+        }
         if self._config.dead_letter is not None:
-            with suppress(UnknownTopicError):  # raised after the acknowledgements are written
+            # If that topic was deleted, `_send_dead_letters` raises the error after the acknowledgements are written.
+            with suppress(UnknownTopicError):
                 self._add_letters(step)
+
         if exchange.max_records:
             self._watch()
             self._state.next_turn()
-            step.candidates, self._found = self._found, ()
-            if len(self._readers) == len(step.acknowledgements) == 1:  # the only partition is stepped in any case
+            step.candidates, self._wait_candidates = self._wait_candidates, ()
+            if len(self._readers) == len(step.acknowledgements) == 1:
+                # The only partition is stepped in any case, so a scan would save nothing.
                 step.candidates = list(step.acknowledgements)
             elif self._config.has_priority or not step.candidates:
+                # With priorities the last wait's candidates are not enough: a more urgent record may have arrived.
                 step.candidates = self._engine.read(self._scan, exchange.ends).candidates
             if self._config.has_priority:
                 step.candidates = self._most_urgent(step)
-            step.ends = self._readable(step.candidates, exchange.ends)
-            self._touched.update(step.candidates)
+            step.ends = self._readable_ends(step.candidates, exchange.ends)
+            self._keys_with_locks.update(step.candidates)
+
         if exchange.is_last:
-            step.leaves = list(self._touched)
+            step.leaves = list(self._keys_with_locks)
 
     def _commit(self, step: ShareStep, exchange: Exchange, *, waits: bool = True) -> None:
-        """Commit a step, add its results to the exchange, and wake other members for released records."""
+        """Commit a step, add its results to the exchange, and wake other members for released records.
+
+        Without `waits`, this does not wait for the commit to be flushed.
+        """
         operation = InternalWrite(decide=self._state.decide(step))
         try:
             self._engine.commit(operation, self._timeout, waits=waits)
         finally:
+            # The step may be committed although the call has raised, as when Ctrl-C interrupts the wait for the flush.
             if operation.is_done and operation.error is None:
                 exchange.is_acknowledged = True
-                for key, some in step.acknowledgements.items():
-                    self._held.remove(key, some)
+                for key, acknowledgements in step.acknowledgements.items():
+                    self._held.remove(key, acknowledgements)
                 exchange.refused += [
-                    (_partition(key), Acknowledgement(one.first, one.last, one.type)) for key, one in step.refused
+                    (_topic_partition(key), Acknowledgement(refusal.first, refusal.last, refusal.type))
+                    for key, refusal in step.refused
                 ]
+
                 if self._charge and step.letters:
-                    self._charge(sum(stored_bytes(one) for one in operation.appends if one.topic is not None))
+                    letter_bytes = sum(stored_bytes(append) for append in operation.appends if append.topic is not None)
+                    self._charge(letter_bytes)
                 exchange.archived_count += report_archived(self._config.group_id, step)
                 if step.freed:
                     self._engine.wakeup.notify([key.log_id for key in step.freed])
-        for key, rows in step.retries.items():
-            with suppress(KafkaliteError):  # the step is committed, and a retry that is left finds no record
-                forget_deleted(self._engine, self._config.group_id, key.topic, key.partition, rows)
+
+        # A record may have been deleted while it was in flight, and then needs no retry. An error here is ignored,
+        # because the step is committed, and a retry that is left just finds no record.
+        for key, retry_keys in step.retries.items():
+            with suppress(KafkaliteError):
+                forget_deleted(self._engine, self._config.group_id, key.topic, key.partition, retry_keys)
 
     def _read(self, step: ShareStep, exchange: Exchange, max_bytes: int | None) -> None:
-        """Read the acquired records, and acknowledge the offsets that are not delivered. Raises the first damage."""
+        """Read the acquired records into the exchange, and acknowledge the offsets that are not delivered.
+
+        After that, raises the `CorruptRecordError` of the first damaged batch, if there is one.
+        """
         failure: CorruptRecordError | None = None
         undelivered: dict[SharePartitionKey, list[Acknowledgement]] = {}
         self._held.trim()
-        for key, one in step.taken:
-            if max_bytes is not None and (max_bytes <= 0 or is_budget_spent()) and exchange.acquired:
-                undelivered.setdefault(key, []).append(Acknowledgement(one.first, one.last, AcknowledgeType.RETURN))
+
+        for key, acquired in step.taken:
+            is_response_full = max_bytes is not None and (max_bytes <= 0 or is_budget_spent())
+            if is_response_full and exchange.acquired:
+                acknowledgement = Acknowledgement(acquired.first, acquired.last, AcknowledgeType.RETURN)
+                undelivered.setdefault(key, []).append(acknowledgement)
                 continue
-            self._caching.add(key)
-            result = self._readers[key].read(one, max_bytes)
+
+            self._keys_with_batches.add(key)
+            result = self._readers[key].read(acquired, max_bytes)
             exchange.acquired += result.batches
             if self._config.dead_letter is not None:
                 self._held.add(key, result.batches)
-            max_bytes = None if max_bytes is None else max_bytes - result.size
-            found = [Acknowledgement(first, last, AcknowledgeType.SKIP) for first, last in result.gaps]
+            if max_bytes is not None:
+                max_bytes -= result.size
+
+            acknowledgements = [Acknowledgement(first, last, AcknowledgeType.SKIP) for first, last in result.gaps]
             if result.unread_from is not None:
-                failure = failure or result.error
+                if failure is None:
+                    failure = result.error
+                # A release counts as a delivery, so damaged records are eventually archived. A return does not.
                 kind = AcknowledgeType.RETURN if result.error is None else AcknowledgeType.RELEASE
-                found.append(Acknowledgement(result.unread_from, one.last, kind))
+                acknowledgements.append(Acknowledgement(result.unread_from, acquired.last, kind))
                 if result.is_undecided:
-                    self._undecided[key] = result.unread_from, clock.awake_ms() + UNDECIDED_MS
-            if found:
-                undelivered.setdefault(key, []).extend(found)
+                    self._open_transactions[key] = (result.unread_from, clock.awake_ms() + UNDECIDED_MS)
+            if acknowledgements:
+                undelivered.setdefault(key, []).extend(acknowledgements)
+
         if max_bytes is not None:
-            for key in self._caching.difference(step.candidates):
+            # To bound a server's memory, only the partitions of this step keep their cached batches.
+            for key in self._keys_with_batches.difference(step.candidates):
                 self._readers[key].clear()
-            self._caching = self._caching.intersection(step.candidates)
+            self._keys_with_batches = self._keys_with_batches.intersection(step.candidates)
+
         if undelivered:
             self._commit(ShareStep(undelivered), exchange, waits=False)
         if failure is not None:
@@ -349,6 +437,8 @@ class LocalShareMember:
         gap = self._readers[key].gap_at(start)
         if len(gap) <= exchange.max_records:
             return
+
+        # Only acquired offsets can be acknowledged.
         step = ShareStep(candidates=[key], max_records=len(gap), ends={key: gap.stop})
         self._commit(step, exchange, waits=False)
 
@@ -362,78 +452,119 @@ class LocalShareMember:
 
     # Dead letters
 
-    def _letter_topic(self) -> TopicEncoder[Any, Any]:
-        """Return the topic that has the name of the dead letter topic now. Raises `UnknownTopicError`."""
+    def _letter_encoder(self) -> TopicEncoder[Any, Any]:
+        """Return an encoder for the dead letter topic. Raises `UnknownTopicError`."""
         topic = self._config.dead_letter
         assert topic is not None, "only a group with a dead letter topic has records to send there"
+
+        # The topic may have been deleted and created again. If it was only deleted, `current` raises the error.
         topic = self._engine.read(Snapshot.topic, topic.name) or topic
         return TopicEncoder(self._engine.current(topic), resolve_key(None), resolve(None), self._engine.current)
 
     def _add_letters(self, step: ShareStep) -> None:
-        """Commit letters with their rejections. Later, the error message would be lost, and perhaps the record."""
-        size, target, limit = 0, None, 1
-        for key, some in step.acknowledgements.items():
-            failures = (one for one in some if one.type in (AcknowledgeType.REJECT, AcknowledgeType.RELEASE))
-            for offset, one in self._held.matching(key, failures):
-                count = self._held.delivery_count(key, offset)
-                is_exhausted = count >= self._config.max_delivery_count
-                is_full = len(step.delivery_counts) >= MAX_LETTERS_PER_COMMIT and self._charge is not None
-                if size < limit and not is_full and (is_exhausted or one.type is AcknowledgeType.REJECT):
-                    if target is None:
-                        target, limit = self._letter_topic(), max_letter_bytes(self._engine)
-                    columns = self._held.columns(key, offset)
-                    message = one.message or CAUSES[one.type]
-                    letter = dead_letter(target, _partition(key), columns, 0, self._config.group_id, count, message)
-                    step.letters.setdefault(key, []).append((offset, offset, prepare_all([letter])))
-                    step.delivery_counts[key, offset] = count
-                    size += letter_size(letter, columns, 0)
+        """Add the dead letters of the records that a step discards to that step, as many as fit in one commit.
+
+        In a later commit, the error message could be lost, and perhaps the record.
+        """
+        # The topic and the size limit are looked up only for the first letter, which always fits.
+        target = None
+        max_size = 1
+        size = 0
+
+        for key, acknowledgements in step.acknowledgements.items():
+            failures = (
+                acknowledgement
+                for acknowledgement in acknowledgements
+                if acknowledgement.type in (AcknowledgeType.REJECT, AcknowledgeType.RELEASE)
+            )
+            for offset, failure in self._held.matching(key, failures):
+                delivery_count = self._held.delivery_count(key, offset)
+                is_exhausted = delivery_count >= self._config.max_delivery_count
+                is_discarded = is_exhausted or failure.type is AcknowledgeType.REJECT
+                # Only a server, which passes `charge`, also limits the number of letters.
+                has_max_letters = self._charge is not None and len(step.delivery_counts) >= MAX_LETTERS_PER_COMMIT
+                if not is_discarded or size >= max_size or has_max_letters:
+                    continue
+
+                if target is None:
+                    target = self._letter_encoder()
+                    max_size = max_letter_bytes(self._engine)
+                columns = self._held.columns(key, offset)
+                message = failure.message or CAUSES[failure.type]
+                letter = dead_letter(
+                    target, _topic_partition(key), columns, 0, self._config.group_id, delivery_count, message
+                )
+
+                step.letters.setdefault(key, []).append((offset, offset, prepare_all([letter])))
+                step.delivery_counts[key, offset] = delivery_count
+                size += letter_size(letter, columns, 0)
 
     def _send_dead_letters(self, step: ShareStep, exchange: Exchange) -> None:
         """Copy archived records to the dead letter topic. A copy and its record's new state are one commit.
 
-        No budget stops this, which could lose letters. Each record has been charged to the request that acquired it.
+        A server's budget for the request does not stop this, because that could lose letters. Each record has been
+        charged to the request that acquired it.
         """
-        group_id, target = self._config.group_id, self._letter_topic()
+        target = self._letter_encoder()
         for key, spans in step.archiving.items():
             reader = SharePartitionReader(self._engine, key, self._readers[key].source)
-            acknowledged = exchange.acknowledgements.get(_partition(key), ())
-            explained = sorted((one for one in acknowledged if one.message), key=lambda one: one.first)
+            acknowledgements = exchange.acknowledgements.get(_topic_partition(key), ())
+            with_messages = [acknowledgement for acknowledgement in acknowledgements if acknowledgement.message]
+            with_messages.sort(key=lambda acknowledgement: acknowledgement.first)
+
             for span in spans:
-                start, count = span.first, span.delivery_count
-                default = "it reached the delivery limit" if count >= self._config.max_delivery_count else None
-                while start <= span.last:
-                    last = min(span.last, start + MAX_LETTERS_PER_COMMIT - 1)
+                is_exhausted = span.delivery_count >= self._config.max_delivery_count
+                default_reason = "it reached the delivery limit" if is_exhausted else None
+                first = span.first
+                while first <= span.last:
+                    last = min(span.last, first + MAX_LETTERS_PER_COMMIT - 1)
                     reasons = {
-                        one: _message(explained, step.causes[key], one) or default for one in range(start, last + 1)
+                        offset: _discard_reason(with_messages, step.causes[key], offset) or default_reason
+                        for offset in range(first, last + 1)
                     }
-                    letters = reader.letters(start, last, count, target, group_id, reasons)
+                    letters = reader.letters(first, last, span.delivery_count, target, self._config.group_id, reasons)
                     self._commit(ShareStep(letters={key: letters}), exchange)
-                    start = letters[-1][1] + 1
+
+                    # The letters end before `last` if they have reached the size limit of a commit.
+                    _, last_sent, _ = letters[-1]
+                    first = last_sent + 1
 
 
-def _message(explained: Sequence[Acknowledgement], causes: Sequence[AcquisitionLock], offset: int) -> str | None:
-    own, cause = overlapping(explained, offset, offset), overlapping(causes, offset, offset)
-    return own.message if own else cause.owner if cause else None
+def _discard_reason(
+    acknowledgements: Sequence[Acknowledgement], causes: Sequence[AcquisitionLock], offset: int
+) -> str | None:
+    """Return why a record was discarded, if known. The member's own message is preferred: a stored one may be cut."""
+    acknowledgement = overlapping(acknowledgements, offset, offset)
+    if acknowledgement is not None:
+        return acknowledgement.message
+
+    cause = overlapping(causes, offset, offset)
+    if cause is not None:
+        # A cause is stored in the form of a lock, with its text in place of the owner.
+        return cause.owner
+    return None
 
 
 def report_archived(group_id: str, step: ShareStep) -> int:
     """Log the records that a committed step archived, and return their number."""
     for key, letters in step.letters.items():
-        for first, last, _ in (one for one in letters if not one[2]):
-            what = f"offsets {first} to {last} of {_name(key)}"
-            rarely.error("share group %r: %s have no dead letter: they are unreadable", group_id, what)
+        for first, last, appends in letters:
+            if not appends:
+                subject = f"offsets {first} to {last} of {_display_name(key)}"
+                rarely.error("share group %r: %s have no dead letter: they are unreadable", group_id, subject)
+
     total = 0
     for key, archived in step.archived:
         count = archived.last - archived.first + 1
         total += count
-        what = f"{count} records from offset {archived.first} of {_name(key)}"
-        rarely.warning("share group %r archived %s, after %d deliveries", group_id, what, archived.delivery_count)
+        subject = f"{count} records from offset {archived.first} of {_display_name(key)}"
+        rarely.warning("share group %r archived %s, after %d deliveries", group_id, subject, archived.delivery_count)
     return total
 
 
-def _partition(key: SharePartitionKey) -> TopicPartition:
+def _topic_partition(key: SharePartitionKey) -> TopicPartition:
     return TopicPartition(key.topic.name, key.partition)
 
 
-def _name(key: SharePartitionKey) -> str:
+def _display_name(key: SharePartitionKey) -> str:
     return f"topic {key.topic.name!r}, partition {key.partition}"

@@ -45,33 +45,40 @@ def group_epoch(snapshot: Snapshot, group_id: str) -> int:
 def raise_epoch(snapshot: Snapshot, group_id: str, assigned: Iterable[TopicState]) -> list[Append]:
     """Return the records of a group's next epoch, in which a Kafka client is assigned these topics."""
     epoch = group_epoch(snapshot, group_id)
-    if not epoch:  # it was deleted after its last member left
+    if not epoch:
+        # The group was deleted after its last member left, and must not be created again.
         return []
+
     record = ShareGroupMetadata(group_id=group_id, epoch=epoch + 1)
-    raised = internal_logs.append_of(OFFSETS_LOG, [(record.key(), record.value())])
-    return [raised, *assign(snapshot, group_id, assigned)]
+    epoch_append = internal_logs.append_of(OFFSETS_LOG, [(record.key(), record.value())])
+    return [epoch_append, *assign(snapshot, group_id, assigned)]
 
 
 def assign(snapshot: Snapshot, group_id: str, assigned: Iterable[TopicState]) -> list[Append]:
     """Return the record that adds these topics to those of a group, if they are new or have grown."""
     topics = assigned_topics(snapshot, group_id)
-    for one in assigned:
-        numbers = tuple(range(one.partition_count))
-        topics[one.topic_id] = TopicPartitions(topic_id=one.topic_id, topic=one.name, partitions=numbers)
+    for topic in assigned:
+        numbers = tuple(range(topic.partition_count))
+        topics[topic.topic_id] = TopicPartitions(topic_id=topic.topic_id, topic=topic.name, partitions=numbers)
     return set_assigned_topics(snapshot, group_id, topics.values())
 
 
 def assigned_topics(snapshot: Snapshot, group_id: str) -> dict[bytes, TopicPartitions]:
     """Return the topics that members of a group were assigned, by id."""
     record = find_record(snapshot, ShareGroupStatePartitionMetadata, group_id=group_id)
-    return {} if record is None else {one.topic_id: one for one in record.initialized_topics}
+    if record is None:
+        return {}
+    return {topic.topic_id: topic for topic in record.initialized_topics}
 
 
 def set_assigned_topics(snapshot: Snapshot, group_id: str, topics: Iterable[TopicPartitions]) -> list[Append]:
-    """Return the record that replaces these topics, if they have changed."""
+    """Return the record that replaces a group's topics, if they have changed. Without topics, it is a tombstone."""
     record = ShareGroupStatePartitionMetadata(group_id=group_id, initialized_topics=tuple(topics))
-    key, value = record.key(), record.value() if record.initialized_topics else None
-    return [] if snapshot.state(OFFSETS_LOG, key) == value else [internal_logs.append_of(OFFSETS_LOG, [(key, value)])]
+    key = record.key()
+    value = record.value() if record.initialized_topics else None
+    if snapshot.state(OFFSETS_LOG, key) == value:
+        return []
+    return [internal_logs.append_of(OFFSETS_LOG, [(key, value)])]
 
 
 class Client(NamedTuple):
@@ -93,13 +100,17 @@ def enter(
     client: Client = EMBEDDED,
 ) -> None:
     """Add a member of this process, and remove those that are dead."""
-    for former in list(_members(snapshot, group_id)):
-        if not files.is_alive(former.member_id):
-            leave(snapshot, group_id, former.member_id)
+    for other_member in list(_members(snapshot, group_id)):
+        if not files.is_alive(other_member.member_id):
+            leave(snapshot, group_id, other_member.member_id)
+
     member = ShareGroupMemberMetadata(
-        group_id=group_id, member_id=member_id, client_id=client.client_id, client_host=client.host,
+        group_id=group_id,
+        member_id=member_id,
+        client_id=client.client_id,
+        client_host=client.host,
         subscribed_topic_names=topics,
-    )  # fmt: skip
+    )
     snapshot.set_share_member(member.key(), member.value())
 
 
@@ -119,6 +130,7 @@ def has_embedded(snapshot: Snapshot, files: MemberFiles, group_id: str) -> bool:
 
 
 def _members(snapshot: Snapshot, group_id: str) -> Iterator[ShareGroupMemberMetadata]:
+    """Yield all members of a group that have a row, including dead ones."""
     for key, value in snapshot.share_members(group_prefix(ShareGroupMemberMetadata, group_id)):
         record = decode(OFFSETS_LOG, key, value)
         if isinstance(record, ShareGroupMemberMetadata):

@@ -3,6 +3,8 @@
 Records are acquired in ranges of offsets, and read by the batch. A reader caches its last batch, so that a batch is
 read once even if its records are acquired one at a time. An offset may have no record to deliver: it is a control
 record's, or compaction or retention removed it. That is reported as a gap, because the member must acknowledge it too.
+
+A *run* is several consecutive small batches that are decoded together, and then handled as one batch.
 """
 
 from bisect import bisect_left, bisect_right
@@ -30,6 +32,7 @@ from kafkalite.storage.snapshot import Snapshot
 MAX_LETTER_BYTES: Final = 16 << 20
 """The size at which a commit takes no more dead letters, and at which a member starts to forget held records."""
 MIN_LETTER_BYTES: Final = 64 << 10
+"""The size that a commit of dead letters may reach even in a full store."""
 HELD_BYTES: Final = 250
 """The memory that a held record, or one of its headers, needs besides its data."""
 
@@ -40,7 +43,7 @@ class ReadResult(NamedTuple):
     batches: list[AcquiredBatch]
     gaps: list[tuple[int, int]]
     size: int = 0
-    """The bytes of the records, if they were limited."""
+    """The bytes of the records. They are counted only if the read has a `max_bytes`."""
     unread_from: int | None = None
     error: CorruptRecordError | None = None
     """The damage at `unread_from`."""
@@ -51,20 +54,32 @@ class ReadResult(NamedTuple):
 def max_letter_bytes(engine: Engine) -> int:
     """Return the size at which a commit takes no more letters. A small one also fits the reserve of a full store."""
     space = engine.space
-    return min(MAX_LETTER_BYTES, space.segment_limit() // 2, max(MIN_LETTER_BYTES, space.room(Priority.APPEND) // 8))
+    segment_limit = space.segment_limit() // 2
+    free_space_limit = max(MIN_LETTER_BYTES, space.room(Priority.APPEND) // 8)
+    return min(MAX_LETTER_BYTES, segment_limit, free_space_limit)
 
 
-def letter_size(letter: Append, columns: Columns, number: int) -> int:
-    """Return what a dead letter counts toward `max_letter_bytes`: its work does not shrink if it is compressed."""
-    return max(letter.batch.size, record_size(columns.keys[number], columns.values[number], columns.headers[number]))
+def letter_size(letter: Append, columns: Columns, index: int) -> int:
+    """Return what the dead letter of the record at `index` counts toward `max_letter_bytes`.
+
+    That is at least the record's own size, because compressing a letter does not reduce the work of creating it.
+    """
+    uncompressed_size = record_size(columns.keys[index], columns.values[index], columns.headers[index])
+    return max(letter.batch.size, uncompressed_size)
+
+
+_HeldRow = tuple[bytes | None, bytes | None, HeaderTuple, int, int]
+"""Key, value, headers, delivery count and size. It is a plain tuple, because one is created for each record."""
+_ROW_DELIVERY_COUNT: Final = 3
+_ROW_SIZE: Final = 4
 
 
 class HeldRecords:
     """A member's unacknowledged records, for their dead letters: the log may lose a record while it is processed."""
 
     def __init__(self) -> None:
-        self._rows: dict[SharePartitionKey, dict[int, tuple[bytes | None, bytes | None, HeaderTuple, int, int]]] = {}
-        """Key, value, headers, delivery count and size, by offset."""
+        self._rows: dict[SharePartitionKey, dict[int, _HeldRow]] = {}
+        """The records by partition and offset."""
         self._size = 0
 
     def add(self, key: SharePartitionKey, batches: Iterable[AcquiredBatch]) -> None:
@@ -73,38 +88,46 @@ class HeldRecords:
         for batch in batches:
             for offset, _, record_key, value, headers in zip(*batch.fetched.columns, strict=True):
                 size = HELD_BYTES + record_size(record_key, value, headers, HELD_BYTES)
-                self._size += size - (rows[offset][-1] if offset in rows else 0)
-                rows[offset] = record_key, value, headers, batch.delivery_count, size
+                if offset in rows:
+                    # The member has acquired the record again, after its lock expired.
+                    self._size -= rows[offset][_ROW_SIZE]
+                self._size += size
+                rows[offset] = (record_key, value, headers, batch.delivery_count, size)
 
     def trim(self) -> None:
         """Forget records beyond the limit. One whose lock has expired may never be acknowledged."""
-        for rows in self._rows.values() if self._size > MAX_LETTER_BYTES else ():
+        if self._size <= MAX_LETTER_BYTES:
+            return
+        for rows in self._rows.values():
             for offset in list(rows):
                 if self._size > MAX_LETTER_BYTES:
-                    self._size -= rows.pop(offset)[-1]
+                    self._size -= rows.pop(offset)[_ROW_SIZE]
 
     def matching(
-        self, key: SharePartitionKey, some: Iterable[Acknowledgement]
+        self, key: SharePartitionKey, acknowledgements: Iterable[Acknowledgement]
     ) -> Iterator[tuple[int, Acknowledgement]]:
-        """Yield each held offset that is acknowledged, once, with its acknowledgement."""
+        """Yield each held offset that is acknowledged, with the first acknowledgement that covers it."""
         offsets = sorted(self._rows.get(key, ()))
-        for one in some:
-            part = slice(bisect_left(offsets, one.first), bisect_right(offsets, one.last))
-            yield from zip(offsets[part], repeat(one))
-            del offsets[part]
+        for acknowledgement in acknowledgements:
+            start = bisect_left(offsets, acknowledgement.first)
+            end = bisect_right(offsets, acknowledgement.last)
+            yield from zip(offsets[start:end], repeat(acknowledgement))
+            del offsets[start:end]
 
     def delivery_count(self, key: SharePartitionKey, offset: int) -> int:
-        return self._rows[key][offset][3]
+        return self._rows[key][offset][_ROW_DELIVERY_COUNT]
 
     def columns(self, key: SharePartitionKey, offset: int) -> Columns:
         """Return one record, without its timestamp."""
         record_key, value, headers, *_ = self._rows[key][offset]
         return Columns([offset], [0], [record_key], [value], [headers])
 
-    def remove(self, key: SharePartitionKey, some: Iterable[Acknowledgement]) -> None:
+    def remove(self, key: SharePartitionKey, acknowledgements: Iterable[Acknowledgement]) -> None:
         """Forget acknowledged records."""
-        for offset, _ in self.matching(key, some) if self._size else ():
-            self._size -= self._rows[key].pop(offset)[-1]
+        if not self._size:
+            return
+        for offset, _ in self.matching(key, acknowledgements):
+            self._size -= self._rows[key].pop(offset)[_ROW_SIZE]
 
 
 class SharePartitionReader:
@@ -119,44 +142,59 @@ class SharePartitionReader:
         self._reader: LogReader | None = None
         self._batch: FetchedBatch | None = None
         self._rewrites = 0
-        """The log's `rewrite_count` at some time before all that is cached was looked up."""
+        """The log's `rewrite_count`, as read before anything that is now cached was looked up."""
 
     def read(self, acquired: Acquired, max_bytes: int | None) -> ReadResult:
         """Read acquired records. Stop after the record that reaches `max_bytes`."""
-        batches: list[AcquiredBatch] = []
-        gaps: list[tuple[int, int]] = []
-        expected, last, size = acquired.first, acquired.last, 0
+        # If batches of the log were rewritten, cached records may have been deleted. The lookup is skipped only for
+        # an existing reader that has nothing cached.
         reader = self._reader
         if self._batch is not None or reader is None or reader.has_looked_up() or reader.markers is not None:
             rewrites = self._engine.read(Snapshot.rewrite_count, self.share_partition.log_id)
-            if rewrites != self._rewrites:  # cached records may have been deleted
-                self._batch, self._reader, self._rewrites = None, None, rewrites
+            if rewrites != self._rewrites:
+                self._batch = None
+                self._reader = None
+                self._rewrites = rewrites
+
+        batches: list[AcquiredBatch] = []
+        gaps: list[tuple[int, int]] = []
+        next_offset = acquired.first
+        last = acquired.last
+        size = 0
         try:
-            for header, columns in self._columns(expected, last):
+            for header, columns in self._columns(next_offset, last):
                 fetched = Fetched(
                     self.source, self.share_partition.partition, columns, header.leader_epoch, header.is_log_append_time
                 )
                 if max_bytes is not None:
-                    count, size = _fitting(columns, size, max_bytes)
+                    count, size = _count_fitting(columns, size, max_bytes)
                     fetched = fetched.part(0, count)
+
                 offsets = fetched.columns.offsets
-                if offsets[-1] - expected >= len(offsets):
-                    gaps += [
-                        (one + 1, other - 1) for one, other in pairwise([expected - 1, *offsets]) if other > one + 1
-                    ]
-                expected = offsets[-1] + 1
-                record_bytes = max(header.batch_length // header.count, len(columns.values[0] or b""))  # if compressed
+                has_gaps = offsets[-1] - next_offset >= len(offsets)
+                if has_gaps:
+                    gaps += _find_gaps(next_offset, offsets)
+                next_offset = offsets[-1] + 1
+
+                # In a compressed batch, the first value may be a better estimate than the average stored size.
+                record_bytes = max(header.batch_length // header.count, len(columns.values[0] or b""))
                 batches.append(AcquiredBatch(fetched, acquired.delivery_count, acquired.until_ms, record_bytes))
-                if max_bytes is not None and (size >= max_bytes or is_budget_spent()) and expected <= last:
-                    return ReadResult(batches, gaps, size, expected)
+
+                is_response_full = max_bytes is not None and (size >= max_bytes or is_budget_spent())
+                if is_response_full and next_offset <= last:
+                    return ReadResult(batches, gaps, size, unread_from=next_offset)
         except CorruptRecordError as error:
-            return ReadResult(batches, gaps, size, expected, error)
-        if expected <= last:
+            return ReadResult(batches, gaps, size, unread_from=next_offset, error=error)
+
+        if next_offset <= last:
             if self._batch is None:
-                return ReadResult(batches, gaps, size, expected, is_undecided=True)
-            gaps.append((expected, last))
+                # The reader has stopped before the end of the acquired offsets, as it does at an open transaction.
+                return ReadResult(batches, gaps, size, unread_from=next_offset, is_undecided=True)
+            gaps.append((next_offset, last))
+
         if self._batch is not None and self._batch.envelope.last_offset <= last:
-            self.clear()  # all of it was acquired, and there may be thousands of readers
+            # The batch was acquired to its end. Free it, because there may be thousands of readers.
+            self.clear()
         return ReadResult(batches, gaps, size)
 
     def gap_at(self, offset: int) -> range:
@@ -164,38 +202,52 @@ class SharePartitionReader:
         batch = self._batch
         if batch is None or offset < batch.envelope.base_offset:
             return range(0)
+
         offsets = batch.columns.offsets
-        following = bisect_left(offsets, offset)
-        return range(offset, offsets[following] if following < len(offsets) else batch.envelope.last_offset + 1)
+        next_index = bisect_left(offsets, offset)
+        if next_index < len(offsets):
+            return range(offset, offsets[next_index])
+        return range(offset, batch.envelope.last_offset + 1)
 
     def clear(self) -> None:
         """Free the cached batch."""
         self._batch = None
 
     def _columns(self, first: int, last: int) -> Iterator[tuple[Envelope, Columns]]:
+        """Yield the records from `first` to `last`, a batch at a time with its header. Skips control records."""
         offset = first
         while offset <= last:
             batch = self._batch_at(offset, last + 1)
             if batch is None:
                 return
-            first, offset = offset, max(offset, batch.envelope.last_offset + 1)
-            if not batch.envelope.is_control:  # it may have been merged with the previous one since
-                columns = log_reader.between(batch.columns, first, last + 1)
+
+            if not batch.envelope.is_control:
+                # The cleaner may just have merged this batch with the previous one, so cut at `offset`, not `first`.
+                columns = log_reader.between(batch.columns, offset, last + 1)
                 if columns.values:
                     yield batch.envelope, columns
+            offset = max(offset, batch.envelope.last_offset + 1)
 
     def _batch_at(self, offset: int, end: int) -> FetchedBatch | None:
-        """Return the first batch that ends at or after an offset, or a run before `end`. None at the end of the log."""
+        """Cache and return the first batch that ends at or after an offset, or a run that stops before `end`.
+
+        Returns None at the end of the log, or at an open transaction.
+        """
         batch = self._batch
         if batch is not None and batch.envelope.base_offset <= offset <= batch.envelope.last_offset:
             return batch
-        topic, partition = self.share_partition.topic, self.share_partition.partition
+
+        topic = self.share_partition.topic
+        partition = self.share_partition.partition
         if self._reader is None or self._reader.offset != offset:
-            self._reader = LogReader(self._engine, topic, partition, offset, end)  # a retry needs no later batch
+            # The new reader is told the end, because a redelivery needs no later batch.
+            self._reader = LogReader(self._engine, topic, partition, offset, end)
+
         while True:
             try:
                 self._batch = self._reader.next_run(end)
-            except OffsetOutOfRangeError:  # removed after it was acquired: continue at the log start offset
+            except OffsetOutOfRangeError:
+                # The records were removed after they were acquired. Continue at the log start offset.
                 start, _ = log_reader.bounds(self._engine, topic, [partition])[partition]
                 self._reader = LogReader(self._engine, topic, partition, start)
             except CorruptRecordError:
@@ -210,35 +262,47 @@ class SharePartitionReader:
         self,
         first: int,
         last: int,
-        count: int,
+        delivery_count: int,
         target: TopicEncoder[Any, Any],
         group_id: str,
         messages: Mapping[int, str | None],
     ) -> Letters:
-        """Return the appends that copy these records, delivered `count` times, to the dead letter topic.
+        """Return the appends that copy these records to the dead letter topic, each with the offsets that it finishes.
 
         `messages` has the reasons, by offset. A record that cannot be read has no append. The result ends before
         `last` if it has reached `max_letter_bytes`.
         """
-        source = self.share_partition.topic.name, self.share_partition.partition
-        found: list[tuple[int, int, Sequence[Append]]] = []
-        offset, size, limit = first, 0, max_letter_bytes(self._engine)
+        source = (self.share_partition.topic.name, self.share_partition.partition)
+        max_size = max_letter_bytes(self._engine)
+        letters: Letters = []
+        next_offset = first
+        size = 0
+
         try:
             for _, columns in self._columns(first, last):
-                for number, at in enumerate(columns.offsets):
-                    letter = dead_letter(target, source, columns, number, group_id, count, messages.get(at))
-                    found.append((offset, at, prepare_all([letter])))
-                    offset, size = at + 1, size + letter_size(letter, columns, number)
-                    if size >= limit:
-                        return found
+                for index, offset in enumerate(columns.offsets):
+                    letter = dead_letter(target, source, columns, index, group_id, delivery_count, messages.get(offset))
+                    # A letter also finishes the gap before its record.
+                    letters.append((next_offset, offset, prepare_all([letter])))
+                    next_offset = offset + 1
+                    size += letter_size(letter, columns, index)
+                    if size >= max_size:
+                        return letters
         except CorruptRecordError:
             self._batch = None
-        if offset <= last:
-            found.append((offset, last, ()))
-        return found
+
+        if next_offset <= last:
+            letters.append((next_offset, last, ()))
+        return letters
 
 
-def _fitting(columns: Columns, size: int, max_bytes: int) -> tuple[int, int]:
+def _find_gaps(start: int, offsets: Sequence[int]) -> list[tuple[int, int]]:
+    """Return the first and last offset of each range, from `start` on, that these ascending offsets skip."""
+    neighbors = pairwise([start - 1, *offsets])
+    return [(previous + 1, offset - 1) for previous, offset in neighbors if offset > previous + 1]
+
+
+def _count_fitting(columns: Columns, size: int, max_bytes: int) -> tuple[int, int]:
     """Return how many records it takes for `size` to reach `max_bytes`, at least one, and the size with them."""
     count = 0
     for key, value, headers in zip(columns.keys, columns.values, columns.headers, strict=True):

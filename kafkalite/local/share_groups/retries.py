@@ -1,14 +1,16 @@
 """Retries: records that a share group has released with a delay, outside the share partition's window.
 
 Each range of them is a row in the log of delayed records (`storage.delayed`), in a queue that belongs to one share
-partition. So any number of them costs a step one lookup, they survive a restart, and no other group sees them. The
-records stay in their topic. The value of a row is the last offset (8) and the delivery count (2).
+partition. So any number of them costs an acquisition one lookup, they survive a restart, and no other group sees them.
+The records stay in their topic.
+
+    key      RETRY, the key of the share partition's state, then the due time and the first offset (`SUFFIX`)
+    value    the last offset (8 bytes) and the delivery count (2)
 """
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import groupby
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -28,10 +30,11 @@ from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
 _VALUE: Final = Struct(">QH")
+_NS_PER_MS: Final = 1_000_000
 
 
 class Retry(NamedTuple):
-    """A row. `due_ms` is in milliseconds since the Unix epoch."""
+    """A range of records that waits, with the key of its row. `due_ms` is in milliseconds since the Unix epoch."""
 
     key: bytes
     due_ms: int
@@ -40,7 +43,9 @@ class Retry(NamedTuple):
 
 def record_of(state_key: bytes, postponed: Postponed) -> KeyedRecord:
     """Return the record that keeps postponed records of a share partition."""
-    due_ms = -(-clock.wall_ns() // 1_000_000) + postponed.delay_ms
+    # The time is rounded up, so that a retry is never early.
+    now_ms = (clock.wall_ns() + _NS_PER_MS - 1) // _NS_PER_MS
+    due_ms = now_ms + postponed.delay_ms
     key = RETRY + state_key + SUFFIX.pack(due_ms, postponed.first)
     return key, _VALUE.pack(postponed.last, postponed.delivery_count)
 
@@ -49,22 +54,28 @@ def waiting(snapshot: Snapshot, state_key: bytes) -> Iterator[Retry]:
     """Yield the retries of a share partition, the earliest first."""
     for key, value in snapshot.states(DELAYED_LOG, RETRY + state_key):
         due_ms, first = SUFFIX.unpack(key[-SUFFIX.size :])
-        yield Retry(key, due_ms, Resume(first, *_VALUE.unpack(value)))
+        last, delivery_count = _VALUE.unpack(value)
+        yield Retry(key, due_ms, Resume(first, last, delivery_count))
 
 
 def earliest(snapshot: Snapshot, state_key: bytes) -> Retry | None:
     """Return the retry of a share partition that is due first. Usually there is none, which is cheap to find out."""
-    return next(waiting(snapshot, state_key)) if snapshot.has_state(DELAYED_LOG, RETRY + state_key) else None
+    if not snapshot.has_state(DELAYED_LOG, RETRY + state_key):
+        return None
+    return next(waiting(snapshot, state_key))
 
 
 def count(snapshot: Snapshot, state_key: bytes, start: int) -> tuple[int, int | None]:
-    """Return the number of waiting records from offset `start` on, and the lowest of their offsets."""
-    total, lowest = 0, None
-    for _, _, records in waiting(snapshot, state_key):
-        if (first := max(start, records.first)) <= records.last:
-            total += records.last + 1 - first
-            lowest = first if lowest is None else min(lowest, first)
-    return total, lowest
+    """Return the number of waiting records from offset `start` on, and the lowest of their offsets, if any."""
+    total = 0
+    lowest_offset: int | None = None
+    for retry in waiting(snapshot, state_key):
+        first = max(start, retry.records.first)
+        if first <= retry.records.last:
+            total += retry.records.last + 1 - first
+            if lowest_offset is None or first < lowest_offset:
+                lowest_offset = first
+    return total, lowest_offset
 
 
 def forget(snapshot: Snapshot, prefix: bytes) -> list[Append]:
@@ -77,31 +88,80 @@ def forget_deleted(
 ) -> None:
     """Remove deleted records from a share partition's retries, or only from the rows with these `keys`."""
     state_key = ShareSnapshot.key_of(group_id=group_id, topic_id=topic.topic_id, partition=partition)
-    prefixes = [key.removeprefix(RETRY) for key in keys] or [state_key]
-    pending = engine.read(lambda snapshot: [retry for one in prefixes for retry in waiting(snapshot, one)])
-    changes: dict[bytes, list[KeyedRecord]] = {}
-    offsets, read_end = list[int](), 0
-    for key, due_ms, records in sorted(pending, key=lambda retry: retry.records.first):
-        first, last = records.first, records.last
-        del offsets[: bisect_left(offsets, first)]
-        while read_end <= last:
-            start = engine.read(Snapshot.log_start_offset, topic.log_id(partition))
-            reader = log_reader.LogReader(engine, topic, partition, max(first, read_end, start))
-            reader.reads_committed = False
-            with suppress(OffsetOutOfRangeError):  # removed just now
-                found = reader.next_batch()
-                offsets += log_reader.between(found.columns, max(first, read_end), None).offsets if found else ()
-                read_end = found.envelope.last_offset + 1 if found else last + 1
-        if len(left := offsets[: bisect_left(offsets, last + 1)]) <= last - first:
-            rows: dict[bytes, bytes | None] = {key: None}
-            for _, pairs in groupby(enumerate(left), lambda pair: pair[1] - pair[0]):
-                run = [offset for _, offset in pairs]
-                rows[RETRY + state_key + SUFFIX.pack(due_ms, run[0])] = _VALUE.pack(run[-1], records.delivery_count)
-            changes[key] = list(rows.items())
+    prefixes = [key.removeprefix(RETRY) for key in keys] if keys else [state_key]
+
+    def read_retries(snapshot: Snapshot) -> list[Retry]:
+        retries: list[Retry] = []
+        for prefix in prefixes:
+            retries += waiting(snapshot, prefix)
+        return retries
+
+    changes_by_key: dict[bytes, list[KeyedRecord]] = {}
+    for retry, offsets in _existing_offsets(engine, topic, partition, engine.read(read_retries)):
+        record_count = retry.records.last + 1 - retry.records.first
+        if len(offsets) < record_count:
+            changes_by_key[retry.key] = _replacement_rows(state_key, retry, offsets)
+    if not changes_by_key:
+        return
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        return delayed.appends_of([row for key in changes if snapshot.state(DELAYED_LOG, key) for row in changes[key]])
+        changes: list[KeyedRecord] = []
+        for key, rows in changes_by_key.items():
+            # A member may have resumed the retry meanwhile, and then it must not be written again.
+            if snapshot.state(DELAYED_LOG, key):
+                changes += rows
+        return delayed.appends_of(changes)
 
-    if changes:
-        engine.commit(InternalWrite((), decide, Priority.DRAINING), waits=not keys)
-        engine.wakeup.notify([topic.log_id(partition)])  # a member may be waiting only for these
+    engine.commit(InternalWrite((), decide, Priority.DRAINING), waits=not keys)
+    # A member that reads to the end may be waiting only for these retries.
+    engine.wakeup.notify([topic.log_id(partition)])
+
+
+def _existing_offsets(
+    engine: Engine, topic: TopicState, partition: int, retries: Sequence[Retry]
+) -> Iterator[tuple[Retry, list[int]]]:
+    """Yield each retry with the offsets of its records that are still in the log.
+
+    The retries are taken in the order of their offsets, so that a batch is read once even if it has many of them.
+    """
+    # These are the offsets of the records from the current retry up to `read_end`.
+    offsets: list[int] = []
+    read_end = 0
+
+    for retry in sorted(retries, key=lambda retry: retry.records.first):
+        first = retry.records.first
+        last = retry.records.last
+        del offsets[: bisect_left(offsets, first)]
+
+        while read_end <= last:
+            start = max(first, read_end)
+            log_start = engine.read(Snapshot.log_start_offset, topic.log_id(partition))
+            reader = log_reader.LogReader(engine, topic, partition, max(start, log_start))
+            reader.reads_committed = False
+            # If the log start offset has advanced just now, the loop looks it up again.
+            with suppress(OffsetOutOfRangeError):
+                batch = reader.next_batch()
+                if batch:
+                    offsets += log_reader.between(batch.columns, start, None).offsets
+                    read_end = batch.envelope.last_offset + 1
+                else:
+                    read_end = last + 1
+
+        yield retry, offsets[: bisect_left(offsets, last + 1)]
+
+
+def _replacement_rows(state_key: bytes, retry: Retry, offsets: Sequence[int]) -> list[KeyedRecord]:
+    """Return the records that replace a retry's row with one row for each consecutive range of these offsets."""
+    ranges: list[range] = []
+    for offset in offsets:
+        if ranges and ranges[-1].stop == offset:
+            ranges[-1] = range(ranges[-1].start, offset + 1)
+        else:
+            ranges.append(range(offset, offset + 1))
+
+    # If the retry's first record still exists, the first new row has the same key, and replaces this tombstone.
+    rows: dict[bytes, bytes | None] = {retry.key: None}
+    for offset_range in ranges:
+        key = RETRY + state_key + SUFFIX.pack(retry.due_ms, offset_range.start)
+        rows[key] = _VALUE.pack(offset_range.stop - 1, retry.records.delivery_count)
+    return list(rows.items())

@@ -1,4 +1,8 @@
-"""Share partitions in a store: loading, stepping and saving them, under WRITE.
+"""Share partitions in a store: loading, stepping and saving them, under WRITE, the store's write lock.
+
+A *step* applies one request of a member to the state machines of its partitions (`state_machine`), in one commit. A
+partition's *window* is the range of offsets that its state machine tracks. A *retry* is a record that was released with
+a delay, and waits outside the window (`retries`).
 
 Durable state is a record of `__share_group_state`, Kafka's ShareSnapshot, which is always complete. The state table
 keeps the last value of each key, so Kafka's incremental ShareUpdate is not needed. Locks may be lost. They are stored
@@ -16,7 +20,8 @@ The row also keeps why a record was discarded, until its dead letter is written,
 has the form of a lock with a delivery count of 0, and its text in place of the owner's name.
 
 An owner is a member's id (`membership`). A suspend of this machine counts only against a server's clients, so their
-expiries are stored by the boot clock. All others, and all that are loaded, are by the awake clock.
+expiries are stored by the *boot clock*, which includes suspends. All others, and all that are loaded, are by the *awake
+clock*, which does not.
 
 A member scans only its *active* partitions. One whose records are all finished stays so until its log changes, or its
 first retry is due: a lock or a new retry needs an unfinished record, and only a group without members can be reset.
@@ -87,11 +92,17 @@ MAX_CANDIDATES: Final = 8
 PROBE_MS: Final = 200
 """How often a waiting member checks whether the processes that hold locks are still running."""
 LOCAL_PREFIX: Final = "share-"
-"""Begins the id of a member that has opened the store itself."""
+"""The prefix of the id of a member that has opened the store itself, and not through a server."""
 MAX_RECHECK_MS: Final = 5000
-"""A due time follows the wall clock, which may jump during a wait."""
+"""The longest single wait for a retry. Its due time follows the wall clock, which may jump during a wait."""
 _LOCK: Final = Struct(">QQQHB")
 _BOOT_ID_SIZE: Final = 16
+_MAX_CAUSE_BYTES: Final = 255
+"""The length of a cause's text is stored in one byte."""
+_EXPIRED_MS: Final = 1
+"""An expiry that is always in the past. It is not 0, which the state machine takes for no lock."""
+_BEFORE_ALL_EXPIRIES_MS: Final = 0
+"""The time for an event that must not expire any lock."""
 CAUSES: Final[Mapping[AcknowledgeType | Trigger, str]] = {
     AcknowledgeType.REJECT: "it was rejected",
     AcknowledgeType.RELEASE: "it was released at its last delivery",
@@ -105,16 +116,17 @@ Letters = list[tuple[int, int, Sequence[Append]]]
 
 
 class SharePartitionKey:
-    """One partition of one share group, with the keys of its state."""
+    """One partition of one share group, with the key of its state. Creating it may raise `UnknownPartitionError`."""
 
     __slots__ = ("decoded", "log_id", "partition", "state_key", "topic")
 
     def __init__(self, group_id: str, topic: TopicState, partition: int) -> None:
         self.topic = topic
         self.partition = partition
-        self.log_id = topic.log_id(partition)  # raises UnknownPartitionError
+        self.log_id = topic.log_id(partition)
         self.state_key = ShareSnapshot.key_of(group_id=group_id, topic_id=topic.topic_id, partition=partition)
         self.decoded: _Decoded | None = None
+        """The state that was last loaded or saved."""
 
     def __repr__(self) -> str:
         return f"<SharePartitionKey {self.topic.name!r}, partition {self.partition}>"
@@ -139,24 +151,31 @@ class ShareStep:
     """A partition's acknowledgements succeed or fail together; see `Acknowledge`."""
     letters: dict[SharePartitionKey, Letters] = field(default_factory=dict)
     delivery_counts: dict[tuple[SharePartitionKey, int], int] = field(default_factory=dict)
-    """Of the owner's own records among `letters`. Those are written even if the log start offset has passed them."""
+    """The delivery counts of the owner's own records among `letters`, by partition and offset.
+
+    The letters of these records are written even if the log start offset has passed them.
+    """
+
+    # The results
     taken: list[tuple[SharePartitionKey, Acquired]] = field(default_factory=list)
+    """The records that the owner has acquired."""
     refused: list[tuple[SharePartitionKey, Refused]] = field(default_factory=list)
     archived: list[tuple[SharePartitionKey, Archived]] = field(default_factory=list)
     retries: dict[SharePartitionKey, list[bytes]] = field(default_factory=dict)
-    """The rows of new retries in logs that have copies: such a record may have been deleted while in flight."""
+    """The keys of new retries in logs with rewritten batches, where a record may have been deleted while in flight."""
     freed: set[SharePartitionKey] = field(default_factory=set)
+    """The partitions in which records were freed or postponed, so that waiting members must be woken."""
     archiving: dict[SharePartitionKey, list[RecordSpan]] = field(default_factory=dict)
     """Archived records that must still be sent to the dead letter topic."""
     causes: dict[SharePartitionKey, list[AcquisitionLock]] = field(default_factory=dict)
-    """Why those records were archived, in the order of their offsets."""
+    """Why the records in `archiving` were archived, in the order of their offsets."""
 
     def partitions(self) -> list[SharePartitionKey]:
         """Return all share partitions that are stepped, the candidates first."""
         return list(dict.fromkeys([*self.candidates, *self.acknowledgements, *self.leaves, *self.letters]))
 
     def begin(self) -> None:
-        """Clear the results: an aborted transaction is decided again."""
+        """Clear the results. A step is performed again if its LMDB transaction was aborted."""
         for results in (self.taken, self.refused, self.archived, self.retries, self.freed, self.archiving, self.causes):
             results.clear()
 
@@ -186,8 +205,14 @@ class SharePartitionProgress(NamedTuple):
 class _Decoded(NamedTuple):
     """The state of a share partition. Threads share it, so nothing in it is ever changed."""
 
-    source: tuple[int, int, bytes | None, list[AcquisitionLock]]
-    """All that it depends on: the log start offset, the delivery limit, the record's value, and the stored locks."""
+    # Everything that the state depends on
+    log_start_offset: int
+    max_delivery_count: int
+    value: bytes | None
+    """The encoded ShareSnapshot, if there is one."""
+    locks_and_causes: list[AcquisitionLock]
+
+    # What is derived from that
     stored: ShareSnapshot | None
     partition: SharePartition
     snapshot: PartitionSnapshot
@@ -210,15 +235,19 @@ class ShareState:
 
     def __post_init__(self) -> None:
         self.owner = NO_OWNER
-        self._known_window = -1, MAX_OFFSET
+        self._cached_window_size = (-1, MAX_OFFSET)
+        """The catalog's position when `_window_size` last read the group's settings, and its result."""
         self._has_retried: set[bytes] = set()
         """The share partitions in which the last acquisition resumed a retry, so that new records have their turn."""
         self._started: set[bytes] = set()
         """The share partitions that `start` has seen."""
+
         self.interest = NO_LOGS
         """The logs of the member's partitions."""
         self._watched: dict[int, SharePartitionKey] = {}
+        """The member's partitions, by log id."""
         self._pending = PendingLogs(self._engine)
+        """The logs of the active partitions."""
         self._retry_due_ms: dict[int, int] = {}
         """By log id, for the partitions that only wait for a retry: when it is due, in ms since the Unix epoch."""
         self._turn = 0
@@ -229,45 +258,72 @@ class ShareState:
         For kafkalite's own members, it applies only to a topic that is new to the group. They read a partition that was
         added later from its beginning, as in a consumer group.
         """
-        new = [key for key in keys if key.state_key not in self._started]
-        if not new:
+        new_keys = [key for key in keys if key.state_key not in self._started]
+        if not new_keys:
             return
-        engine = self._engine
 
-        def without_state(snapshot: Snapshot) -> list[SharePartitionKey]:
-            missing = [key for key in new if snapshot.state(SHARE_LOG, key.state_key) is None]
-            if self.client.host:
-                return missing
-            prefix = records.group_prefix(ShareSnapshot, self.group_id)
-            return [key for key in missing if not snapshot.has_state(SHARE_LOG, prefix + key.topic.topic_id)]
+        overrides = self._engine.read(group_config.overrides, self.group_id)
+        policy = overrides.get("share_auto_offset_reset", "earliest")
+        # "earliest" needs no record, because a partition without state starts at its log start offset.
+        if policy != "earliest":
+            self._apply_offset_reset(new_keys, policy)
+        self._started.update(key.state_key for key in new_keys)
 
-        policy = engine.read(group_config.overrides, self.group_id).get("share_auto_offset_reset", "earliest")
-        if policy != "earliest" and (missing := engine.read(without_state)):
-            if policy == "latest":
-                starts = self.ends(missing)
-            else:
-                since_ms = max(0, clock.now_ms() - group_config.duration_ms(policy))
-                starts = {key: log_reader.first_since(engine, key.topic, key.partition, since_ms)[0] for key in missing}
-            engine.decide(lambda at: self.restart(at, {key: starts[key] for key in without_state(at) if key in starts}))
-        self._started.update(key.state_key for key in new)
+    def _apply_offset_reset(self, keys: Sequence[SharePartitionKey], policy: str) -> None:
+        """Store start offsets for those partitions that need one. The policy is "latest", or a duration."""
+        keys_to_reset = self._engine.read(self._keys_to_reset, keys)
+        if not keys_to_reset:
+            return
 
-    def _window(self, snapshot: Snapshot) -> int:
+        if policy == "latest":
+            starts = self.ends(keys_to_reset)
+        else:
+            since_ms = max(0, clock.now_ms() - group_config.duration_ms(policy))
+            starts = {}
+            for key in keys_to_reset:
+                starts[key], _ = log_reader.first_since(self._engine, key.topic, key.partition, since_ms)
+
+        def decide(snapshot: WritableSnapshot) -> list[Append]:
+            # Check again under WRITE, because another member may have started some of the partitions meanwhile.
+            remaining_starts = {key: starts[key] for key in self._keys_to_reset(snapshot, keys) if key in starts}
+            return self.restart(snapshot, remaining_starts)
+
+        self._engine.decide(decide)
+
+    def _keys_to_reset(self, snapshot: Snapshot, keys: Sequence[SharePartitionKey]) -> list[SharePartitionKey]:
+        """Return the partitions without state. For kafkalite's own members, their whole topic must have none."""
+        stateless_keys = [key for key in keys if snapshot.state(SHARE_LOG, key.state_key) is None]
+        is_kafka_client = bool(self.client.host)
+        if is_kafka_client:
+            return stateless_keys
+
+        prefix = records.group_prefix(ShareSnapshot, self.group_id)
+        return [key for key in stateless_keys if not snapshot.has_state(SHARE_LOG, prefix + key.topic.topic_id)]
+
+    def _window_size(self, snapshot: Snapshot) -> int:
         """Return how many unfinished offsets a share partition may have in flight."""
-        epoch, window = self._known_window
-        if epoch != snapshot.positions.catalog:
-            window = group_config.overrides(snapshot, self.group_id).get("share_partition_max_record_locks", MAX_OFFSET)
-            self._known_window = snapshot.positions.catalog, window
-        return window
+        catalog_position, size = self._cached_window_size
+        if catalog_position != snapshot.positions.catalog:
+            overrides = group_config.overrides(snapshot, self.group_id)
+            size = overrides.get("share_partition_max_record_locks", MAX_OFFSET)
+            self._cached_window_size = (snapshot.positions.catalog, size)
+        return size
 
     # Inspecting
 
     def watch(self, keys: Iterable[SharePartitionKey]) -> None:
         """Set the member's partitions, which are all active at first."""
-        watched, pending = {key.log_id: key for key in keys}, PendingLogs(self._engine)
+        watched = {key.log_id: key for key in keys}
+        pending = PendingLogs(self._engine)
 
-        def replace(snapshot: Snapshot) -> None:  # the threads of a process take their snapshots one at a time
-            pending.add(first_turns({log_id: self._progress_of(snapshot, key) for log_id, key in watched.items()}))
-            self._watched, self._pending, self._retry_due_ms = watched, pending, {}
+        def replace(snapshot: Snapshot) -> None:
+            progress = {log_id: self._progress_of(snapshot, key) for log_id, key in watched.items()}
+            pending.add(first_turns(progress))
+
+            # No scan sees only some of these changes: the threads of a process take their snapshots one at a time.
+            self._watched = watched
+            self._pending = pending
+            self._retry_due_ms = {}
 
         self._engine.read(replace)
         self.interest = Interest(watched)
@@ -276,21 +332,29 @@ class ShareState:
         """Return a number that grows as records are finished, even while an earlier one holds back the start offset."""
         try:
             partition = self._load(snapshot, key).partition
-        except UnknownTopicError:  # `scan_partitions` raises it
+        except UnknownTopicError:
+            # The topic was deleted. `scan_partitions` raises that error to the user.
             return 0
         end = snapshot.high_watermark(key.log_id)
         return end - partition.unfinished(end)
 
     def active(self, snapshot: Snapshot, *, with_retries: bool = False) -> list[SharePartitionKey]:
-        """Return the partitions that may have work, or `with_retries` unfinished records. The first one rotates."""
+        """Return the partitions that may have work, starting at the one whose turn it is.
+
+        `with_retries` includes the partitions whose retries are not due yet.
+        """
         self._pending.update(snapshot)
+
         retry_due_ms = self._retry_due_ms
-        if retry_due_ms and min(retry_due_ms.values()) <= (now_ms := MAX_OFFSET if with_retries else clock.now_ms()):
-            self._pending.add([log_id for log_id, due_ms in retry_due_ms.items() if due_ms <= now_ms])
-            self._retry_due_ms = {log_id: due_ms for log_id, due_ms in retry_due_ms.items() if due_ms > now_ms}
+        if retry_due_ms:
+            cutoff_ms = MAX_OFFSET if with_retries else clock.now_ms()
+            if min(retry_due_ms.values()) <= cutoff_ms:
+                self._pending.add([log_id for log_id, due_ms in retry_due_ms.items() if due_ms <= cutoff_ms])
+                self._retry_due_ms = {log_id: due_ms for log_id, due_ms in retry_due_ms.items() if due_ms > cutoff_ms}
+
         keys = list(map(self._watched.__getitem__, self._pending.turns))
-        at = self._turn % max(1, len(keys))
-        return keys[at:] + keys[:at]
+        first_index = self._turn % max(1, len(keys))
+        return keys[first_index:] + keys[:first_index]
 
     def next_turn(self) -> None:
         """Start the next acquisition at another partition."""
@@ -302,43 +366,70 @@ class ShareState:
         """Find the partitions that have work before `ends`, and whether any record is unfinished. Takes no lock."""
         candidates: list[SharePartitionKey] = []
         deadlines: list[int] = []
-        now_ms, wall_ms, is_finished = clock.awake_ms(), clock.now_ms(), True
+        now_ms = clock.awake_ms()
+        wall_ms = clock.now_ms()
+        is_finished = True
+
         for key in keys:
             if len(candidates) == MAX_CANDIDATES:
                 break
-            partition, high_watermark = self._load(snapshot, key).partition, snapshot.high_watermark(key.log_id)
-            end = _end(high_watermark, key, ends)
+            partition = self._load(snapshot, key).partition
+            high_watermark = snapshot.high_watermark(key.log_id)
+            end = _acquisition_end(high_watermark, key, ends)
             if not partition.spans and partition.start_offset < end:
+                # The window is empty, and there are new records.
                 candidates.append(key)
                 is_finished = False
                 continue
+
+            has_work = False
             retry = retries.earliest(snapshot, key.state_key)
-            has_work = retry is not None and retry.due_ms <= wall_ms and not partition.has_redelivery(end)
-            is_finished = is_finished and not (retry and _has_retry(snapshot, key, end))
+            if retry is not None:
+                if retry.due_ms > wall_ms:
+                    deadlines.append(now_ms + min(retry.due_ms - wall_ms, MAX_RECHECK_MS))
+                else:
+                    # A due retry is resumed only when no record in the window waits for another delivery.
+                    has_work = not partition.has_redelivery(end)
+                if is_finished and _has_retry(snapshot, key, end):
+                    is_finished = False
+
             if partition.spans:
-                is_finished = is_finished and not partition.unfinished(end)
-                end = min(end, partition.window_end(self._window(snapshot)))
-                has_work = has_work or partition.is_available(end, now_ms, self._dead(partition))
-                if (deadline := partition.next_deadline()) is not None:
-                    deadlines.append(deadline)
-                if partition.owners() - {self.owner}:  # a process may exit before its locks expire
+                if is_finished and partition.unfinished(end):
+                    is_finished = False
+                end = min(end, partition.window_end(self._window_size(snapshot)))
+                if not has_work:
+                    has_work = partition.is_available(end, now_ms, self._dead_owners(partition))
+
+                expiry_ms = partition.next_deadline()
+                if expiry_ms is not None:
+                    deadlines.append(expiry_ms)
+                if partition.owners() - {self.owner}:
+                    # Another owner's process may exit before its locks expire, which wakes nobody.
                     deadlines.append(now_ms + PROBE_MS)
             elif partition.start_offset >= high_watermark:
                 self._deactivate(key, retry, wall_ms)
+
             if has_work:
                 candidates.append(key)
-            if retry is not None and retry.due_ms > wall_ms:
-                deadlines.append(now_ms + min(retry.due_ms - wall_ms, MAX_RECHECK_MS))
+
         if self._retry_due_ms:
-            deadlines.append(now_ms + min(min(self._retry_due_ms.values()) - wall_ms, MAX_RECHECK_MS))
-        return PartitionScan(candidates, min(deadlines) if deadlines else None, is_finished)
+            first_due_ms = min(self._retry_due_ms.values())
+            deadlines.append(now_ms + min(first_due_ms - wall_ms, MAX_RECHECK_MS))
+        recheck_ms = min(deadlines) if deadlines else None
+        return PartitionScan(candidates, recheck_ms, is_finished)
 
     def _deactivate(self, key: SharePartitionKey, retry: retries.Retry | None, wall_ms: int) -> None:
-        """Stop scanning a partition whose window is finished. Call this during the snapshot that shows it."""
-        if key.log_id in self._watched and (retry is None or retry.due_ms > wall_ms):
-            if retry is not None:
-                self._retry_due_ms[key.log_id] = retry.due_ms
-            self._pending.turns.pop(key.log_id, None)
+        """Stop scanning a partition whose window is finished, until its log changes or its earliest retry is due.
+
+        Call this during the snapshot that shows the finished window, or a later change of the log could be missed.
+        """
+        if key.log_id not in self._watched:
+            return
+        if retry is not None:
+            if retry.due_ms <= wall_ms:
+                return
+            self._retry_due_ms[key.log_id] = retry.due_ms
+        self._pending.turns.pop(key.log_id, None)
 
     def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """Return the high watermark of each share partition."""
@@ -346,82 +437,104 @@ class ShareState:
 
     def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, SharePartitionProgress]:
         """Return the group's progress in each share partition."""
-        found: dict[SharePartitionKey, SharePartitionProgress] = {}
+        progress_by_key: dict[SharePartitionKey, SharePartitionProgress] = {}
         now_ms = clock.awake_ms()
 
         def scan(snapshot: Snapshot) -> None:
             for key in keys:
-                partition, end = self._load(snapshot, key).partition, snapshot.high_watermark(key.log_id)
-                in_flight = partition.in_flight(now_ms, self._dead(partition))
-                waiting, lowest = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
-                start = partition.start_offset if lowest is None else min(lowest, partition.start_offset)
-                found[key] = SharePartitionProgress(start, in_flight, partition.unfinished(end) + waiting, end, waiting)
+                partition = self._load(snapshot, key).partition
+                end = snapshot.high_watermark(key.log_id)
+                in_flight = partition.in_flight(now_ms, self._dead_owners(partition))
+
+                # The window counts retries as finished, but they are not.
+                log_start = snapshot.log_start_offset(key.log_id)
+                retry_count, first_retry_offset = retries.count(snapshot, key.state_key, log_start)
+                start = partition.start_offset
+                if first_retry_offset is not None:
+                    start = min(start, first_retry_offset)
+                unfinished = partition.unfinished(end) + retry_count
+                progress_by_key[key] = SharePartitionProgress(start, in_flight, unfinished, end, retry_count)
 
         self._engine.read(scan)
-        for key, one in found.items():
-            if one.unfinished:  # perhaps only offsets without records, such as the marker of a transaction
-                limit = log_reader.lag(self._engine, key.topic, key.partition, one.start_offset, one.end)
-                found[key] = one._replace(unfinished=min(one.unfinished, limit))
-        return found
+
+        # The unfinished offsets may have no records, as the marker of a transaction has none.
+        for key, progress in progress_by_key.items():
+            if progress.unfinished:
+                lag = log_reader.lag(self._engine, key.topic, key.partition, progress.start_offset, progress.end)
+                progress_by_key[key] = progress._replace(unfinished=min(progress.unfinished, lag))
+        return progress_by_key
 
     def describe(self, keys: Sequence[SharePartitionKey]) -> list[dict[str, object]]:
         """Return the state of the partitions, as plain data."""
         progress = self.progress(keys)
-        return self._engine.read(
-            lambda snapshot: [
-                {"topic": key.topic.name, "partition": key.partition}
-                | self._load(snapshot, key).partition.describe()
-                | {"start offset": progress[key].start_offset, "delayed": progress[key].delayed}
-                for key in keys
-            ]
-        )
+
+        def describe_partition(snapshot: Snapshot, key: SharePartitionKey) -> dict[str, object]:
+            description: dict[str, object] = {"topic": key.topic.name, "partition": key.partition}
+            description.update(self._load(snapshot, key).partition.describe())
+            # Unlike the window's start offset, this one does not pass records that wait for a retry.
+            description["start offset"] = progress[key].start_offset
+            description["delayed"] = progress[key].delayed
+            return description
+
+        return self._engine.read(lambda snapshot: [describe_partition(snapshot, key) for key in keys])
 
     # Stepping
 
     def decide(self, step: ShareStep) -> Decide:
-        """Return the function that performs a step, for `Operation(decide=…)`."""
+        """Return the function that performs a step under WRITE and returns its appends, for `Operation(decide=…)`."""
 
         def decide(snapshot: WritableSnapshot) -> Sequence[Append]:
             step.begin()
+            # The priority is the commit's right to the space that a full store keeps in reserve.
             snapshot.priority = Priority.BOOKKEEPING
-            changed: list[internal_logs.KeyedRecord] = []
-            locked: list[tuple[bytes, bytes | None]] = []
+            state_records: list[internal_logs.KeyedRecord] = []
+            lock_rows: list[tuple[bytes, bytes | None]] = []
             appends: list[Append] = []
+
             for key in step.partitions():
                 try:
                     loaded = self._load(snapshot, key)
-                except UnknownTopicError:  # deleted, with its state; `scan_partitions` raises the error to the user
+                except UnknownTopicError:
+                    # The topic was deleted, with its state. `scan_partitions` raises that error to the user.
                     continue
-                partition = self._partition(loaded.partition.start_offset, loaded.partition.spans)
+                # The step changes a copy, because threads share the loaded state.
+                partition = self._new_partition(loaded.partition.start_offset, loaded.partition.spans)
                 appends += self._step(snapshot, step, key, partition, loaded)
-                self._save(key, loaded, partition, changed, locked, step.causes.get(key, ()))
+                self._save(key, loaded, partition, state_records, lock_rows, step.causes.get(key, ()))
+
             for append in appends:
-                if append.topic is not None:  # a dead letter
+                if append.topic is not None:
+                    # This is a dead letter. If its topic was deleted, `refresh` raises before any row has changed.
                     snapshot.refresh(append.topic)
                     snapshot.priority = Priority.COPYING
+
             # Nothing may raise from here on: these rows stay even if the operation is refused later.
-            for state_key, value in locked:
+            for state_key, value in lock_rows:
                 snapshot.set_share_locks(state_key, value)
             if step.is_last:
                 membership.leave(snapshot, self.group_id, self.owner)
-            return [internal_logs.append_of(SHARE_LOG, changed), *appends] if changed else appends
+            if state_records:
+                return [internal_logs.append_of(SHARE_LOG, state_records), *appends]
+            return appends
 
         return decide
 
     def renew(self, snapshot: WritableSnapshot, keys: Iterable[SharePartitionKey], owners: Container[str]) -> None:
         """Extend the locks of these owners that have not expired. Locks are not in the journal."""
         now_ms = clock.awake_ms()
-        locked = set(snapshot.locked_share_partitions(records.group_prefix(ShareSnapshot, self.group_id)))
-        for key in (one for one in keys if one.state_key in locked):
-            locks = _locks_of(snapshot.share_locks(key.state_key))
-            renewed = [
-                lock._replace(until_ms=now_ms + self.acquire_timeout_ms)
-                if lock.owner in owners and lock.until_ms > now_ms
-                else lock
-                for lock in locks
-            ]
-            if renewed != locks:
-                snapshot.set_share_locks(key.state_key, _packed(renewed))
+        prefix = records.group_prefix(ShareSnapshot, self.group_id)
+        locked_keys = set(snapshot.locked_share_partitions(prefix))
+
+        for key in keys:
+            if key.state_key not in locked_keys:
+                continue
+            locks = _unpack_locks(snapshot.share_locks(key.state_key))
+            new_locks = list(locks)
+            for index, lock in enumerate(locks):
+                if lock.owner in owners and lock.until_ms > now_ms:
+                    new_locks[index] = lock._replace(until_ms=now_ms + self.acquire_timeout_ms)
+            if new_locks != locks:
+                snapshot.set_share_locks(key.state_key, _pack_locks(new_locks))
 
     def _step(
         self,
@@ -431,53 +544,82 @@ class ShareState:
         partition: SharePartition,
         loaded: _Decoded,
     ) -> list[Append]:
-        """Apply a step to a partition."""
-        now_ms, start = clock.awake_ms(), loaded.source[0]
-        if some := step.acknowledgements.get(key):  # removed records are not delivered again: refuse none
-            current = [one if one.first >= start else one._replace(first=start) for one in some if one.last >= start]
-            outputs = partition.step(Acknowledge(self.owner, current, step.is_atomic), now_ms)
-        else:
-            outputs = partition.step(ExpireLocks(), now_ms) if partition.spans else []
+        """Apply a step to a partition: acknowledge, free, archive, and then acquire.
+
+        Adds the results to `step`, and returns the appends of dead letters and retries. Every job passes through this
+        method, so its phases are inlined.
+        """
+        now_ms = clock.awake_ms()
+        outputs: list[Output] = []
+        acknowledgements = step.acknowledgements.get(key, ())
+        if acknowledgements:
+            # Records that were removed from the log are not delivered again, so they must not be reported as refused.
+            in_log = _from_offset(acknowledgements, loaded.log_start_offset)
+            outputs = partition.step(Acknowledge(self.owner, in_log, step.is_atomic), now_ms)
+        elif partition.spans:
+            outputs = partition.step(ExpireLocks(), now_ms)
+
         appends: list[Append] = []
         if partition.spans or step.letters:
-            if gone := self._dead(partition).union([self.owner] if key in step.leaves else ()):
-                outputs += partition.step(OwnersGone(gone), now_ms)
+            former_owners = self._dead_owners(partition)
+            if key in step.leaves:
+                former_owners |= {self.owner}
+            if former_owners:
+                outputs += partition.step(OwnersGone(former_owners), now_ms)
             appends = self._finish_archiving(snapshot, step, key, partition, outputs, now_ms)
             if archiving := partition.archiving():
-                step.causes[key] = self._causes(loaded, archiving, some or (), outputs)
-        changes = [retries.record_of(key.state_key, one) for one in outputs if isinstance(one, Postponed)]
-        if changes and snapshot.rewrite_count(key.log_id):
-            step.retries[key] = [row for row, _ in changes]
-        left, is_client = step.max_records, bool(self.client.host)
-        for _, one in step.taken:
-            is_alone = one.delivery_count > partition.max_shared_deliveries(is_client=is_client)
-            left = 0 if is_alone else left - (one.last - one.first + 1)
-        if left > 0 and key in step.candidates:
-            end = _end(snapshot.high_watermark(key.log_id), key, step.ends)
-            changes += [] if step.taken else self._resume(snapshot, key, partition, end)
-            if partition.start_offset < end:
-                end = min(end, partition.window_end(self._window(snapshot)))
-                bounds = partial(snapshot.batch_bounds, key.log_id)
-                acquire = Acquire(self.owner, left, end, bool(step.taken), is_client, step.fills_batch, bounds)
-                outputs += partition.step(acquire, now_ms)
-        _collect(step, key, outputs)
-        return appends + delayed.appends_of(changes) if changes else appends
+                step.causes[key] = self._causes(loaded, archiving, acknowledgements, outputs)
 
-    def _resume(
+        retry_records = [
+            retries.record_of(key.state_key, output) for output in outputs if isinstance(output, Postponed)
+        ]
+        if retry_records and snapshot.rewrite_count(key.log_id):
+            step.retries[key] = [retry_key for retry_key, _ in retry_records]
+
+        # The step may have acquired records from other partitions. If they must be delivered alone, it adds no more.
+        remaining_count = step.max_records
+        is_client = bool(self.client.host)
+        for _, acquired in step.taken:
+            if acquired.delivery_count > partition.max_shared_deliveries(is_client=is_client):
+                remaining_count = 0
+            else:
+                remaining_count -= acquired.last - acquired.first + 1
+
+        if remaining_count > 0 and key in step.candidates:
+            end = _acquisition_end(snapshot.high_watermark(key.log_id), key, step.ends)
+            has_records = bool(step.taken)
+            if not has_records:
+                retry_records += self._resume_retry(snapshot, key, partition, end)
+            if partition.start_offset < end:
+                end = min(end, partition.window_end(self._window_size(snapshot)))
+                bounds = partial(snapshot.batch_bounds, key.log_id)
+                acquire = Acquire(self.owner, remaining_count, end, has_records, is_client, step.fills_batch, bounds)
+                outputs += partition.step(acquire, now_ms)
+
+        _add_results(step, key, outputs)
+        if retry_records:
+            appends += delayed.appends_of(retry_records)
+        return appends
+
+    def _resume_retry(
         self, snapshot: WritableSnapshot, key: SharePartitionKey, partition: SharePartition, end: int
     ) -> list[internal_logs.KeyedRecord]:
-        """Return the first due retry to the window, and remove its row. Retries take turns with new records."""
+        """Move the first due retry back into the window, if there is one. Return the tombstone for its row."""
+        # Retries take turns with new records, so that neither starves the other.
         if key.state_key in self._has_retried:
-            window_end = partition.window_end(self._window(snapshot))
+            window_end = partition.window_end(self._window_size(snapshot))
             if partition.is_available(min(end, window_end), clock.awake_ms()):
                 self._has_retried.discard(key.state_key)
                 return []
+
         retry = retries.earliest(snapshot, key.state_key)
         if retry is None or retry.due_ms > clock.now_ms() or partition.has_redelivery(end):
             return []
+
         self._has_retried.add(key.state_key)
-        partition.step(retry.records, 0)
-        partition.step(LogStart(snapshot.log_start_offset(key.log_id)), 0)
+        partition.step(retry.records, _BEFORE_ALL_EXPIRIES_MS)
+        # The records may have been removed from the log while they waited.
+        partition.step(LogStart(snapshot.log_start_offset(key.log_id)), _BEFORE_ALL_EXPIRIES_MS)
         snapshot.priority = Priority.DRAINING
         return [(retry.key, None)]
 
@@ -492,99 +634,162 @@ class ShareState:
     ) -> list[Append]:
         """Finish archived records: immediately without a dead letter topic, or else together with their dead letters.
 
-        Only kafkalite's own members know the dead letter topic, so a Kafka client leaves the records to them, if any.
+        Adds to `outputs`, and returns the appends of the letters. Records without a letter go to `step.archiving`.
         """
-        appends: list[Append] = []
         archiving = partition.archiving()
-        is_client, files = bool(self.client.host), self._engine.member_files
-        if archiving and is_client and membership.has_embedded(snapshot, files, self.group_id):
-            return appends
+        is_client = bool(self.client.host)
+        member_files = self._engine.member_files
+        if archiving and is_client and membership.has_embedded(snapshot, member_files, self.group_id):
+            # Only kafkalite's own members know the dead letter topic, so a Kafka client leaves the records to them.
+            return []
+
         if not self.has_dead_letter:
-            spans = [(span.first, span.last) for span in archiving]
-            outputs += partition.step(Archive(spans), now_ms) if spans else []
-            return appends
+            if archiving:
+                ranges = [(span.first, span.last) for span in archiving]
+                outputs += partition.step(Archive(ranges), now_ms)
+            return []
+
+        # The letters were prepared before WRITE was held. One is dropped if its record is not waiting for it, for
+        # example because another member has written it meanwhile.
+        appends: list[Append] = []
         for first, last, letters in step.letters.get(key, ()):
             if any(span.first <= first and last <= span.last for span in partition.archiving()):
                 outputs += partition.step(Archive([(first, last)]), now_ms)
                 appends += letters
             elif (key, first) in step.delivery_counts and first < snapshot.log_start_offset(key.log_id):
+                # The record was removed from the log, and so from the window, while its owner was processing it.
                 outputs.append(Archived(first, last, step.delivery_counts[key, first]))
                 appends += letters
-        left = partition.archiving()
-        if left:
-            step.archiving[key] = left
+
+        spans_without_letters = partition.archiving()
+        if spans_without_letters:
+            step.archiving[key] = spans_without_letters
         return appends
 
     def _causes(
-        self, loaded: _Decoded, archiving: list[RecordSpan], some: Iterable[Acknowledgement], outputs: list[Output]
+        self,
+        loaded: _Decoded,
+        archiving: list[RecordSpan],
+        acknowledgements: Iterable[Acknowledgement],
+        outputs: list[Output],
     ) -> list[AcquisitionLock]:
-        """Return why records await their dead letters: from this step, or from an earlier one."""
-        found = [one for one in loaded.source[3] if not one.delivery_count]
-        dead, refused = self._dead(loaded.partition), {one.first for one in outputs if isinstance(one, Refused)}
-        for freed in (one for one in outputs if isinstance(one, Freed) and one.cause in CAUSES):
-            owner = getattr(overlapping(loaded.locks, freed.first, freed.last), "owner", NO_OWNER)
-            cause = Trigger.ABANDON if owner in dead else freed.cause
-            prefix = "the connection to " if cause is Trigger.ABANDON and not owner.startswith(LOCAL_PREFIX) else ""
-            found.append(AcquisitionLock(freed.first, freed.last, 0, prefix + CAUSES[cause], 1))
-        for one in (one for one in some if one.type is AcknowledgeType.REJECT and one.first not in refused):
-            text = (one.message or CAUSES[one.type]).encode()[:255].decode(errors="ignore")
-            found.append(AcquisitionLock(one.first, one.last, 0, text, 1))
-        return sorted(one for one in found if overlapping(archiving, one.first, one.last))
+        """Return why the records in `archiving` await their dead letters: from this step, or from an earlier one."""
+        causes = [entry for entry in loaded.locks_and_causes if not entry.delivery_count]
 
-    def _dead(self, partition: SharePartition) -> frozenset[str]:
+        dead_owners = self._dead_owners(loaded.partition)
+        for output in outputs:
+            if isinstance(output, Freed) and output.cause in CAUSES:
+                lock = overlapping(loaded.locks, output.first, output.last)
+                owner = NO_OWNER if lock is None else lock.owner
+                # If the owner is dead, that is the cause, even if its lock expired before anyone noticed.
+                trigger = Trigger.ABANDON if owner in dead_owners else output.cause
+                text = CAUSES[trigger]
+                if trigger is Trigger.ABANDON and not owner.startswith(LOCAL_PREFIX):
+                    text = "the connection to " + text
+                causes.append(_cause(output.first, output.last, text))
+
+        refused_offsets = {output.first for output in outputs if isinstance(output, Refused)}
+        for acknowledgement in acknowledgements:
+            if acknowledgement.type is AcknowledgeType.REJECT and acknowledgement.first not in refused_offsets:
+                text = acknowledgement.message or CAUSES[acknowledgement.type]
+                causes.append(_cause(acknowledgement.first, acknowledgement.last, text))
+
+        return sorted(cause for cause in causes if overlapping(archiving, cause.first, cause.last))
+
+    def _dead_owners(self, partition: SharePartition) -> frozenset[str]:
+        """Return the members that hold records of a partition, but have left or exited."""
         owners = partition.owners() - {self.owner}
         return frozenset(owner for owner in owners if not self._engine.member_files.is_alive(owner))
 
     # Loading and saving
 
-    def _partition(self, start_offset: int, spans: Iterable[RecordSpan] = ()) -> SharePartition:
+    def _new_partition(self, start_offset: int, spans: Iterable[RecordSpan] = ()) -> SharePartition:
         return SharePartition(self.max_delivery_count, self.acquire_timeout_ms, start_offset, list(spans))
 
     def _load(self, snapshot: Snapshot, key: SharePartitionKey) -> _Decoded:
+        """Return a partition's state, which the caller must not change. Raises `UnknownTopicError`."""
         snapshot.refresh(key.topic)
-        start, value = snapshot.log_start_offset(key.log_id), snapshot.state(SHARE_LOG, key.state_key)
-        locks = _locks_of(snapshot.share_locks(key.state_key))
-        source, known = (start, self.max_delivery_count, value, locks), key.decoded
-        if known is None or known.source != source:
-            stored, partition = _decode(key.state_key, value), self._partition(start)
-            held = [one for one in locks if one.delivery_count]
-            partition.restore(PartitionSnapshot(start) if stored is None else _snapshot_of(stored), held)
-            if start > partition.start_offset:
-                partition.step(LogStart(start), 0)
-            known = key.decoded = _Decoded(source, stored, partition, partition.snapshot(), partition.locks())
-        return known
+        log_start = snapshot.log_start_offset(key.log_id)
+        value = snapshot.state(SHARE_LOG, key.state_key)
+        locks_and_causes = _unpack_locks(snapshot.share_locks(key.state_key))
+        max_delivery_count = self.max_delivery_count
+
+        decoded = key.decoded
+        if (
+            decoded is not None
+            and decoded.log_start_offset == log_start
+            and decoded.max_delivery_count == max_delivery_count
+            and decoded.value == value
+            and decoded.locks_and_causes == locks_and_causes
+        ):
+            return decoded
+
+        stored = _decode(key.state_key, value)
+        partition = self._new_partition(log_start)
+        durable_state = PartitionSnapshot(log_start) if stored is None else _snapshot_of(stored)
+        locks = [entry for entry in locks_and_causes if entry.delivery_count]
+        partition.restore(durable_state, locks)
+        if log_start > partition.start_offset:
+            partition.step(LogStart(log_start), _BEFORE_ALL_EXPIRIES_MS)
+
+        decoded = _Decoded(
+            log_start,
+            max_delivery_count,
+            value,
+            locks_and_causes,
+            stored,
+            partition,
+            partition.snapshot(),
+            partition.locks(),
+        )
+        key.decoded = decoded
+        return decoded
 
     def _save(
         self,
         key: SharePartitionKey,
         loaded: _Decoded,
         partition: SharePartition,
-        changed: list[internal_logs.KeyedRecord],
-        locked: list[tuple[bytes, bytes | None]],
+        state_records: list[internal_logs.KeyedRecord],
+        lock_rows: list[tuple[bytes, bytes | None]],
         causes: Sequence[AcquisitionLock] = (),
     ) -> None:
-        (start, limit, value, old_row), stored = loaded.source, loaded.stored
-        snapshot, locks = partition.snapshot(), partition.locks()
+        """Add a partition's changes since `loaded` to `state_records` and `lock_rows`, for the caller to write."""
+        value = loaded.value
+        stored = loaded.stored
+        snapshot = partition.snapshot()
+        locks = partition.locks()
+
         if snapshot != loaded.snapshot:
             now_ms = clock.now_ms()
+            epoch = stored.snapshot_epoch + 1 if stored else 0
+            created_ms = stored.create_timestamp_ms if stored else now_ms
             stored = ShareSnapshot(
                 group_id=self.group_id,
                 topic_id=key.topic.topic_id,
                 partition=key.partition,
-                snapshot_epoch=stored.snapshot_epoch + 1 if stored else 0,
+                snapshot_epoch=epoch,
                 start_offset=snapshot.start_offset,
-                create_timestamp_ms=stored.create_timestamp_ms if stored else now_ms,
+                create_timestamp_ms=created_ms,
                 write_timestamp_ms=now_ms,
                 state_batches=[
                     StateBatch(first_offset=first, last_offset=last, delivery_state=state, delivery_count=count)
                     for first, last, state, count in snapshot.batches
                 ],
             )
-            changed.append((key.state_key, value := stored.value()))
-        if (row := [*locks, *causes]) != old_row:
-            locked.append((key.state_key, _packed(row)))
-        if partition.start_offset >= start:  # otherwise a load advances it
-            key.decoded = _Decoded((start, limit, value, row), stored, partition, snapshot, locks)
+            value = stored.value()
+            state_records.append((key.state_key, value))
+
+        locks_and_causes = [*locks, *causes]
+        if locks_and_causes != loaded.locks_and_causes:
+            lock_rows.append((key.state_key, _pack_locks(locks_and_causes)))
+
+        # The cache must equal what `_load` would decode, and that advances a start offset to the log start offset.
+        log_start = loaded.log_start_offset
+        if partition.start_offset >= log_start:
+            key.decoded = _Decoded(
+                log_start, loaded.max_delivery_count, value, locks_and_causes, stored, partition, snapshot, locks
+            )
 
     # The group
 
@@ -599,12 +804,13 @@ class ShareState:
         return appends
 
     def become_share_group(self, snapshot: Snapshot) -> Sequence[Append]:
-        """Return the records that create the group, if there is none. Raises `ConfigError`; see `enter`."""
+        """Return the records that create the group, if it is new. Raises `ConfigError` for a consumer group in use."""
         group_id = self.group_id
         if membership.is_share_group(snapshot, group_id):
             return []
-        members = records.group_prefix(ConsumerGroupMemberMetadata, group_id)
-        if snapshot.has_state(OFFSETS_LOG, members) or self._has_clients(snapshot):
+
+        members_prefix = records.group_prefix(ConsumerGroupMemberMetadata, group_id)
+        if snapshot.has_state(OFFSETS_LOG, members_prefix) or self._has_classic_members(snapshot):
             raise ConfigError(
                 f"the group {group_id!r} is a consumer group with members, and a group has one type: use "
                 "another id for this share group"
@@ -614,46 +820,83 @@ class ShareState:
                 f"the group {group_id!r} is a consumer group with committed offsets, and a group has one type: use "
                 "another id for this share group, or delete that group first"
             )
-        own = ShareGroupMetadata(group_id=group_id, epoch=1)
-        changes: list[internal_logs.KeyedRecord] = [(own.key(), own.value())]
-        former = [kind.key_of(group_id=group_id) for kind in (ConsumerGroupMetadata, GroupMetadata)]
-        changes += [(key, None) for key in former if snapshot.state(OFFSETS_LOG, key) is not None]
+
+        metadata = ShareGroupMetadata(group_id=group_id, epoch=1)
+        changes: list[internal_logs.KeyedRecord] = [(metadata.key(), metadata.value())]
+        # Remove what is left of an unused consumer group with this id.
+        for record_type in (ConsumerGroupMetadata, GroupMetadata):
+            key = record_type.key_of(group_id=group_id)
+            if snapshot.state(OFFSETS_LOG, key) is not None:
+                changes.append((key, None))
         return [internal_logs.append_of(OFFSETS_LOG, changes)]
 
-    def _has_clients(self, snapshot: Snapshot) -> bool:
-        """Return whether the group has classic members, which exist only while a server runs."""
-        found = find_record(snapshot, GroupMetadata, group_id=self.group_id)
-        return found is not None and bool(found.members) and self._engine.is_served()
+    def _has_classic_members(self, snapshot: Snapshot) -> bool:
+        """Return whether the group has members of Kafka's classic protocol, which exist only while a server runs."""
+        metadata = find_record(snapshot, GroupMetadata, group_id=self.group_id)
+        return metadata is not None and bool(metadata.members) and self._engine.is_served()
 
     def restart(self, snapshot: WritableSnapshot, starts: Mapping[SharePartitionKey, int]) -> list[Append]:
         """Set the start offsets, as if no later record had been delivered. The group must have no members."""
-        changed: list[internal_logs.KeyedRecord] = []
-        locked: list[tuple[bytes, bytes | None]] = []
+        state_records: list[internal_logs.KeyedRecord] = []
+        lock_rows: list[tuple[bytes, bytes | None]] = []
         for key, offset in starts.items():
             loaded = self._load(snapshot, key)
-            if loaded.stored is None:  # it is saved even at the log start offset, so that `start` leaves it alone
+            if loaded.stored is None:
+                # An impossible previous state makes `_save` write a record even at the log start offset. Without one,
+                # `start` would apply `share_auto_offset_reset` to the partition.
                 loaded = loaded._replace(snapshot=PartitionSnapshot(-1))
-            self._save(key, loaded, self._partition(offset), changed, locked)
-        for state_key, value in locked:
+            self._save(key, loaded, self._new_partition(offset), state_records, lock_rows)
+
+        for state_key, value in lock_rows:
             snapshot.set_share_locks(state_key, value)
-        forgotten = [append for key in starts for append in retries.forget(snapshot, key.state_key)]
-        return [internal_logs.append_of(SHARE_LOG, changed), *forgotten] if changed else forgotten
+
+        appends: list[Append] = []
+        for key in starts:
+            appends += retries.forget(snapshot, key.state_key)
+        if state_records:
+            appends.insert(0, internal_logs.append_of(SHARE_LOG, state_records))
+        return appends
 
 
 def first_unfinished(snapshot: Snapshot, key: SharePartitionKey) -> int:
     """Return the offset before which the group has finished all records, and none waits for a retry."""
     stored = _decode(key.state_key, snapshot.state(SHARE_LOG, key.state_key))
-    _, lowest = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
-    return min(stored.start_offset if stored else 0, MAX_OFFSET if lowest is None else lowest)
+    start_offset = stored.start_offset if stored else 0
+    _, first_retry_offset = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
+    if first_retry_offset is None:
+        return start_offset
+    return min(start_offset, first_retry_offset)
 
 
-def overlapping(ordered: Sequence[_Range], first: int, last: int) -> _Range | None:
-    """Return the last of these disjoint ranges that has an offset from `first` to `last`."""
-    at = bisect_right(ordered, last, key=lambda one: one.first)
-    return ordered[at - 1] if at and first <= ordered[at - 1].last else None
+def overlapping(ranges: Sequence[_Range], first: int, last: int) -> _Range | None:
+    """Return the last of these sorted, disjoint ranges that has an offset from `first` to `last`, if any."""
+    index = bisect_right(ranges, last, key=lambda offset_range: offset_range.first) - 1
+    if index >= 0 and first <= ranges[index].last:
+        return ranges[index]
+    return None
 
 
-def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output]) -> None:
+def _from_offset(acknowledgements: Iterable[Acknowledgement], start: int) -> list[Acknowledgement]:
+    """Return the acknowledgements without the offsets before `start`."""
+    parts = []
+    for acknowledgement in acknowledgements:
+        if acknowledgement.last < start:
+            continue
+        if acknowledgement.first < start:
+            parts.append(acknowledgement._replace(first=start))
+        else:
+            parts.append(acknowledgement)
+    return parts
+
+
+def _cause(first: int, last: int, text: str) -> AcquisitionLock:
+    """Return why records were discarded, in the form of a lock, so that it can be stored in the row of locks."""
+    short_text = text.encode()[:_MAX_CAUSE_BYTES].decode(errors="ignore")
+    return AcquisitionLock(first, last, delivery_count=0, owner=short_text, until_ms=_EXPIRED_MS)
+
+
+def _add_results(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output]) -> None:
+    """Add the outputs of a partition's state machine to the results of the step."""
     for output in outputs:
         match output:
             case Acquired():
@@ -662,19 +905,24 @@ def _collect(step: ShareStep, key: SharePartitionKey, outputs: Iterable[Output])
                 step.refused.append((key, output))
             case Archived():
                 step.archived.append((key, output))
-            case Freed() | Postponed():  # waiting members must learn the due time
+            case Freed() | Postponed():
+                # Waiting members are woken for a postponed record too, because they must learn its due time.
                 step.freed.add(key)
 
 
-def _end(high_watermark: int, key: SharePartitionKey, ends: Mapping[SharePartitionKey, int] | None) -> int:
+def _acquisition_end(high_watermark: int, key: SharePartitionKey, ends: Mapping[SharePartitionKey, int] | None) -> int:
     """Return the offset before which records may be acquired: the high watermark, or a lower one in `ends`."""
-    return high_watermark if ends is None else min(high_watermark, ends.get(key, 0))
+    if ends is None:
+        return high_watermark
+    return min(high_watermark, ends.get(key, 0))
 
 
 def _has_retry(snapshot: Snapshot, key: SharePartitionKey, end: int) -> bool:
     """Return whether a record before `end` is waiting for a retry."""
     start = snapshot.log_start_offset(key.log_id)
-    return any(start <= one.last and one.first < end for _, _, one in retries.waiting(snapshot, key.state_key))
+    return any(
+        start <= retry.records.last and retry.records.first < end for retry in retries.waiting(snapshot, key.state_key)
+    )
 
 
 def _decode(key: bytes, value: bytes | None) -> ShareSnapshot | None:
@@ -689,10 +937,11 @@ def _decode(key: bytes, value: bytes | None) -> ShareSnapshot | None:
 
 
 def _snapshot_of(record: ShareSnapshot) -> PartitionSnapshot:
+    """Convert a stored record to the state machine's snapshot. Raises `CorruptRecordError` for an unknown state."""
     try:
         batches = tuple(
-            StoredSpan(one.first_offset, one.last_offset, RecordState(one.delivery_state), one.delivery_count)
-            for one in record.state_batches
+            StoredSpan(batch.first_offset, batch.last_offset, RecordState(batch.delivery_state), batch.delivery_count)
+            for batch in record.state_batches
         )
     except ValueError as error:
         raise CorruptRecordError(
@@ -703,37 +952,46 @@ def _snapshot_of(record: ShareSnapshot) -> PartitionSnapshot:
 
 def _suspended_ms(owner: str) -> int:
     """Return how far the clock of an owner's stored locks is ahead of the awake clock."""
-    return 0 if owner.startswith(LOCAL_PREFIX) else clock.suspended_ms()
+    if owner.startswith(LOCAL_PREFIX):
+        return 0
+    return clock.suspended_ms()
 
 
-def _packed(locks: Sequence[AcquisitionLock]) -> bytes | None:
+def _pack_locks(locks: Sequence[AcquisitionLock]) -> bytes | None:
+    """Return the row for these locks and causes, or None, which deletes the row."""
     if not locks:
         return None
+
     parts = [disk.boot_id()]
     for lock in locks:
-        owner, until_ms = lock.owner.encode(), lock.until_ms + _suspended_ms(lock.owner)
+        owner = lock.owner.encode()
+        until_ms = lock.until_ms + _suspended_ms(lock.owner)
         parts += (_LOCK.pack(lock.first, lock.last, until_ms, lock.delivery_count, len(owner)), owner)
     return b"".join(parts)
 
 
-def _locks_of(row: bytes | None) -> list[AcquisitionLock]:
-    """Return the locks in a row. A damaged row counts as empty, since locks may be lost."""
+def _unpack_locks(row: bytes | None) -> list[AcquisitionLock]:
+    """Return the locks and causes in a row. A damaged row counts as empty, since locks may be lost."""
     if row is None:
         return []
+
     is_of_this_boot = row[:_BOOT_ID_SIZE] == disk.boot_id()
     locks: list[AcquisitionLock] = []
-    at = _BOOT_ID_SIZE
+    position = _BOOT_ID_SIZE
     try:
-        while at < len(row):
-            first, last, until_ms, delivery_count, size = _LOCK.unpack_from(row, at)
-            at += _LOCK.size
-            owner = row[at : at + size].decode()
-            at += size
-            if at > len(row) or first > last:
+        while position < len(row):
+            first, last, until_ms, delivery_count, owner_size = _LOCK.unpack_from(row, position)
+            position += _LOCK.size
+            owner = row[position : position + owner_size].decode()
+            position += owner_size
+            if position > len(row) or first > last:
                 return []
-            until_ms = max(1, until_ms - _suspended_ms(owner))
-            # a lock from another boot has expired: time 1 lets it time out, so that its delivery counts
-            locks.append(AcquisitionLock(first, last, delivery_count, owner, until_ms if is_of_this_boot else 1))
+
+            until_ms = max(_EXPIRED_MS, until_ms - _suspended_ms(owner))
+            if not is_of_this_boot:
+                # The lock times out instead of being dropped, so that its delivery counts.
+                until_ms = _EXPIRED_MS
+            locks.append(AcquisitionLock(first, last, delivery_count, owner, until_ms))
     except (struct.error, UnicodeDecodeError):
         return []
     return locks

@@ -25,6 +25,8 @@ A record that is released with a delay leaves the window as if it were acknowled
 The cost of an event depends on the number of spans, not of records, and the window has at most about `MAX_SPANS`
 unfinished ones. Finished records count against no limit: adjacent ones are one span, ARCHIVED only if all are.
 
+A *Kafka client* is a share consumer of one of Kafka's client libraries, as opposed to one of kafkalite's own members.
+
 A record that was delivered before is acquired alone, so that it affects no other record if it kills its process again.
 Kafka clients get such records together at first, as in Kafka: then fewer at a time, and alone in their last delivery.
 There is no order: a released record is delivered again as soon as possible, before or after later ones.
@@ -90,12 +92,13 @@ TRANSITIONS: Final[Mapping[tuple[RecordState, AcknowledgeType | Trigger], Record
 """The only changes of state. An owner's request that is not in this table is refused."""
 
 DONE: Final = frozenset({RecordState.ACKNOWLEDGED, RecordState.ARCHIVED})
+"""The states of finished records."""
 
 
 class RecordSpan(NamedTuple):
     """Records `first` to `last` (inclusive), all in one state.
 
-    `until_ms` is when an acquired record's lock expires.
+    `until_ms` is when an acquired record's lock expires. It is 0 in all other states.
     """
 
     first: int
@@ -123,7 +126,7 @@ class PartitionSnapshot(NamedTuple):
 
 
 class AcquisitionLock(NamedTuple):
-    """State that may be lost: an acquisition."""
+    """The lock on records `first` to `last` (inclusive). Unlike the snapshot, it may be lost."""
 
     first: int
     last: int
@@ -137,15 +140,17 @@ class AcquisitionLock(NamedTuple):
 
 @dataclass(slots=True)
 class Acquire:
-    """A member requests up to `max_records` before `end_offset`. With `is_fresh`, none that must be acquired alone."""
+    """A member requests up to `max_records` before `end_offset`."""
 
     owner: str
     max_records: int
     end_offset: int
     is_fresh: bool = False
+    """Whether to stop at a record that must be acquired alone, because the member already has others."""
     is_client: bool = False
+    """Whether the member is a Kafka client."""
     fills_batch: bool = False
-    """Whether it also gets the rest of the record batch in which it reaches `max_records`."""
+    """Whether the member also gets the rest of the record batch in which it reaches `max_records`."""
     batch_bounds: Callable[[int], tuple[int, int]] = lambda offset: (offset, offset)
     """Returns the first and last offset of the record batch at an offset."""
 
@@ -174,6 +179,7 @@ class Archive:
     """These archived records reach the dead letter topic in the same commit, or there is no such topic."""
 
     spans: Sequence[tuple[int, int]]
+    """The first and last offset of each range."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,22 +284,35 @@ class SharePartition:
         for first, last, state, delivery_count in snapshot.batches:
             self._extend(first - 1)
             self.spans.append(RecordSpan(first, last, state, delivery_count))
+
         for lock in locks:
             self._extend(lock.last)
-            for at, span in self._overlapping(lock.first, lock.last):
+            for index, span in self._overlapping(lock.first, lock.last):
                 if span.state is RecordState.AVAILABLE:
-                    self._put(at, RecordSpan(span.first, span.last, RecordState.ACQUIRED, *lock[2:]))
+                    locked_span = RecordSpan(
+                        span.first, span.last, RecordState.ACQUIRED, lock.delivery_count, lock.owner, lock.until_ms
+                    )
+                    self._put(index, locked_span)
         self._normalize()
 
     def snapshot(self) -> PartitionSnapshot:
         """Return the durable state."""
         batches: list[StoredSpan] = []
-        for first, last, state, count, _, _ in self.spans:
-            kept = (RecordState.AVAILABLE, count - 1) if state is RecordState.ACQUIRED else (state, count)
-            if batches and batches[-1][1:] == (first - 1, *kept):
-                batches[-1] = batches[-1]._replace(last=last)
-            elif kept != (RecordState.AVAILABLE, 0):
-                batches.append(StoredSpan(first, last, *kept))
+        for first, last, current_state, current_count, _, _ in self.spans:
+            state = current_state
+            delivery_count = current_count
+            if state is RecordState.ACQUIRED:
+                # An acquisition is not durable, so the records are stored as they were before it.
+                state = RecordState.AVAILABLE
+                delivery_count -= 1
+
+            if batches:
+                previous = batches[-1]
+                if previous.last == first - 1 and previous.state == state and previous.delivery_count == delivery_count:
+                    batches[-1] = previous._replace(last=last)
+                    continue
+            if delivery_count or state != RecordState.AVAILABLE:
+                batches.append(StoredSpan(first, last, state, delivery_count))
         return PartitionSnapshot(self.start_offset, tuple(batches))
 
     def locks(self) -> list[AcquisitionLock]:
@@ -314,51 +333,56 @@ class SharePartition:
         """Return the records that are not yet in the dead letter topic."""
         return [span for span in self.spans if span.state is RecordState.ARCHIVING]
 
-    def is_available(self, end_offset: int, now_ms: int, gone: frozenset[str] = frozenset()) -> bool:
+    def is_available(self, end_offset: int, now_ms: int, dead_owners: frozenset[str] = frozenset()) -> bool:
         """Return whether an event would change anything: records can be acquired, freed or archived."""
         if self.end_offset < end_offset and self._has_room():
             return True
-        return any(
-            span.state is RecordState.ARCHIVING
-            or (span.state is RecordState.AVAILABLE and span.first < end_offset)
-            or (span.state is RecordState.ACQUIRED and (span.until_ms <= now_ms or span.owner in gone))
-            for span in self.spans
-        )
+
+        for span in self.spans:
+            if span.state is RecordState.ARCHIVING:
+                return True
+            if span.state is RecordState.AVAILABLE and span.first < end_offset:
+                return True
+            if span.state is RecordState.ACQUIRED and (span.until_ms <= now_ms or span.owner in dead_owners):
+                return True
+        return False
 
     def _has_room(self) -> bool:
-        return len(self.spans) < MAX_SPANS or sum(span.state not in DONE for span in self.spans) < MAX_SPANS
+        """Return whether the window may be extended with new records."""
+        if len(self.spans) < MAX_SPANS:
+            return True
+        unfinished_count = sum(1 for span in self.spans if span.state not in DONE)
+        return unfinished_count < MAX_SPANS
 
     def window_end(self, size: int) -> int:
         """Return the offset after the first `size` unfinished records."""
         end = self.start_offset + size
         for span in self.spans:
-            if self._is_done(span, end):
+            if span.state in DONE and span.first < end:
                 end += span.last + 1 - span.first
         return end
 
     def has_redelivery(self, end_offset: int) -> bool:
         """Return whether a record before `end_offset` is waiting for another delivery."""
         return any(
-            one.state is RecordState.AVAILABLE and one.delivery_count and one.first < end_offset for one in self.spans
+            span.state is RecordState.AVAILABLE and span.delivery_count and span.first < end_offset
+            for span in self.spans
         )
 
     def unfinished(self, end_offset: int) -> int:
         """Count the unfinished records before `end_offset`."""
-        done = sum(
-            min(span.last + 1, end_offset) - span.first for span in self.spans if self._is_done(span, end_offset)
-        )
-        return max(0, end_offset - self.start_offset) - done
+        count = max(0, end_offset - self.start_offset)
+        for span in self.spans:
+            if span.state in DONE and span.first < end_offset:
+                count -= min(span.last + 1, end_offset) - span.first
+        return count
 
-    @staticmethod
-    def _is_done(span: RecordSpan, end_offset: int) -> bool:
-        return span.state in DONE and span.first < end_offset
-
-    def in_flight(self, now_ms: int, gone: frozenset[str] = frozenset()) -> int:
-        """Count the records that are locked for members other than those in `gone`."""
+    def in_flight(self, now_ms: int, dead_owners: frozenset[str] = frozenset()) -> int:
+        """Count the records that are locked for live members."""
         return sum(
             span.last + 1 - span.first
             for span in self.spans
-            if span.state is RecordState.ACQUIRED and span.until_ms > now_ms and span.owner not in gone
+            if span.state is RecordState.ACQUIRED and span.until_ms > now_ms and span.owner not in dead_owners
         )
 
     def next_deadline(self) -> int | None:
@@ -367,28 +391,39 @@ class SharePartition:
 
     def describe(self) -> dict[str, Any]:
         """Return the partition's state, as plain data."""
-        return {
-            "start offset": self.start_offset,
-            "end offset": self.end_offset,
-            "spans": [
-                {"first": span.first, "last": span.last, "state": span.state.name, "deliveries": span.delivery_count}
-                | ({"owner": span.owner} if span.owner else {})
-                | ({"until": span.until_ms} if span.until_ms else {})
-                for span in self.spans
-            ],
-        }
+        spans = []
+        for span in self.spans:
+            fields = {
+                "first": span.first,
+                "last": span.last,
+                "state": span.state.name,
+                "deliveries": span.delivery_count,
+            }
+            if span.owner:
+                fields["owner"] = span.owner
+            if span.until_ms:
+                fields["until"] = span.until_ms
+            spans.append(fields)
+        return {"start offset": self.start_offset, "end offset": self.end_offset, "spans": spans}
 
     # Events
 
     def step(self, event: Event, now_ms: int) -> list[Output]:
         """Apply an event and return its outputs."""
+        # A shortcut for a quiet queue, where the window is empty and the member takes all new records. It does not
+        # apply with a limit of one delivery, because a member gets each record alone in its last delivery.
         if not self.spans and isinstance(event, Acquire) and self.max_delivery_count > 1:
-            first, last, until_ms = self.start_offset, event.end_offset - 1, now_ms + self.acquire_timeout_ms
-            if 0 <= last - first < event.max_records:  # a quiet queue: the member takes all that there is
-                self.spans = [RecordSpan(first, last, RecordState.ACQUIRED, 1, event.owner, until_ms)]
-                return [Acquired(first, last, 1, until_ms)]
-        outputs = self._expire(now_ms) + self._handle(event, now_ms)
-        self._exhaust()
+            first = self.start_offset
+            last = event.end_offset - 1
+            if 0 <= last - first < event.max_records:
+                delivery_count = 1
+                until_ms = now_ms + self.acquire_timeout_ms
+                self.spans = [RecordSpan(first, last, RecordState.ACQUIRED, delivery_count, event.owner, until_ms)]
+                return [Acquired(first, last, delivery_count, until_ms)]
+
+        outputs = self._expire(now_ms)
+        outputs += self._handle(event, now_ms)
+        self._discard_exhausted()
         self._normalize()
         return outputs
 
@@ -397,144 +432,188 @@ class SharePartition:
             case Acquire():
                 return self._acquire(event, now_ms)
             case Acknowledge():
-                return self._acknowledge_all(event, now_ms) if event.is_atomic else self._acknowledge(event, now_ms)
+                if event.is_atomic:
+                    return self._acknowledge_atomically(event, now_ms)
+                return self._acknowledge(event, now_ms)
             case OwnersGone():
-                return self._gone(event)
+                return self._free_abandoned(event)
             case Archive():
                 return self._archive(event)
             case Resume():
                 return self._resume(event)
             case LogStart():
-                return self._log_start(event)
+                return self._advance_start(event)
             case ExpireLocks():
                 return []
 
     def _expire(self, now_ms: int) -> list[Output]:
+        """Free the records whose locks have expired."""
         outputs: list[Output] = []
-        for at, span in enumerate(self.spans):
+        for index, span in enumerate(self.spans):
             if span.until_ms and span.until_ms <= now_ms:
-                self.spans[at] = _after(span, Trigger.TIME_OUT)
+                self.spans[index] = _transition(span, Trigger.TIME_OUT)
                 outputs.append(Freed(span.first, span.last, Trigger.TIME_OUT))
-        self._exhaust()
+
+        # The event that follows must not acquire a record whose last delivery has just expired.
+        self._discard_exhausted()
         return outputs
 
-    def _exhaust(self) -> None:
+    def _discard_exhausted(self) -> None:
+        """Discard the available records that have reached the delivery limit."""
         limit = self.max_delivery_count
-        for at, span in enumerate(self.spans):
+        for index, span in enumerate(self.spans):
             if span.state is RecordState.AVAILABLE and span.delivery_count >= limit:
-                self.spans[at] = _after(span, Trigger.EXHAUST)
+                self.spans[index] = _transition(span, Trigger.EXHAUST)
 
     def max_shared_deliveries(self, *, is_client: bool) -> int:
-        """Return how often a record is delivered together with any others. For a member, never in its last delivery."""
-        return max(2, (self.max_delivery_count + 1) // 2) if is_client else min(1, self.max_delivery_count - 1)
+        """Return in how many of its first deliveries a record is acquired together with any others."""
+        if is_client:
+            # As in Kafka, that is the first half of them.
+            return max(2, (self.max_delivery_count + 1) // 2)
+        # For kafkalite's own members it is only the first delivery, unless that is also the last.
+        return min(1, self.max_delivery_count - 1)
 
     def _isolated_count(self, span: RecordSpan, event: Acquire) -> int:
         """Return how many records of a span are acquired without any others, or 0 if it need not be isolated.
 
         For a Kafka client, each further delivery halves the size of the record batches that contain the span.
         """
-        excess = span.delivery_count + 1 - self.max_shared_deliveries(is_client=event.is_client)
-        if span.state is not RecordState.AVAILABLE or excess <= 0:
+        next_delivery = span.delivery_count + 1
+        isolated_deliveries = next_delivery - self.max_shared_deliveries(is_client=event.is_client)
+        if span.state is not RecordState.AVAILABLE or isolated_deliveries <= 0:
             return 0
-        if span.delivery_count + 1 >= self.max_delivery_count or not event.is_client:
+        if next_delivery >= self.max_delivery_count or not event.is_client:
             return 1
-        (first, _), (_, last) = event.batch_bounds(span.first), event.batch_bounds(span.last)
-        return max(1, (last - first + 1) >> excess)
+
+        first, _ = event.batch_bounds(span.first)
+        _, last = event.batch_bounds(span.last)
+        return max(1, (last - first + 1) >> isolated_deliveries)
 
     def _acquire(self, event: Acquire, now_ms: int) -> list[Output]:
-        left = event.max_records
+        """Lock available records for a member, in the order of their offsets."""
+        remaining_count = event.max_records
         until_ms = now_ms + self.acquire_timeout_ms
-        end = event.end_offset if left > 0 else 0
+        end = event.end_offset if remaining_count > 0 else 0
         if self._has_room():
+            # `_normalize` drops the new records that are not acquired.
             self._extend(end - 1)
+
         outputs: list[Output] = []
-        for at, span in enumerate(list(self.spans)):  # only the last one that is acquired may be split
+        # The indexes of this copy stay valid, because only the last span that is acquired can be split.
+        for index, span in enumerate(list(self.spans)):
             if span.first >= end:
                 break
-            alone = self._isolated_count(span, event)
-            if alone and (outputs or event.is_fresh):
+            isolated_count = self._isolated_count(span, event)
+            if isolated_count and (outputs or event.is_fresh):
+                # The member already has other records, so these wait for the next acquisition.
                 break
             if span.state is not RecordState.AVAILABLE:
                 continue
-            if 0 < left <= span.last - span.first + 1:
-                limit = span.first + left - 1
+
+            if 0 < remaining_count <= span.last - span.first + 1:
+                # The member reaches `max_records` in this span, which determines where the acquisition ends.
+                last_allowed = span.first + remaining_count - 1
                 if event.fills_batch:
-                    limit = min(event.batch_bounds(limit)[1], limit + MAX_EXCESS)
-                end = min(end, limit + 1)
-            last = min(span.last, end - 1, span.first + alone - 1 if alone else MAX_OFFSET)
-            taken = span if last == span.last else span._replace(last=last)
-            taken = _after(taken, Trigger.ACQUIRE, event.owner, until_ms)
-            self._put(at, taken)
-            outputs.append(Acquired(taken.first, taken.last, taken.delivery_count, until_ms))
-            left -= last - span.first + 1
-            if alone:
+                    _, batch_last = event.batch_bounds(last_allowed)
+                    last_allowed = min(batch_last, last_allowed + MAX_EXCESS)
+                end = min(end, last_allowed + 1)
+            last = min(span.last, end - 1)
+            if isolated_count:
+                last = min(last, span.first + isolated_count - 1)
+
+            part = span if last == span.last else span._replace(last=last)
+            part = _transition(part, Trigger.ACQUIRE, event.owner, until_ms)
+            self._put(index, part)
+            outputs.append(Acquired(part.first, part.last, part.delivery_count, until_ms))
+            remaining_count -= last - span.first + 1
+            if isolated_count:
                 break
         return outputs
 
-    def _acknowledge_all(self, event: Acknowledge, now_ms: int) -> list[Output]:
-        spans, start = list(self.spans), self.start_offset
-        current = [one._replace(first=max(one.first, start)) for one in event.acknowledgements if one.last >= start]
-        outputs = self._acknowledge(Acknowledge(event.owner, current), now_ms)
-        refused = next((one for one in outputs if isinstance(one, Refused)), None)
-        if refused is None:
-            return outputs
-        self.spans = spans
-        return [Refused(refused.first, refused.last, refused.type, refused.first >= self.end_offset)]
+    def _acknowledge_atomically(self, event: Acknowledge, now_ms: int) -> list[Output]:
+        """Apply all acknowledgements, or else none of them and return only the first refusal."""
+        original_spans = list(self.spans)
+        acknowledgements = [
+            acknowledgement._replace(first=max(acknowledgement.first, self.start_offset))
+            for acknowledgement in event.acknowledgements
+            if acknowledgement.last >= self.start_offset
+        ]
+        outputs = self._acknowledge(Acknowledge(event.owner, acknowledgements), now_ms)
 
-    def _acknowledge(self, event: Acknowledge, now_ms: int) -> list[Output]:
-        outputs: list[Output] = []
-        for one in event.acknowledgements:
-            expected = one.first
-            owner, until_ms = NO_OWNER, 0
-            if one.type is AcknowledgeType.RENEW:
-                owner, until_ms = event.owner, now_ms + self.acquire_timeout_ms
-            for at, span in self._overlapping(one.first, one.last):
-                if span.first > expected:
-                    outputs.append(Refused(expected, span.first - 1, one.type))
-                expected = span.last + 1
-                if span.owner != event.owner or (span.state, one.type) not in TRANSITIONS:
-                    outputs.append(Refused(span.first, span.last, one.type))
-                    continue
-                changed = _after(span, one.type, owner, until_ms)
-                is_freed = changed.state is RecordState.AVAILABLE
-                if one.delay_ms and is_freed and changed.delivery_count < self.max_delivery_count:
-                    self._put(at, _after(span, Trigger.POSTPONE))
-                    outputs.append(Postponed(span.first, span.last, changed.delivery_count, one.delay_ms))
-                    continue
-                self._put(at, changed)
-                if is_freed:
-                    outputs.append(Freed(span.first, span.last, one.type))
-            if expected <= one.last:
-                outputs.append(Refused(expected, one.last, one.type))
+        for output in outputs:
+            if isinstance(output, Refused):
+                self.spans = original_spans
+                return [Refused(output.first, output.last, output.type, is_beyond_end=output.first >= self.end_offset)]
         return outputs
 
-    def _gone(self, event: OwnersGone) -> list[Output]:
+    def _acknowledge(self, event: Acknowledge, now_ms: int) -> list[Output]:
+        """Apply each acknowledgement to the records that the member holds, and refuse it for all others."""
         outputs: list[Output] = []
-        for at, span in enumerate(self.spans):
+        for first, last, kind, delay_ms, _ in event.acknowledgements:
+            # Only a renewal leaves the records locked.
+            owner = NO_OWNER
+            until_ms = 0
+            if kind is AcknowledgeType.RENEW:
+                owner = event.owner
+                until_ms = now_ms + self.acquire_timeout_ms
+
+            next_offset = first
+            for index, span in self._overlapping(first, last):
+                if span.first > next_offset:
+                    # These offsets are before the window.
+                    outputs.append(Refused(next_offset, span.first - 1, kind))
+                next_offset = span.last + 1
+                if span.owner != event.owner or (span.state, kind) not in TRANSITIONS:
+                    outputs.append(Refused(span.first, span.last, kind))
+                    continue
+
+                new_span = _transition(span, kind, owner, until_ms)
+                is_freed = new_span.state is RecordState.AVAILABLE
+                # At the delivery limit the delay is ignored, so that the record is archived at once.
+                if delay_ms and is_freed and new_span.delivery_count < self.max_delivery_count:
+                    self._put(index, _transition(span, Trigger.POSTPONE))
+                    outputs.append(Postponed(span.first, span.last, new_span.delivery_count, delay_ms))
+                    continue
+                self._put(index, new_span)
+                if is_freed:
+                    outputs.append(Freed(span.first, span.last, kind))
+
+            if next_offset <= last:
+                # These offsets are outside the window.
+                outputs.append(Refused(next_offset, last, kind))
+        return outputs
+
+    def _free_abandoned(self, event: OwnersGone) -> list[Output]:
+        outputs: list[Output] = []
+        for index, span in enumerate(self.spans):
             if span.state is RecordState.ACQUIRED and span.owner in event.owners:
-                self.spans[at] = _after(span, Trigger.ABANDON)
+                self.spans[index] = _transition(span, Trigger.ABANDON)
                 outputs.append(Freed(span.first, span.last, Trigger.ABANDON))
         return outputs
 
     def _archive(self, event: Archive) -> list[Output]:
         outputs: list[Output] = []
         for first, last in event.spans:
-            for at, span in self._overlapping(first, last):
+            for index, span in self._overlapping(first, last):
                 if span.state is RecordState.ARCHIVING:
-                    self._put(at, _after(span, Trigger.ARCHIVE))
+                    self._put(index, _transition(span, Trigger.ARCHIVE))
                     outputs.append(Archived(span.first, span.last, span.delivery_count))
         return outputs
 
     def _resume(self, event: Resume) -> list[Output]:
+        """Make postponed records available again. While they waited, they counted as acknowledged."""
         if event.first < self.start_offset:
+            # The window has moved past them. Extend it backward, with the records in between as finished.
             self.spans.insert(0, RecordSpan(event.first, self.start_offset - 1, RecordState.ACKNOWLEDGED))
             self.start_offset = event.first
-        for at, span in self._overlapping(event.first, event.last):
+
+        for index, span in self._overlapping(event.first, event.last):
             if span.state is RecordState.ACKNOWLEDGED:
-                self._put(at, _after(span, Trigger.RESUME)._replace(delivery_count=event.delivery_count))
+                available_span = _transition(span, Trigger.RESUME)
+                self._put(index, available_span._replace(delivery_count=event.delivery_count))
         return []
 
-    def _log_start(self, event: LogStart) -> list[Output]:
+    def _advance_start(self, event: LogStart) -> list[Output]:
         if event.offset > self.start_offset:
             self.spans = [
                 span._replace(first=max(span.first, event.offset)) for span in self.spans if span.last >= event.offset
@@ -546,53 +625,79 @@ class SharePartition:
 
     def _extend(self, last: int) -> None:
         """Extend the window to `last`, with records that were never delivered."""
-        if last >= (first := self.end_offset):
+        first = self.end_offset
+        if last >= first:
             self.spans.append(RecordSpan(first, last, RecordState.AVAILABLE))
 
     def _overlapping(self, first: int, last: int) -> Iterator[tuple[int, RecordSpan]]:
         """Yield the parts of spans in [first, last], with their spans' indexes. The caller may `_put` a part."""
-        at = max(0, bisect_right(self.spans, (first, MAX_OFFSET)) - 1)
-        while at < len(self.spans) and self.spans[at].first <= last:
-            span = self.spans[at]
+        # Spans compare as tuples, so this finds the last span that begins at or before `first`.
+        index = max(0, bisect_right(self.spans, (first, MAX_OFFSET)) - 1)
+        while index < len(self.spans) and self.spans[index].first <= last:
+            span = self.spans[index]
             if span.last >= first:
-                count, is_whole = len(self.spans), first <= span.first and span.last <= last
-                yield at, span if is_whole else RecordSpan(max(first, span.first), min(last, span.last), *span[2:])
-                at += len(self.spans) - count  # `_put` has split the span
-            at += 1
+                if span.first < first or last < span.last:
+                    # This copies the fields after the offsets, faster than `_replace` would.
+                    span = RecordSpan(max(first, span.first), min(last, span.last), *span[2:])
 
-    def _put(self, at: int, part: RecordSpan) -> None:
-        """Replace the part of the span at `at` that `part` covers."""
-        span = self.spans[at]
+                span_count = len(self.spans)
+                yield index, span
+                # If the caller's `_put` has split the span, skip the new pieces.
+                index += len(self.spans) - span_count
+            index += 1
+
+    def _put(self, index: int, part: RecordSpan) -> None:
+        """Replace the offsets that `part` covers in the span at `index`, which splits it into up to three."""
+        span = self.spans[index]
         pieces = [part]
         if span.first < part.first:
             pieces.insert(0, span._replace(last=part.first - 1))
         if part.last < span.last:
             pieces.append(span._replace(first=part.last + 1))
-        self.spans[at : at + 1] = pieces
+        self.spans[index : index + 1] = pieces
 
     def _normalize(self) -> None:
         """Merge equal neighbors. Drop finished spans at the start, and undelivered ones at the end."""
-        joined: list[RecordSpan] = []
+        spans: list[RecordSpan] = []
         for span in self.spans:
-            if joined and joined[-1][2:] == span[2:]:
-                joined[-1] = joined[-1]._replace(last=span.last)
-            elif joined and span.state in DONE and joined[-1].state in DONE:
-                joined[-1] = RecordSpan(joined[-1].first, span.last, RecordState.ACKNOWLEDGED)
-            elif joined or span.state not in DONE:
-                joined.append(span)
+            if not spans:
+                if span.state in DONE:
+                    self.start_offset = span.last + 1
+                else:
+                    spans.append(span)
+                continue
+
+            previous = spans[-1]
+            differs_only_in_offsets = previous[2:] == span[2:]
+            if differs_only_in_offsets:
+                spans[-1] = previous._replace(last=span.last)
+            elif span.state in DONE and previous.state in DONE:
+                # The result is not ARCHIVED, because it may contain postponed records, which `_resume` has to find.
+                spans[-1] = RecordSpan(previous.first, span.last, RecordState.ACKNOWLEDGED)
             else:
-                self.start_offset = span.last + 1
-        while joined and _is_fresh(joined[-1]):
-            joined.pop()
-        self.spans = joined
+                spans.append(span)
+
+        while spans and _is_undelivered(spans[-1]):
+            spans.pop()
+        self.spans = spans
 
 
-def _is_fresh(span: RecordSpan) -> bool:
+def _is_undelivered(span: RecordSpan) -> bool:
     return span.state is RecordState.AVAILABLE and not span.delivery_count
 
 
-def _after(span: RecordSpan, cause: AcknowledgeType | Trigger, owner: str = NO_OWNER, until_ms: int = 0) -> RecordSpan:
+def _transition(
+    span: RecordSpan, cause: AcknowledgeType | Trigger, owner: str = NO_OWNER, until_ms: int = 0
+) -> RecordSpan:
     """Return a span after an event, according to `TRANSITIONS`."""
     state = TRANSITIONS[span.state, cause]
-    count = span.delivery_count + (cause is Trigger.ACQUIRE) - (cause is AcknowledgeType.RETURN)
-    return RecordSpan(span.first, span.last, state, 0 if state in DONE else count, owner, until_ms)
+    delivery_count = span.delivery_count
+    if state in DONE:
+        # Finished records keep no count, so that they merge with their neighbors.
+        delivery_count = 0
+    elif cause is Trigger.ACQUIRE:
+        delivery_count += 1
+    elif cause is AcknowledgeType.RETURN:
+        # Unlike a release, a return does not count as a delivery.
+        delivery_count -= 1
+    return RecordSpan(span.first, span.last, state, delivery_count, owner, until_ms)

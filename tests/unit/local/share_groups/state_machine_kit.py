@@ -22,7 +22,7 @@ from kafkalite.local.share_groups.state_machine import (
     Refused,
     Resume,
     SharePartition,
-    _is_fresh,
+    _is_undelivered,
 )
 
 
@@ -44,7 +44,7 @@ def violations(partition: SharePartition) -> list[str]:
         expected = span.last + 1
     if partition.spans and partition.spans[0].state in DONE:
         problems.append(f"{partition.spans[0]} is done and at the start")
-    if partition.spans and _is_fresh(partition.spans[-1]):
+    if partition.spans and _is_undelivered(partition.spans[-1]):
         problems.append(f"{partition.spans[-1]} was never delivered and is at the end")
     return problems
 
