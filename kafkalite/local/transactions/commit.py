@@ -1,4 +1,4 @@
-"""The commit of an embedded transaction.
+"""The commit of an embedded transaction: one whose process has opened the store itself.
 
 One commit writes all batches, the offsets (`__consumer_offsets`), and the state of the transactional id
 (`__transaction_state`). So there are no markers to write or to wait for, and no reader ever sees a part.
@@ -7,7 +7,8 @@ The batches have no sequence numbers, because nothing is sent twice: an operatio
 the wait ends while another thread is committing the operation, the transaction withdraws it, so that it refuses to run.
 An empty commit after it then shows which happened first.
 
-Without offsets, delays or a transactional id, it is an ordinary commit. It gets `decide` only when it is withdrawn.
+An operation's `decide` function computes its appends under the store's write lock. A transaction without offsets,
+delays or a transactional id needs none, and is an ordinary commit. It gets `decide` only when it is withdrawn.
 """
 
 from operator import attrgetter
@@ -31,11 +32,11 @@ _schedule_ids = attrgetter("schedule_ids")
 class TransactionCommit:
     """One attempt to commit a transaction."""
 
-    def __init__(self, engine: Engine, commit: Commit, identity: TransactionalIdClaim | None, max_block: float) -> None:
+    def __init__(self, engine: Engine, commit: Commit, id_claim: TransactionalIdClaim | None, max_block: float) -> None:
         self._engine = engine
         self._commit = commit
         self._appends = commit.appends
-        self._id_claim = identity
+        self._id_claim = id_claim
         self._max_block = max_block
         self._is_withdrawn = False
 
@@ -43,64 +44,85 @@ class TransactionCommit:
         """Commit, with the outcomes of `Writer.commit_transaction`."""
         commit = self._commit
         if commit.member_offsets or commit.group_offsets or self._id_claim or any(map(_schedule_ids, commit.appends)):
-            self._appends, commit.decide = prepare_all(self._appends), self._decide
+            # What the commit needs from the records is decoded now, before the write lock is held.
+            self._appends = prepare_all(self._appends)
+            commit.decide = self._decide
+
         try:
             writer.commit_all((commit,), timeout)
             if commit.error is not None:
                 raise commit.error
         except BaseException as failure:
             if isinstance(failure, StoreBusyError) and failure.__cause__ is None and not commit.is_done:
+                # The commit is untouched, so the caller may try again.
                 raise
-            is_known = commit.is_done or self._withdraw(failure)
+
+            is_outcome_known = commit.is_done
+            if not is_outcome_known:
+                is_outcome_known = self._withdraw(failure)
+            # Another thread may have finished the commit during the withdrawal, so `is_done` is read again.
             is_appended = commit.is_done and commit.error is None
-            if is_known and not is_appended:
+
+            if is_outcome_known and not is_appended:
                 if isinstance(failure, OutcomeUnknownError) and self._is_withdrawn:
                     commit.error = StoreBusyError(
                         f"the transaction was withdrawn, and nothing was committed: {failure}"
                     )
                     raise commit.error from None
-                commit.error = commit.error or failure
+                if commit.error is None:
+                    commit.error = failure
                 raise
-            if is_appended and not isinstance(failure, KafkaliteError):  # interrupted
+
+            if is_appended and not isinstance(failure, KafkaliteError):
+                # An interrupt, such as Ctrl-C, propagates. The caller sees in `commit` that the transaction is stored.
                 raise
-            if not is_appended or not self._is_flushed():
+            # If only the flush has failed, and another one succeeds, the transaction is committed after all.
+            if not is_appended or not self._retry_flush():
                 raise OutcomeUnknownError(str(failure)) from failure
         finally:
             if commit.is_done:
-                commit.decide = None  # it refers to this object, which refers to the commit
+                # Break the reference cycle between this object and the commit.
+                commit.decide = None
 
     def _decide(self, snapshot: Snapshot) -> list[Append]:
+        """Check the preconditions under the write lock, and return everything that the transaction appends."""
         commit = self._commit
         if self._is_withdrawn:
             raise TransactionStateError("the transaction was withdrawn because its commit took too long")
         for expectation in commit.expectations:
             check_expectation(snapshot, expectation)
-        records = [
-            record for sent in commit.group_offsets for record in sent_offset_records(self._engine, snapshot, sent)
-        ]
+
+        offset_records: list[internal_logs.KeyedRecord] = []
+        for group_offsets in commit.group_offsets:
+            offset_records += sent_offset_records(self._engine, snapshot, group_offsets)
         if commit.member_offsets is not None:
             member, offsets, _ = commit.member_offsets
             assert isinstance(member, LocalMember)
-            records += member.offset_records(snapshot, offsets)
-        found = list(delayed.schedule(self._engine, snapshot, self._appends, commit.cancellations, replicas=1))
-        if records:
-            found.append(internal_logs.append_of(OFFSETS_LOG, records))
+            offset_records += member.offset_records(snapshot, offsets)
+
+        appends = list(delayed.schedule(self._engine, snapshot, self._appends, commit.cancellations, replicas=1))
+        if offset_records:
+            appends.append(internal_logs.append_of(OFFSETS_LOG, offset_records))
         if self._id_claim is not None:
-            found += self._id_claim.committed(snapshot)
-        return found
+            appends += self._id_claim.committed(snapshot)
+        return appends
 
     def _withdraw(self, failure: BaseException) -> bool:
         """Withdraw a commit that another thread may be working on. Return whether its outcome is known now."""
         if not isinstance(failure, OutcomeUnknownError) and not isinstance(failure.__cause__, OutcomeUnknownError):
             return True
-        self._is_withdrawn, self._commit.decide = True, self._decide
+
+        # The flag is set first, so that a thread that finds the new `decide` function refuses the commit.
+        self._is_withdrawn = True
+        self._commit.decide = self._decide
         try:
-            self._engine.decide(lambda _: [], self._max_block, waits=False)  # queued after it
+            # This empty commit is queued after the transaction, which is therefore appended or refused when it ends.
+            self._engine.decide(lambda _: [], self._max_block, waits=False)
         except KafkaliteError:
             return False
         return True
 
-    def _is_flushed(self) -> bool:
+    def _retry_flush(self) -> bool:
         """Flush again after the flush of the appended transaction failed. Return whether it is on disk."""
         try:
             self._engine.flush(self._max_block)

@@ -16,25 +16,32 @@ from kafkalite.storage.internal_logs import KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 
 
-def sent_offset_records(engine: Engine, snapshot: Snapshot, sent: GroupOffsets) -> list[KeyedRecord]:
+def sent_offset_records(engine: Engine, snapshot: Snapshot, group_offsets: GroupOffsets) -> list[KeyedRecord]:
     """Return the records that commit these offsets.
 
     Raises `FencedMemberError`, `UnknownTopicError`, `UnknownPartitionError`.
     """
-    for topic in sent.topics.values():
+    for topic in group_offsets.topics.values():
         snapshot.refresh(topic)
-    _refuse_stale(engine, snapshot, sent.group)
-    offsets = {key: Committed(offset, sent.metadata.get(key, "")) for key, offset in sent.offsets.items()}
-    return offset_records(snapshot, sent.group.group_id, offsets)
+    _refuse_stale(engine, snapshot, group_offsets.group)
+
+    offsets = {
+        partition: Committed(offset, group_offsets.metadata.get(partition, ""))
+        for partition, offset in group_offsets.offsets.items()
+    }
+    return offset_records(snapshot, group_offsets.group.group_id, offsets)
 
 
 def _refuse_stale(engine: Engine, snapshot: Snapshot, group: GroupMetadata) -> None:
     """Raise `FencedMemberError` if a member is named and is not in the group at this epoch."""
     refuse_other_type(engine, snapshot, group.group_id)
-    if (group.member_id, group.epoch) == ("", -1):
+    if group.member_id == "" and group.epoch == -1:
+        # As in Kafka, these values stand for a consumer that is not a member of the group.
         return
+
     try:
-        load(snapshot, group.group_id, engine.member_files).group.refuse_stale(group.member_id, group.epoch)
+        group_state = load(snapshot, group.group_id, engine.member_files).group
+        group_state.refuse_stale(group.member_id, group.epoch)
     except GroupError as error:
-        kind = StaleMemberEpochError if error.reason == "stale_member_epoch" else FencedMemberError
-        raise kind(f"{error}: nothing of the transaction was committed") from error
+        error_type = StaleMemberEpochError if error.reason == "stale_member_epoch" else FencedMemberError
+        raise error_type(f"{error}: nothing of the transaction was committed") from error

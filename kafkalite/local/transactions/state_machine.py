@@ -69,8 +69,8 @@ class TransactionalIdState(IntEnum):
 class Claim:
     """A producer starts using the id. `producer_id` is for an id that has none, or whose epochs are exhausted.
 
-    With `claimed`, (producer id, epoch), the claim is refused unless that producer still has the id: a producer that
-    claims its id again (KIP-360).
+    A producer that claims its id again (KIP-360) passes its current producer id and epoch as `claimed`. The claim is
+    then refused unless that producer still has the id.
     """
 
     producer_id: int
@@ -169,7 +169,7 @@ class TransactionalId:
     """
 
     name: str
-    producer_id: int = -1
+    producer_id: int = NO_PRODUCER
     epoch: int = -1
     state: TransactionalIdState = TransactionalIdState.EMPTY
     timeout_ms: int = 0
@@ -182,18 +182,27 @@ class TransactionalId:
 
     def is_repeated_by(self, producer_id: int, epoch: int) -> bool:
         """Return whether a request is a retry from this producer, which has not learned its current epoch."""
-        before = (self.producer_id, self.epoch - 1) if self.epoch else (self.previous_producer_id, LAST_EPOCH)
-        return self.is_renewed and self.state is not TransactionalIdState.ONGOING and (producer_id, epoch) == before
+        if not self.is_renewed or self.state is TransactionalIdState.ONGOING:
+            return False
+        if self.epoch == 0:
+            # The renewal gave the producer another id, because its epochs were exhausted.
+            return producer_id == self.previous_producer_id and epoch == LAST_EPOCH
+        return producer_id == self.producer_id and epoch == self.epoch - 1
 
     def next_deadline(self) -> int | None:
         """Return when `Expire` would abort the transaction, or None if none is open."""
-        return self.started_ms + self.timeout_ms if self.state is TransactionalIdState.ONGOING else None
+        if self.state is not TransactionalIdState.ONGOING:
+            return None
+        return self.started_ms + self.timeout_ms
 
     def check(self) -> None:
         """Assert the invariants."""
         assert 0 <= self.epoch <= LAST_EPOCH + 1, self
-        assert self.state is TransactionalIdState.ONGOING or not (self.partitions or self.offsets), self
-        assert self.state is not TransactionalIdState.ONGOING or self.started_ms != NO_TIMESTAMP, self
+        if self.state is TransactionalIdState.ONGOING:
+            assert self.started_ms != NO_TIMESTAMP, self
+        else:
+            assert not self.partitions, self
+            assert not self.offsets, self
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,12 +218,18 @@ def step(before: TransactionalId, event: Event) -> TransactionStep:
 
     Raises `ProducerFencedError`, `UnknownTransactionalIdError` or `TransactionStateError`, without changing anything.
     """
-    is_new_end = isinstance(event, End) and event.next_producer_id != NO_PRODUCER
-    if isinstance(event, End) and is_new_end and before.is_repeated_by(event.producer_id, event.epoch):
+    # With KIP-890, an `End` raises the epoch. A client that missed the response repeats it with the old epoch, so this
+    # case comes before the check for a fenced producer.
+    if (
+        isinstance(event, End)
+        and event.next_producer_id != NO_PRODUCER
+        and before.is_repeated_by(event.producer_id, event.epoch)
+    ):
         if before.state is _final_state(event):
             return TransactionStep(before)
         if before.state is TransactionalIdState.COMPLETE_COMMIT:
             raise _invalid_transition(before, event)
+
     if isinstance(event, Whole) and _was_forgotten(before, event):
         before = replace(before, producer_id=event.producer_id, epoch=event.epoch)
     if not isinstance(event, Claim | Expire):
@@ -223,42 +238,51 @@ def step(before: TransactionalId, event: Event) -> TransactionStep:
             raise ProducerFencedError(
                 f"no producer was given epoch {event.epoch} of transactional_id={before.name!r}: claim the id again"
             )
-    allowed = TRANSITIONS.get((before.state, type(event)))
-    if allowed is None:
+
+    allowed_states = TRANSITIONS.get((before.state, type(event)))
+    if allowed_states is None:
         raise _invalid_transition(before, event)
+
     match event:
         case Claim():
-            done = _claim(before, event)
+            transition = _claim(before, event)
         case Add():
-            done = TransactionStep(_added(before, event))
+            transition = TransactionStep(_add(before, event))
         case Whole():
-            done = TransactionStep(_completed(before, TransactionalIdState.COMPLETE_COMMIT, event.now_ms))
+            transition = TransactionStep(
+                _without_transaction(before, TransactionalIdState.COMPLETE_COMMIT, event.now_ms)
+            )
         case End():
-            done = _end(before, event)
+            transition = _end(before, event)
         case Expire():
-            done = _expire(before, event)
-    assert done.after.state in allowed, (before, event, done)
-    done.after.check()
-    return done
+            transition = _expire(before, event)
+
+    assert transition.after.state in allowed_states, (before, event, transition)
+    transition.after.check()
+    return transition
 
 
 def _was_forgotten(before: TransactionalId, event: Whole) -> bool:
-    """Return whether the store forgot an embedded producer's claim. An older producer may have returned first."""
+    """Return whether the store forgot an embedded producer's claim.
+
+    The id then has no producer, or a lower epoch if an older producer has brought it back first.
+    """
     is_newer = event.producer_id == before.producer_id and event.epoch > before.epoch
     return before.producer_id == NO_PRODUCER or is_newer
 
 
-def refuse_fenced(known: TransactionalId, producer_id: int, epoch: int) -> None:
+def refuse_fenced(current: TransactionalId, producer_id: int, epoch: int) -> None:
     """Raise `ProducerFencedError` unless this producer has the id, `UnknownTransactionalIdError` if none has."""
-    if known.producer_id == NO_PRODUCER:
+    if current.producer_id == NO_PRODUCER:
         raise UnknownTransactionalIdError(
-            f"no producer has claimed transactional_id={known.name!r}, or the store forgot it after "
+            f"no producer has claimed transactional_id={current.name!r}, or the store forgot it after "
             "transactional_id_expiration_ms without use: claim it again"
         )
-    if (known.producer_id, known.epoch) != (producer_id, epoch):
+    if (current.producer_id, current.epoch) != (producer_id, epoch):
         raise ProducerFencedError(
-            f"transactional_id={known.name!r} was claimed by a newer producer: this one has producer id {producer_id}, "
-            f"epoch {epoch}, the newer one {known.producer_id}, epoch {known.epoch}; nothing was committed"
+            f"transactional_id={current.name!r} was claimed by a newer producer: this one has producer id "
+            f"{producer_id}, epoch {epoch}, the newer one {current.producer_id}, epoch {current.epoch}; "
+            "nothing was committed"
         )
 
 
@@ -270,58 +294,77 @@ def _invalid_transition(before: TransactionalId, event: Event) -> TransactionSta
 
 
 def _claim(before: TransactionalId, event: Claim) -> TransactionStep:
-    claimed = event.claimed if before.producer_id != NO_PRODUCER else None  # a forgotten id is free
-    emptied = _completed(before, TransactionalIdState.EMPTY, event.now_ms)
-    after = replace(emptied, timeout_ms=event.timeout_ms, started_ms=NO_TIMESTAMP)
+    """Give the id to a producer with a new epoch, and abort the open transaction, if there is one."""
+    # An id that the store has forgotten is free, whatever the producer says it had.
+    claimed = event.claimed if before.producer_id != NO_PRODUCER else None
+    after = _without_transaction(before, TransactionalIdState.EMPTY, event.now_ms)
+    after = replace(after, timeout_ms=event.timeout_ms, started_ms=NO_TIMESTAMP)
+
     if claimed is not None:
         if before.is_repeated_by(*claimed):
-            return TransactionStep(
-                before if before.state is TransactionalIdState.EMPTY else replace(after, is_renewed=True)
-            )
+            # The producer has not learned its current epoch, so it gets that one instead of another.
+            if before.state is TransactionalIdState.EMPTY:
+                return TransactionStep(before)
+            return TransactionStep(replace(after, is_renewed=True))
         refuse_fenced(before, *claimed)
-    elif before.state is TransactionalIdState.ONGOING:  # the markers take an epoch of their own
+    elif before.state is TransactionalIdState.ONGOING:
+        # The markers that abort the previous producer's transaction take an epoch of their own.
         after = replace(after, epoch=_fencing_epoch(before))
-    return TransactionStep(
-        replace(_renewed(after, event.producer_id), is_renewed=claimed is not None), _fencing(before)
-    )
+
+    after = _with_next_epoch(after, event.producer_id)
+    after = replace(after, is_renewed=claimed is not None)
+    return TransactionStep(after, _forced_abort(before))
 
 
-def _renewed(before: TransactionalId, producer_id: int) -> TransactionalId:
+def _with_next_epoch(before: TransactionalId, producer_id: int) -> TransactionalId:
     """Bump the producer's epoch, or use this producer id if it has none or its epochs are exhausted."""
     if before.producer_id >= 0 and before.epoch < LAST_EPOCH:
         return replace(before, epoch=before.epoch + 1, is_renewed=True)
     return replace(before, producer_id=producer_id, epoch=0, previous_producer_id=before.producer_id, is_renewed=True)
 
 
-def _fencing(before: TransactionalId) -> EndedTransaction | None:
-    """Abort a transaction without its producer. Its markers have the epoch that fences it, as in Kafka."""
+def _forced_abort(before: TransactionalId) -> EndedTransaction | None:
+    """Abort the open transaction, if there is one. As in Kafka, the epoch of its markers fences its producer."""
     if before.state is not TransactionalIdState.ONGOING:
         return None
-    fences = _fencing_epoch(before) > before.epoch  # earlier versions could begin a transaction in the last epoch
+
+    # Earlier versions of kafkalite could begin a transaction in the very last epoch, which leaves none for fencing.
+    fences = _fencing_epoch(before) > before.epoch
     return EndedTransaction(
         before.producer_id, before.epoch, before.partitions, before.offsets, is_commit=False, fences=fences
     )
 
 
 def _fencing_epoch(before: TransactionalId) -> int:
+    """Return the epoch after the current one, unless that is already the highest possible."""
     return min(before.epoch, LAST_EPOCH) + 1
 
 
-def _added(before: TransactionalId, event: Add) -> TransactionalId:
-    is_first = before.state is not TransactionalIdState.ONGOING
-    begins = {one: min(begin, before.partitions.get(one, begin)) for one, begin in event.partitions.items()}
-    offsets = {group: {**before.offsets.get(group, {}), **added} for group, added in event.offsets.items()}
+def _add(before: TransactionalId, event: Add) -> TransactionalId:
+    """Return the id with the event's partitions and offsets in its transaction, which begins if none is open."""
+    started_ms = before.started_ms if before.state is TransactionalIdState.ONGOING else event.now_ms
+
+    partitions = dict(before.partitions)
+    for partition, first_offset in event.partitions.items():
+        # `NO_BATCH` is higher than any offset, so the minimum is the transaction's first batch.
+        partitions[partition] = min(first_offset, partitions.get(partition, first_offset))
+
+    offsets = dict(before.offsets)
+    for group_id, new_offsets in event.offsets.items():
+        offsets[group_id] = {**offsets.get(group_id, {}), **new_offsets}
+
     return replace(
         before,
         state=TransactionalIdState.ONGOING,
-        started_ms=event.now_ms if is_first else before.started_ms,
+        started_ms=started_ms,
         updated_ms=event.now_ms,
-        partitions={**before.partitions, **begins},
-        offsets={**before.offsets, **offsets},
+        partitions=partitions,
+        offsets=offsets,
     )
 
 
-def _completed(before: TransactionalId, state: TransactionalIdState, now_ms: int) -> TransactionalId:
+def _without_transaction(before: TransactionalId, state: TransactionalIdState, now_ms: int) -> TransactionalId:
+    """Return the id in a state that has no open transaction."""
     started_ms = before.started_ms if before.state is TransactionalIdState.ONGOING else now_ms
     return replace(
         before, state=state, updated_ms=now_ms, started_ms=started_ms, partitions={}, offsets={}, is_renewed=False
@@ -329,29 +372,44 @@ def _completed(before: TransactionalId, state: TransactionalIdState, now_ms: int
 
 
 def _final_state(event: End) -> TransactionalIdState:
-    return TransactionalIdState.COMPLETE_COMMIT if event.is_commit else TransactionalIdState.COMPLETE_ABORT
+    if event.is_commit:
+        return TransactionalIdState.COMPLETE_COMMIT
+    return TransactionalIdState.COMPLETE_ABORT
 
 
 def _end(before: TransactionalId, event: End) -> TransactionStep:
-    final_state, gets_epoch = _final_state(event), event.next_producer_id != NO_PRODUCER
+    """Commit or abort the transaction at its producer's request."""
+    final_state = _final_state(event)
+    gets_epoch = event.next_producer_id != NO_PRODUCER
     if before.state is final_state and not gets_epoch:
-        return TransactionStep(before)  # repeated
-    if before.state is not TransactionalIdState.ONGOING and (event.is_commit or not gets_epoch):
+        # The client has repeated its request.
+        return TransactionStep(before)
+
+    # Without an open transaction, only an abort of the second protocol version (KIP-890) is valid.
+    is_open = before.state is TransactionalIdState.ONGOING
+    if not is_open and (event.is_commit or not gets_epoch):
         raise _invalid_transition(before, event)
-    after = _completed(before, final_state, event.now_ms)
+
+    after = _without_transaction(before, final_state, event.now_ms)
     if gets_epoch:
-        after = _renewed(after, event.next_producer_id)
-    if before.state is not TransactionalIdState.ONGOING:
+        after = _with_next_epoch(after, event.next_producer_id)
+    if not is_open:
         return TransactionStep(after)
+
     ended = EndedTransaction(
-        before.producer_id, before.epoch, before.partitions, before.offsets, event.is_commit, gets_epoch
+        before.producer_id, before.epoch, before.partitions, before.offsets, event.is_commit, fences=gets_epoch
     )
     return TransactionStep(after, ended)
 
 
 def _expire(before: TransactionalId, event: Expire) -> TransactionStep:
+    """Abort the open transaction if it has timed out, or if the event is forced."""
     deadline = before.next_deadline()
     if deadline is None or (event.now_ms < deadline and not event.is_forced):
         return TransactionStep(before)
-    after = replace(_completed(before, TransactionalIdState.COMPLETE_ABORT, event.now_ms), epoch=_fencing_epoch(before))
-    return TransactionStep(replace(after, is_renewed=before.epoch < LAST_EPOCH), _fencing(before))
+
+    after = _without_transaction(before, TransactionalIdState.COMPLETE_ABORT, event.now_ms)
+    # `is_renewed` lets the producer claim the id again with its old epoch. It then gets the new epoch, so that must
+    # not be the one that is reserved for fencing.
+    after = replace(after, epoch=_fencing_epoch(before), is_renewed=before.epoch < LAST_EPOCH)
+    return TransactionStep(after, _forced_abort(before))

@@ -6,13 +6,11 @@ ended.
 
 A record has what an open transaction needs for its end: partitions, and offsets that are not committed yet. So the
 transaction survives its server. If its producer does not end it, `abort_abandoned` does after its timeout. The server
-calls that, and so does an embedded reader that waits at the transaction.
+calls that, and so does an *embedded* reader (one that has opened the store itself) that waits at the transaction.
 """
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from itertools import groupby
-from operator import itemgetter
 from typing import Final
 
 from kafkalite.common.operation import Append, Priority
@@ -43,37 +41,53 @@ ABORT_TIMEOUT: Final = 1.0
 
 
 def step(engine: Engine, snapshot: Snapshot, name: str, event: Event) -> tuple[TransactionalId, list[Append]]:
-    """Apply an event under WRITE; return the id after it, and what to append.
+    """Apply an event to a transactional id. Return its new state, and what to append. The caller holds the write lock.
 
     Raises `ProducerFencedError`, `TransactionStateError`.
     """
     before = read(snapshot, name)
-    done = core.step(before, event)
-    appends = [] if done.ended is None else _outcome(engine, snapshot, done.ended, event.now_ms)
-    if done.after != before:
-        appends.append(internal_logs.append_of(TRANSACTION_LOG, [_record(done.after)]))
-    return done.after, appends
+    transition = core.step(before, event)
+
+    appends: list[Append] = []
+    if transition.ended is not None:
+        appends = _ending_appends(engine, snapshot, transition.ended, event.now_ms)
+    if transition.after != before:
+        appends.append(internal_logs.append_of(TRANSACTION_LOG, [_encode(transition.after)]))
+    return transition.after, appends
 
 
-def _outcome(engine: Engine, snapshot: Snapshot, ended: EndedTransaction, now_ms: int) -> list[Append]:
+def _ending_appends(engine: Engine, snapshot: Snapshot, ended: EndedTransaction, now_ms: int) -> list[Append]:
     """Return a transaction's markers, and its offsets if it is committed. Deleted partitions are omitted."""
     topics = TopicLookup(snapshot)
+    marker_type = control.COMMIT if ended.is_commit else control.ABORT
     marker = control.encode(
-        control.COMMIT if ended.is_commit else control.ABORT,
-        producer_id=ended.producer_id, producer_epoch=ended.epoch, coordinator_epoch=COORDINATOR_EPOCH,
-        timestamp_ms=now_ms, fences=ended.fences,
-    )  # fmt: skip
+        marker_type,
+        producer_id=ended.producer_id,
+        producer_epoch=ended.epoch,
+        coordinator_epoch=COORDINATOR_EPOCH,
+        timestamp_ms=now_ms,
+        fences=ended.fences,
+    )
+
     appends = []
     for name, number in ended.partitions:
         topic = topics.named(name)
+        # A topic with a key index accepts neither transactional batches nor markers.
         if topic is not None and number < topic.partition_count and not topic.settings["key_index"]:
             appends.append(Append(topic.log_id(number), marker, topic))
+    if not ended.is_commit:
+        return appends
+
     records = []
-    for group_id, offsets in ended.offsets.items() if ended.is_commit else ():
-        known = {key: one for key, one in offsets.items() if topics.named(key.topic) is not None}
-        _refuse_embedded(engine, snapshot, topics, group_id, known)
-        records += offset_records(snapshot, group_id, known)
-    return [*appends, internal_logs.append_of(OFFSETS_LOG, records)] if records else appends
+    for group_id, offsets in ended.offsets.items():
+        existing_offsets = {
+            partition: offset for partition, offset in offsets.items() if topics.named(partition.topic) is not None
+        }
+        _refuse_embedded(engine, snapshot, topics, group_id, existing_offsets)
+        records += offset_records(snapshot, group_id, existing_offsets)
+    if records:
+        appends.append(internal_logs.append_of(OFFSETS_LOG, records))
+    return appends
 
 
 def _refuse_embedded(
@@ -84,10 +98,14 @@ def _refuse_embedded(
     That member started at the group's old offset, whereas a Kafka client waits for the transaction to end.
     """
     group, _ = load_live_group(engine, snapshot, group_id)
-    owned = {log_id for one in group.members.values() if not one.is_client for log_id in one.owned}
+    owned_log_ids: set[int] = set()
+    for member in group.members.values():
+        if not member.is_client:
+            owned_log_ids.update(member.owned)
+
     for name, number in topic_partitions:
         topic = topics.named(name)
-        if topic is not None and topic.log_id(number) in owned:
+        if topic is not None and topic.log_id(number) in owned_log_ids:
             raise TransactionStateError(
                 f"the transaction commits an offset of {name!r}, partition {number}, which an embedded member of group "
                 f"{group_id!r} now owns: abort it"
@@ -95,15 +113,24 @@ def _refuse_embedded(
 
 
 def abort_abandoned(engine: Engine) -> bool:
-    """Abort the transactions past their timeouts; return whether there were any. After an error, try again later."""
+    """Abort the transactions that are past their timeouts, and return whether there were any.
+
+    Also returns False if the store cannot be written now. The caller tries again later.
+    """
     now_ms = clock.now_ms()
     if engine.is_read_only or engine.is_following:
         return False
-    deadlines = engine.read(lambda snapshot: {one.name: one.next_deadline() for one in open_transactions(snapshot)})
-    names = [name for name, deadline_ms in deadlines.items() if deadline_ms is not None and deadline_ms <= now_ms]
+
+    names = []
+    for transactional_id in engine.read(open_transactions):
+        deadline_ms = transactional_id.next_deadline()
+        if deadline_ms is not None and deadline_ms <= now_ms:
+            names.append(transactional_id.name)
 
     def expire(name: str, snapshot: Snapshot) -> list[Append]:
-        return step(engine, snapshot, name, Expire(now_ms))[1]
+        # If the producer has ended its transaction meanwhile, this event changes nothing.
+        _, appends = step(engine, snapshot, name, Expire(now_ms))
+        return appends
 
     try:
         for name in names:
@@ -127,8 +154,10 @@ def open_transactions(snapshot: Snapshot) -> list[TransactionalId]:
 def read(snapshot: Snapshot, name: str) -> TransactionalId:
     """Return a transactional id from the index, or a new one if it is unknown."""
     key = TransactionLog.key_of(transactional_id=name)
-    raw = snapshot.state(TRANSACTION_LOG, key)
-    return TransactionalId(name) if raw is None else decoded(key, raw)
+    value = snapshot.state(TRANSACTION_LOG, key)
+    if value is None:
+        return TransactionalId(name)
+    return decoded(key, value)
 
 
 def decoded(key: bytes, value: bytes) -> TransactionalId:
@@ -139,29 +168,56 @@ def decoded(key: bytes, value: bytes) -> TransactionalId:
             f"the state of a transactional id was not written by this version: {record}; end its transaction with the "
             "version that began it"
         )
-    topic_partitions = [
-        TopicPartition(name, number) for name, numbers in (record.partitions or {}).items() for number in numbers
-    ]
+
+    # `record.begins` has the offset of the transaction's first batch in each partition, in this order.
+    topic_partitions = []
+    if record.partitions:
+        for name, numbers in record.partitions.items():
+            topic_partitions += [TopicPartition(name, number) for number in numbers]
+
     return TransactionalId(
-        record.transactional_id, record.producer_id, record.producer_epoch, TransactionalIdState(record.status),
-        record.transaction_timeout_ms, record.last_update_timestamp_ms,
-        max(record.start_timestamp_ms, record.ended_start_timestamp_ms),
-        dict(zip(topic_partitions, record.begins, strict=True)), _offsets(record), record.previous_producer_id,
-        record.is_renewed,
-    )  # fmt: skip
+        name=record.transactional_id,
+        producer_id=record.producer_id,
+        epoch=record.producer_epoch,
+        state=TransactionalIdState(record.status),
+        timeout_ms=record.transaction_timeout_ms,
+        updated_ms=record.last_update_timestamp_ms,
+        # At most one of these two is set. The other is `NO_TIMESTAMP`, which is negative.
+        started_ms=max(record.start_timestamp_ms, record.ended_start_timestamp_ms),
+        partitions=dict(zip(topic_partitions, record.begins, strict=True)),
+        offsets=_decode_offsets(record),
+        previous_producer_id=record.previous_producer_id,
+        is_renewed=record.is_renewed,
+    )
 
 
-def _offsets(record: TransactionLog) -> Offsets:
-    found: dict[str, dict[TopicPartition, Committed]] = {group_id: {} for group_id in record.groups}
-    for one in record.offsets:
-        found[one.group_id][TopicPartition(one.topic, one.partition)] = Committed(
-            one.offset, one.metadata, one.leader_epoch
-        )
-    return found
+def _decode_offsets(record: TransactionLog) -> Offsets:
+    """Return the offsets that an open transaction will commit, by group and partition."""
+    offsets: dict[str, dict[TopicPartition, Committed]] = {group_id: {} for group_id in record.groups}
+    for entry in record.offsets:
+        partition = TopicPartition(entry.topic, entry.partition)
+        offsets[entry.group_id][partition] = Committed(entry.offset, entry.metadata, entry.leader_epoch)
+    return offsets
 
 
-def _record(state: TransactionalId) -> internal_logs.KeyedRecord:
-    topic_partitions, is_open = sorted(state.partitions), state.state is TransactionalIdState.ONGOING
+def _encode(state: TransactionalId) -> internal_logs.KeyedRecord:
+    """Return the key and the value that store a transactional id."""
+    # Sorting keeps each topic's partitions together, so `partitions` and `begins` have the same order.
+    topic_partitions = sorted(state.partitions)
+    numbers_by_topic: dict[str, list[int]] = {}
+    for topic, number in topic_partitions:
+        numbers_by_topic.setdefault(topic, []).append(number)
+
+    offsets = []
+    for group_id, group_offsets in state.offsets.items():
+        for (topic, number), offset in group_offsets.items():
+            offsets.append(TransactionOffset(group_id=group_id, topic=topic, partition=number, **offset._asdict()))
+
+    # The start time is stored in one field while the transaction is open, and in another one afterward.
+    is_open = state.state is TransactionalIdState.ONGOING
+    open_start_ms = state.started_ms if is_open else core.NO_TIMESTAMP
+    ended_start_ms = core.NO_TIMESTAMP if is_open else state.started_ms
+
     record = TransactionLog(
         transactional_id=state.name,
         producer_id=state.producer_id,
@@ -169,18 +225,13 @@ def _record(state: TransactionalId) -> internal_logs.KeyedRecord:
         producer_epoch=state.epoch,
         transaction_timeout_ms=state.timeout_ms,
         status=state.state,
-        partitions={name: [one.partition for one in found] for name, found in groupby(topic_partitions, itemgetter(0))}
-        or None,
+        partitions=numbers_by_topic or None,
         last_update_timestamp_ms=state.updated_ms,
-        start_timestamp_ms=state.started_ms if is_open else core.NO_TIMESTAMP,
+        start_timestamp_ms=open_start_ms,
         begins=[state.partitions[topic_partition] for topic_partition in topic_partitions],
         groups=list(state.offsets),
-        offsets=[
-            TransactionOffset(group_id=group_id, topic=topic, partition=number, **one._asdict())
-            for group_id, offsets in state.offsets.items()
-            for (topic, number), one in offsets.items()
-        ],
+        offsets=offsets,
         is_renewed=state.is_renewed,
-        ended_start_timestamp_ms=core.NO_TIMESTAMP if is_open else state.started_ms,
+        ended_start_timestamp_ms=ended_start_ms,
     )
     return record.key(), record.value()

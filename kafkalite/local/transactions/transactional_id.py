@@ -1,7 +1,8 @@
 """Claims of a transactional id: the newest claimant may commit under that id, and all others are fenced.
 
 A store handle claims an id with a new epoch, and records the claim in `__transaction_state` (`state_machine` has the
-rules). Each commit under that id appends such a record too. This happens under WRITE, where an older epoch is refused.
+rules). Each commit under that id appends such a record too. This happens under the store's write lock, where an older
+epoch is refused.
 """
 
 from typing import Final
@@ -25,11 +26,14 @@ class TransactionalIdClaim:
         self.name = name
         self._engine = engine
         self._forks = -1
+        """The value of `lifecycle.forks` in the process that has claimed the id, or -1 before the claim."""
         self._lock = greenlets.late_lock()
-        self.producer_id = self.epoch = -1
+        self.producer_id = NO_PRODUCER
+        self.epoch = -1
         lifecycle.reset_in_child(self._reset_in_child)
 
     def _reset_in_child(self) -> None:
+        """Replace the lock, which another thread may have held at the time of the fork."""
         self._lock = greenlets.late_lock()
 
     def claim(self, timeout: float) -> None:
@@ -40,34 +44,42 @@ class TransactionalIdClaim:
         with self._lock():
             if self._forks == lifecycle.forks:
                 return
-            found: list[TransactionalId] = []
+
+            # `decide` runs again if its LMDB transaction is repeated. Only its last result was committed.
+            states: list[TransactionalId] = []
 
             def decide(snapshot: Snapshot) -> list[Append]:
                 event = Claim(new_producer_id(), TIMEOUT_MS, clock.now_ms())
-                after, appends = step(self._engine, snapshot, self.name, event)
-                found[:] = [after]
+                state, appends = step(self._engine, snapshot, self.name, event)
+                states.append(state)
                 return appends
 
             self._engine.decide(decide, timeout)
-            self.producer_id, self.epoch = found[0].producer_id, found[0].epoch
+            self.producer_id = states[-1].producer_id
+            self.epoch = states[-1].epoch
             self._forks = lifecycle.forks
 
     def is_fenced(self) -> bool:
-        """Return whether another producer has claimed the id since."""
+        """Return whether this handle has claimed the id, and another producer has claimed it since."""
         if self._forks != lifecycle.forks:
             return False
-        now = self._engine.read(lambda snapshot: read(snapshot, self.name))
-        return now.producer_id != NO_PRODUCER and (now.producer_id, now.epoch) != (self.producer_id, self.epoch)
+
+        state = self._engine.read(lambda snapshot: read(snapshot, self.name))
+        if state.producer_id == NO_PRODUCER:
+            # The store has forgotten the unused id. The next commit restores this claim.
+            return False
+        return (state.producer_id, state.epoch) != (self.producer_id, self.epoch)
 
     def committed(self, snapshot: Snapshot) -> list[Append]:
         """Return the appends that record a whole transaction. Raises `ProducerFencedError` if this claim is fenced."""
         event = Whole(self.producer_id, self.epoch, clock.now_ms())
-        return step(self._engine, snapshot, self.name, event)[1]
+        _, appends = step(self._engine, snapshot, self.name, event)
+        return appends
 
 
-def claim_of(engine: Engine, name: str, known: Recent[str, TransactionalIdClaim]) -> TransactionalIdClaim:
-    """Return the known identity with this name, or a new one if there is none or it was fenced."""
-    found = known.get(name)
-    if found is None or found.is_fenced():
-        found = known.add(name, TransactionalIdClaim(engine, name))
-    return found
+def claim_of(engine: Engine, name: str, claims: Recent[str, TransactionalIdClaim]) -> TransactionalIdClaim:
+    """Return a store handle's claim of this id from `claims`, or add a new one if there is none or it was fenced."""
+    claim = claims.get(name)
+    if claim is None or claim.is_fenced():
+        claim = claims.add(name, TransactionalIdClaim(engine, name))
+    return claim
