@@ -44,7 +44,8 @@ __all__ = [
     "connect",
 ]
 
-if not TYPE_CHECKING:  # a type checker would accept any name, including typos
+# Type checkers must not see `__getattr__`, or they would accept any name from this module, including typos.
+if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
         raise _habits.missing_from_package(__name__, name)

@@ -30,9 +30,11 @@ class Admin:
         return f"<aio.Admin of {self._context.backend.location!r}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle as `store.admin`."""
         return getattr, (self._store, "admin")
 
     def _checked_sync(self) -> sync.Admin:
+        """Return the blocking object, or raise `ClosedError` if the store is closed."""
         self._context.check_open()
         return self._sync
 

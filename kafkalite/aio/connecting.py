@@ -4,7 +4,6 @@ import os
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
-from functools import partial
 from typing import Any, Unpack
 
 from kafkalite.aio.store import Store
@@ -64,17 +63,21 @@ def connect(
         AuthenticationError: The credentials were rejected, or the broker's certificate is not trusted.
         UnsupportedError: The `kafka` extra is missing, or store settings were passed for Apache Kafka.
     """
-    opener = partial(
-        blocking_connect, target, durability=durability, create=create, read_only=read_only, config=config, **settings
-    )
-    return Connecting(opener)
+
+    def open_store() -> sync.Store:
+        return blocking_connect(
+            target, durability=durability, create=create, read_only=read_only, config=config, **settings
+        )
+
+    return Connecting(open_store)
 
 
 class Connecting(Awaitable[Store], AbstractAsyncContextManager[Store]):
     """The result of `connect`. Await it or enter it once to open the store."""
 
     def __init__(self, connected: Callable[[], sync.Store]) -> None:
-        self._connected = connected
+        """`connected` opens the blocking store. It is called in a thread."""
+        self._open_store = connected
         self._store: Store | None = None
 
     def __await__(self) -> Generator[Any, None, Store]:
@@ -90,16 +93,17 @@ class Connecting(Awaitable[Store], AbstractAsyncContextManager[Store]):
 
     async def _open(self) -> Store:
         threads = Threads()
-        opening = threads.start(self._connected)
+        opening = threads.start(self._open_store)
         try:
             return Store(await outcome(opening), threads)
         except BaseException:
+            # A cancellation does not stop the thread, which may still open a store that no task receives.
             threads.start(lambda: _close_abandoned(opening))
             threads.close()
             raise
 
 
 def _close_abandoned(opening: "Future[sync.Store]") -> None:
-    """Close a store whose opening was canceled, if it could be opened. Runs in a thread."""
+    """Wait for an abandoned attempt to open a store, and close the store if it succeeds. Runs in a thread."""
     if opening.exception() is None:
         opening.result().close()

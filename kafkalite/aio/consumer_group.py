@@ -1,8 +1,9 @@
 """ConsumerGroup: a consumer group member for asyncio.
 
-It wraps the synchronous member and follows the same confirmation rules. Operations that take a lock (joining,
-committing, rebalancing, fetching) run in a thread as `steps`; the event loop delivers the records of each batch.
-Cancellation confirms nothing and skips no record.
+It wraps the blocking member and follows the same rule: requesting more records *confirms* the previous ones, whose
+offsets may then be committed. Calls that take a lock (joining, committing, rebalancing, fetching) run in a thread,
+ordered by the member's `CallQueue`. The event loop delivers the records of each *run*, which is a batch, or consecutive
+small batches that were decoded together. Cancellation confirms nothing and skips no record.
 """
 
 import asyncio
@@ -11,9 +12,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from functools import partial
 from typing import Any, Generic, Literal, Self, TypeVar
 
+from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
-from kafkalite.aio.forwarding import as_step
-from kafkalite.aio.steps import CANCELLED, Steps
+from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.groups.batch_timer import BatchTimer
@@ -34,7 +35,7 @@ T = TypeVar("T")
 Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], Awaitable[object] | object]
 """A function or a coroutine function. The loop calls it, and the rebalance continues when it has returned."""
 
-_Ends = Callable[[], sync.Ends]
+_GetEnds = Callable[[], sync.Ends]
 """Returns the offsets at which an iteration stops. Called in a thread."""
 
 
@@ -72,18 +73,28 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     ) -> None:
         self._context = context
         self._loop: asyncio.AbstractEventLoop | None = None
-        assigned, revoked, lost = (self._wrap_callback(one) if callable(one) else one for one in callbacks)
-        self._sync: sync.ConsumerGroup[K, V] = sync.ConsumerGroup(
-            context.store, group_id, subscription, settings, (assigned, revoked, lost), wait=nothing_yet
+
+        # Anything but a function is passed on unchanged, for the blocking member to validate.
+        on_assigned, on_revoked, on_lost = (
+            self._wrap_callback(callback) if callable(callback) else callback for callback in callbacks
         )
-        self._steps = Steps(context, f"member of group {group_id!r}", CALLBACKS if any(callbacks) else COMMITS)
-        self._sync._sends.is_call_canceled = self._steps.has_canceled_step
-        self._closer = Closer(group_id, self._steps.current_task)
+        self._sync: sync.ConsumerGroup[K, V] = sync.ConsumerGroup(
+            context.store, group_id, subscription, settings, (on_assigned, on_revoked, on_lost), wait=nothing_yet
+        )
+
+        # A call that waits for a callback must not occupy a thread for commits, which that callback may need.
+        pool = CALLBACKS if any(callbacks) else COMMITS
+        self._call_queue = CallQueue(context, f"member of group {group_id!r}", pool)
+        self._sync._sends.is_call_canceled = self._call_queue.has_canceled_call
+        self._closer = Closer(group_id, self._call_queue.current_task)
+        """Records which task closed the member. Its `with` block suppresses the resulting errors in other tasks."""
+
         self.group_id = group_id
         self.settings: Mapping[str, Any] = self._sync.settings
 
     def __repr__(self) -> str:
-        return f"<aio.ConsumerGroup {self.group_id!r}{'' if self._sync._member else ', not entered'}>"
+        state = "" if self._sync._member else ", not entered"
+        return f"<aio.ConsumerGroup {self.group_id!r}{state}>"
 
     # Entering and leaving
 
@@ -112,10 +123,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         self._context.check_open()
         self._loop = asyncio.get_running_loop()
         self._closer.reset()
+
         try:
-            await self._steps.do(self._sync.join, is_exclusive=True)
+            await self._call_queue.call(self._sync.join, is_exclusive=True)
         except CANCELLED:
-            self._steps.begin_if_open(self._sync._close)
+            self._call_queue.begin_if_open(self._sync._close)
             raise
 
     async def close(self) -> None:
@@ -127,15 +139,16 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         A loop over the group in another task ends, and a `poll` that waits there returns an empty list. The record
         that such a loop is processing will be delivered again; to let it finish, call `stop` instead.
         """
-        if self._steps.is_closed:  # closing the store leaves the group
-            return
-        left = self._steps.begin(self._sync._close, is_exclusive=True)
+        if self._call_queue.is_closed:
+            return  # The store is being closed, which also leaves the group.
+        leaving = self._call_queue.begin(self._sync._close, is_exclusive=True)
 
-        if not self._context.is_closed:  # if the whole store is closing, its readers raise `ClosedError`
+        # End another task's loop quietly. If the whole store is closing, that loop raises `ClosedError` instead.
+        if not self._context.is_closed:
             self._closer.record()
-            if self._steps.one_task.is_in_use:
+            if self._call_queue.task_guard.is_in_use:
                 self.stop()
-        await outcome(left)
+        await outcome(leaving)
 
     def stop(self) -> None:
         """Stop the iteration as if there were no more records. Safe to call from any task, thread or signal handler."""
@@ -144,7 +157,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     # Records
 
     def __aiter__(self) -> AsyncIterator[Record[K, V]]:
-        """Records without end; waits for new ones. `stop()` ends the iteration."""
+        """Iterate over the records, waiting for new ones until `stop` is called. Same as `records()`."""
         return self.records()
 
     def records(
@@ -172,7 +185,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         """
         self._context.check_open()
         sync._check_reading(until, max_records, timeout)
-        return _Records(self, self._ends(until, timeout), max_records, timeout)
+        return _Records(self, self._look_up_ends(until, timeout), max_records, timeout)
 
     def batches(
         self,
@@ -211,12 +224,18 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         self._context.check_open()
         sync._check_reading(until, None, timeout)
         timer = self._sync._batch_timer(max_records, max_wait)
-        return _GroupBatches(self, self._ends(until, timeout), timeout, timer)
+        return _GroupBatches(self, self._look_up_ends(until, timeout), timeout, timer)
 
-    def _ends(self, until: Literal["end"] | None, timeout: float | None) -> _Ends:
+    def _look_up_ends(self, until: Literal["end"] | None, timeout: float | None) -> _GetEnds:
+        """Start to look up where an iteration stops, because "end" refers to the time at which it is created.
+
+        On a connection, the lookup is queued, and the returned function waits for its result.
+        """
         self._closer.check_open()
         if self._context.is_remote:
-            return self._steps.begin(partial(self._sync._ends, until, timeout)).result
+            lookup = self._call_queue.begin(partial(self._sync._ends, until, timeout))
+            return lookup.result
+
         ends = self._sync._ends(until)
         return lambda: ends
 
@@ -240,43 +259,48 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         """
         check_timeout(timeout)
         self._closer.check_open()
-        return await self._take(lambda left: self._sync.poll(left, max_records=max_records), timeout) or []
+
+        records = await self._take(lambda seconds_left: self._sync.poll(seconds_left, max_records=max_records), timeout)
+        if records is None:
+            return []
+        return records
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
-        """Return what a step takes, or None if another task closes the group."""
+        """Return the records that `take(seconds_left)` gets in a thread, or None if another task closes the group."""
         with self._closer:
-            taken = await self._steps.take(take, timeout, self._put_back, self._closer.check_open)
-            self._closer.check_open()  # leaving gives these records to other members
-            return taken
+            records = await self._call_queue.take(take, timeout, self._put_back, self._closer.check_open)
+            # If the member was closed meanwhile, these records go to other members, and must not be delivered here.
+            self._closer.check_open()
+            return records
         return None
 
     def _put_back(self) -> None:
-        """Put back records that no task received, so that they are delivered next."""
+        """Put back records that no task received, so that they are delivered next. Runs in a thread."""
         with sync._Call(self._sync):
             self._sync._store_position(confirms=False)
 
     # Callbacks
 
     def _wrap_callback(self, callback: Callback) -> sync.Callback:
-        """Wrap a callback for the synchronous member: its thread has the loop call it, and waits for the end."""
+        """Wrap a callback for the blocking member, whose thread has the loop call it, and waits until it returns."""
 
-        async def call(partitions: list[TopicPartition]) -> None:
+        async def run_in_loop(partitions: list[TopicPartition]) -> None:
             result = callback(self, partitions)
             if inspect.isawaitable(result):
                 await result
 
-        def called(_group: object, partitions: list[TopicPartition]) -> None:
+        def blocking_callback(_group: object, partitions: list[TopicPartition]) -> None:
             loop = self._loop
             if loop is not None and not loop.is_closed():
-                self._steps.run_callback(partial(call, partitions), loop)
+                self._call_queue.run_callback(partial(run_in_loop, partitions), loop)
 
-        return called
+        return blocking_callback
 
     # Offsets
 
-    commit = as_step(sync.ConsumerGroup.commit)
-    committed = as_step(sync.ConsumerGroup.committed)
-    position = as_step(sync.ConsumerGroup.position)
+    commit = in_call_queue(sync.ConsumerGroup.commit)
+    committed = in_call_queue(sync.ConsumerGroup.committed)
+    position = in_call_queue(sync.ConsumerGroup.position)
 
     @property
     def member_id(self) -> str:
@@ -288,7 +312,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         """The partitions currently assigned to this member, sorted."""
         return self._sync.assignment
 
-    seek = as_step(sync.ConsumerGroup.seek)
+    seek = in_call_queue(sync.ConsumerGroup.seek)
 
     async def pause(self, partitions: Iterable[TopicPartition]) -> None:
         """Suspend delivery from partitions until `resume` is called. They remain assigned to this member.
@@ -301,7 +325,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         Raises:
             FencedMemberError: A partition is not assigned to this member.
         """
-        await self._steps.do(partial(self._checked_sync().pause, list(partitions)))
+        group = self._checked_sync()
+        await self._call_queue.call(partial(group.pause, list(partitions)))
 
     async def resume(self, partitions: Iterable[TopicPartition]) -> None:
         """Resume delivery from paused partitions.
@@ -314,13 +339,16 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         Raises:
             FencedMemberError: A partition is not assigned to this member.
         """
-        await self._steps.do(partial(self._checked_sync().resume, list(partitions)))
+        group = self._checked_sync()
+        await self._call_queue.call(partial(group.resume, list(partitions)))
 
-    lag = as_step(sync.ConsumerGroup.lag)
-    members = as_step(sync.ConsumerGroup.members)
+    lag = in_call_queue(sync.ConsumerGroup.lag)
+    members = in_call_queue(sync.ConsumerGroup.members)
 
     def _checked_sync(self) -> sync.ConsumerGroup[K, V]:
-        if not self._steps.is_in_callback:  # a store that is closing waits for `on_revoked`, which may commit
+        """Return the blocking member, or raise `ClosedError` if the store is closed."""
+        # Callbacks are exempt, because a store that is closing waits for `on_revoked`, which may commit.
+        if not self._call_queue.is_in_callback:
             self._context.check_open()
         return self._sync
 
@@ -328,50 +356,62 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
     """A member's records. After an error, the next `anext` continues after the failed record."""
 
-    def __init__(self, group: ConsumerGroup[K, V], ends: _Ends, limit: int | None, timeout: float | None) -> None:
+    def __init__(
+        self, group: ConsumerGroup[K, V], get_ends: _GetEnds, max_records: int | None, timeout: float | None
+    ) -> None:
         self._group = group
-        self._ends = ends
-        self._limit = limit
+        self._get_ends = get_ends
+        self._max_records = max_records
         self._timeout = timeout
         self._run: Iterator[Record[Any, Any]] = iter(())
-        self._count = 0
+        self._delivered_count = 0
 
     async def __anext__(self) -> Record[K, V]:
-        if self._count == self._limit:
+        if self._delivered_count == self._max_records:
+            # This request takes no record, but it still confirms the previous one.
             with self._group._closer:
-                await self._group._steps.do(partial(self._group._checked_sync()._confirm, self))
+                confirm = partial(self._group._checked_sync()._confirm, self)
+                await self._group._call_queue.call(confirm)
             raise StopAsyncIteration
-        if self._count % RECORDS_PER_YIELD == RECORDS_PER_YIELD - 1:
+
+        # Yield to other tasks before taking the record, so that a cancellation cannot lose it.
+        if self._delivered_count % RECORDS_PER_YIELD == RECORDS_PER_YIELD - 1:
             await asyncio.sleep(0)
+
         while True:
-            for record in self._run:
-                self._count += 1
+            for record in self._run:  # This takes one record, without the cost of calling `next`.
+                self._delivered_count += 1
                 return record
+
             run = await self._group._take(self._next_run, self._timeout)
             if run is None:
                 raise StopAsyncIteration
             self._run = run
 
-    def _next_run(self, left: float | None) -> Iterator[Record[Any, Any]] | None:
-        return self._group._sync._next_run(self, self._ends(), left, self._limit)
+    def _next_run(self, seconds_left: float | None) -> Iterator[Record[Any, Any]] | None:
+        """Return the records of the next run, or None at the end. Runs in a thread."""
+        return self._group._sync._next_run(self, self._get_ends(), seconds_left, self._max_records)
 
 
 class _GroupBatches(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
-    """A member's batches."""
+    """A member's batches. `timer` applies the `max_records` and `max_wait` of `ConsumerGroup.batches`."""
 
     def __init__(
-        self, group: ConsumerGroup[K, V], ends: _Ends, timeout: float | None, timer: BatchTimer | None
+        self, group: ConsumerGroup[K, V], get_ends: _GetEnds, timeout: float | None, timer: BatchTimer | None
     ) -> None:
         self._timer = timer
         self._group = group
-        self._ends = ends
+        self._get_ends = get_ends
         self._timeout = timeout
 
     async def __anext__(self) -> RecordBatch[K, V]:
-        found = await self._group._take(self._next_batch, self._timeout)
-        if found is None:
+        batch = await self._group._take(self._next_batch, self._timeout)
+        if batch is None:
             raise StopAsyncIteration
-        return found
+        return batch
 
-    def _next_batch(self, left: float | None) -> RecordBatch[K, V] | None:
-        return self._group._sync._next_batch(self, self._ends(), None, Deadline(left), self._timer)
+    def _next_batch(self, seconds_left: float | None) -> RecordBatch[K, V] | None:
+        """Return the next batch, or None at the end. Runs in a thread."""
+        return self._group._sync._next_batch(
+            requester=self, ends=self._get_ends(), limit=None, deadline=Deadline(seconds_left), timer=self._timer
+        )

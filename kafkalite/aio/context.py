@@ -1,7 +1,8 @@
-"""The state shared by all objects of an asynchronous store: the backend, the threads, and the event loop's watch.
+"""The state shared by all objects of an asynchronous store: the backend, the threads, and the event loop's watcher.
 
-On a local store, index lookups take microseconds and run in the event loop, which also watches for new records. On a
-connection, any lookup may wait for the network, so both run in threads.
+A *lookup* reads the catalog of topics or the index, and takes no other lock. On a local store, it takes microseconds
+and runs in the event loop, where a `LogWatcher` also waits for new records. On a `kafka://` connection, any lookup may
+wait for the network, so both lookups and waiting happen in threads.
 """
 
 import asyncio
@@ -23,13 +24,13 @@ T = TypeVar("T")
 RECORDS_PER_YIELD: Final = 256
 """The number of records to deliver before yielding to other tasks."""
 RECORDS_PER_LOOKUP: Final = 16
-"""The cost of a look-up, counted in records."""
-TURNS: Final = 3
-"""How many loop iterations a lookup waits for another thread's, before a thread waits instead."""
+"""How many records one lookup counts as, toward `RECORDS_PER_YIELD`."""
+BUSY_INDEX_YIELDS: Final = 3
+"""How often a task yields to the loop while another thread uses the index, before it has a thread wait instead."""
 
 
 class Context:
-    """A store in a process, as its asynchronous handles see it."""
+    """What an `aio.Store` shares with its topics, producers, groups and iterators. `store` is the blocking store."""
 
     def __init__(self, store: sync.Store, threads: Threads) -> None:
         self.store = store
@@ -37,16 +38,18 @@ class Context:
         self.is_remote = self.backend.is_remote
         self.threads = threads
         self.is_closed = False
-        self.spent = 0
-        """The records that tasks have read since one of them last yielded."""
+        self.records_since_yield = 0
+        """The number of records that tasks have read since one of them last yielded."""
         self._engine = None if self.is_remote else local_engine(self.backend, "waiting for records")
+
         self._reset()
         lifecycle.reset_in_child(self._after_fork)
 
     def _reset(self) -> None:
-        self.lookups = DedicatedThread()
+        """Set up the state that a forked child cannot inherit."""
+        self.lookup_thread = DedicatedThread()
         """Runs the lookups of a connection, in the order in which tasks start them."""
-        self._watch: LogWatcher | None = None
+        self._watcher: LogWatcher | None = None
 
     def _after_fork(self) -> None:
         self.threads.begin()
@@ -58,77 +61,88 @@ class Context:
         if self.is_closed:
             raise ClosedError(f"the store {self.backend.location} is closed: open it again with aio.connect()")
 
-    def watch(self) -> LogWatcher:
-        """Return the watch of the running loop, for a local store."""
+    def watcher(self) -> LogWatcher:
+        """Return the watcher of the running loop, creating it if necessary. The store must be local."""
         loop = asyncio.get_running_loop()
-        if self._watch is None or self._watch.loop is not loop:
+        if self._watcher is None or self._watcher.loop is not loop:
             self._abandon_closed_loop()
-            self._watch = LogWatcher(self._new_sleeper, loop)
-        return self._watch
+            self._watcher = LogWatcher(self._new_sleeper, loop)
+        return self._watcher
 
     def _new_sleeper(self) -> Sleeper:
         assert self._engine is not None
-        return self._engine.wakeup.sleeper()  # a forked child has another `wakeup`
+        # `wakeup` is looked up on each call, because the engine of a forked child has a new one.
+        return self._engine.wakeup.sleeper()
 
     def can_read_now(self) -> bool:
-        """Return whether a lookup can run in the event loop now."""
+        """Return whether a lookup can run in the event loop now. On a connection, it never can."""
         return self._engine is not None and self._engine.can_read_now()
 
-    async def yield_to_loop(self) -> None:
-        """Count a lookup, and let other tasks run now and then: a loop of reads never has to wait."""
-        self.spent += RECORDS_PER_LOOKUP
-        if self.spent >= RECORDS_PER_YIELD:
-            self.spent = 0
+    async def yield_periodically(self) -> None:
+        """Count a lookup, and let other tasks run now and then. A loop of reads that never wait would starve them."""
+        self.records_since_yield += RECORDS_PER_LOOKUP
+        if self.records_since_yield >= RECORDS_PER_YIELD:
+            self.records_since_yield = 0
             await asyncio.sleep(0)
 
     async def look_up(self, work: Callable[[], T]) -> T:
         """Run a function that reads the catalog or the index and takes no other lock, without blocking the loop."""
         if self._engine is None:
-            return await outcome(self.lookups.begin(work))
+            return await outcome(self.lookup_thread.begin(work))
+
         if not self._engine.can_read_now():
             await self.wait_until_readable()
-            self.check_open()
+            self.check_open()  # Another task may have closed the store meanwhile.
         return work()
 
     async def encode(self, work: Callable[[], T]) -> T:
         """Run a function that serializes records. It seldom looks up a topic, which blocks only on a connection."""
-        return await self.look_up(work) if self.is_remote else work()
+        if self.is_remote:
+            return await self.look_up(work)
+        return work()
 
     async def wait_until_readable(self, pool: str = READS) -> None:
         """Wait until a local lookup can start. Another thread may use the index, and a forked child must reopen it."""
         assert self._engine is not None
-        for _ in range(TURNS):
+        for _ in range(BUSY_INDEX_YIELDS):
             if self.can_read_now():
                 return
             await asyncio.sleep(0)
+
         while not self.can_read_now():
             await self.threads.call(self._engine.wait_until_readable, pool)
 
-    async def until(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline, pool: str = READS) -> bool:
-        """Wait until `ready`, which reads the index. Return False at the deadline. Raises `ClosedError`.
+    async def wait_until(
+        self, interest: Interest, is_ready: Callable[[], bool], deadline: Deadline, pool: str = READS
+    ) -> bool:
+        """Wait until the lookup `is_ready` returns True. It is repeated whenever one of the logs in `interest` grows.
 
-        A busy index does not count as ready: idle tasks would read in threads, and keep it busy for each other.
+        Returns False if the deadline passes first. Raises `ClosedError` if the store is closed meanwhile.
         """
-        is_busy = False
+        is_index_busy = False
 
-        def check() -> bool:
-            nonlocal is_busy
+        def is_ready_or_busy() -> bool:
+            nonlocal is_index_busy
             self.check_open()
-            is_busy = not self.can_read_now()
-            return is_busy or ready()
+            is_index_busy = not self.can_read_now()
+            return is_index_busy or is_ready()
 
-        while (is_woken := await self.watch().until(interest, check, deadline)) and is_busy:
+        while await self.watcher().until(interest, is_ready_or_busy, deadline):
+            if not is_index_busy:
+                return True
+            # A busy index must not count as ready: idle tasks would read in threads, and keep it busy for each other.
             await self.wait_until_readable(pool)
-        return is_woken
+        return False
 
     def close(self) -> None:
         """Refuse new calls, and wake the waiting tasks, which then raise `ClosedError`."""
         self.is_closed = True
         self._abandon_closed_loop()
-        if self._watch is not None:
-            with contextlib.suppress(RuntimeError):
-                self._watch.wake()
+        if self._watcher is not None:
+            with contextlib.suppress(RuntimeError):  # The tasks of a closed loop cannot be woken.
+                self._watcher.wake()
 
     def _abandon_closed_loop(self) -> None:
-        if self._watch is not None and self._watch.loop.is_closed():
-            self._watch.abandon()
+        """Release the watcher's wake-up pipe if its loop is closed, because the waiting tasks can no longer do so."""
+        if self._watcher is not None and self._watcher.loop.is_closed():
+            self._watcher.abandon()

@@ -30,20 +30,24 @@ def in_own_thread(method: Blocking[P, T]) -> Forwarded[P, T]:
 
 
 def as_lookup(method: Blocking[P, T]) -> Forwarded[P, T]:
-    """Run a method that only reads the catalog or the index: see `Context.look_up`."""
+    """Run a method that only reads the catalog or the index: in the event loop, or for a connection in a thread."""
     return _forwarded(method, lambda self, work: self._context.look_up(work))
 
 
-def as_step(method: Blocking[P, T]) -> Forwarded[P, T]:
-    """Run the method after the earlier steps of a group member: see `Steps`."""
-    return _forwarded(method, lambda self, work: self._steps.do(work))
+def in_call_queue(method: Blocking[P, T]) -> Forwarded[P, T]:
+    """Run the method in a thread, after the earlier calls in the `CallQueue` of its group member or transaction."""
+    return _forwarded(method, lambda self, work: self._call_queue.call(work))
 
 
 def _forwarded(method: Blocking[P, T], run: Callable[[Any, Callable[[], T]], Awaitable[T]]) -> Forwarded[P, T]:
-    """The class must have a method `_checked_sync` that returns its blocking object, or raises if it is unusable."""
+    """Return a coroutine method that awaits `run(self, work)`, where `work` calls the blocking method.
+
+    The class must have a method `_checked_sync` that returns its blocking object, or raises if it is unusable.
+    """
 
     @functools.wraps(method)
     async def forward(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await run(self, functools.partial(getattr(self._checked_sync(), method.__name__), *args, **kwargs))
+        bound_method = getattr(self._checked_sync(), method.__name__)
+        return await run(self, functools.partial(bound_method, *args, **kwargs))
 
     return forward

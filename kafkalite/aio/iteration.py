@@ -1,8 +1,12 @@
 """The asynchronous iterators that `read` and `batches` return, built on a backend's `Reader`.
 
-Index lookups take no store lock, so they run in the event loop, as does deserialization. A long read regularly yields
-to other tasks, and an iterator that follows a topic sleeps on the loop's `LogWatcher`. The follower of a key sleeps
-until its scan wakes it (`api.following`), and has no thread meanwhile, even on a connection.
+An iterator gets its batches from a *feed*, which decides where the blocking reader runs. On a local store, index
+lookups take no store lock, so they run in the event loop, as does deserialization. A long read regularly yields to
+other tasks, and an iterator that waits for new records sleeps on the loop's `LogWatcher`. On a connection, the reader
+runs in a thread.
+
+A *follower* is a reader that waits for the new records of one key. The followers of a topic share one scan of it
+(`api.following`). Each sleeps until that scan meets its key, and has no thread meanwhile, even on a connection.
 """
 
 import asyncio
@@ -10,10 +14,10 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar, cast
 
+from kafkalite.aio.call_queue import CANCELLED, SingleTaskGuard
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
-from kafkalite.aio.steps import CANCELLED, OneTask
 from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
 from kafkalite.api.following import Follower
 from kafkalite.backend import Fetched, Reader
@@ -28,12 +32,15 @@ K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
 S = TypeVar("S")
-"""What records or batches are taken from."""
+"""The source of a feed: a `Reader`, or the result of an SQL query."""
 
 _END: Final = object()
-"""The end of an iterator. A future cannot raise StopIteration."""
+"""A thread's result at the end of its source. An asyncio future cannot raise `StopIteration`."""
 _NOTHING_YET: Final = object()
-"""A thread has waited briefly. It waits again only for a task, so an abandoned iterator frees it and its client."""
+"""A thread's result after it has briefly waited for records in vain.
+
+The thread waits again only if a task asks it to, so an abandoned iterator frees its thread and its Kafka client.
+"""
 
 
 class _Owner(Protocol):
@@ -43,119 +50,158 @@ class _Owner(Protocol):
 
 
 class _Feed(Generic[S]):
-    """Takes records or batches from a `Reader`, one task at a time, without blocking the loop."""
+    """Takes records or batches from a local source in the event loop, for one task at a time."""
 
-    def __init__(self, context: Context, begin: Callable[[], S], *, in_thread: bool = False) -> None:
-        """With `in_thread`, `begin` may wait for a flush, so it runs in a thread when the first batch is requested.
+    def __init__(self, context: Context, open_source: Callable[[], S], *, in_thread: bool = False) -> None:
+        """Open the source, now or when the first batch is requested.
 
-        Otherwise it runs now, even if it must wait for another thread's lookup: "latest" and "end" refer to this call.
+        Pass `in_thread` if `open_source` may wait for a flush. It then runs later, in a thread. Otherwise it runs now,
+        even if it must wait for another thread's lookup, because "latest" and "end" refer to the time of this call.
         """
         self._context = context
-        self._begin = begin
-        self._one_task = OneTask("another task is waiting for this iterator: use a separate iterator for each task")
-        self._batches = None if in_thread else begin()
+        self._open_source = open_source
+        self._task_guard = SingleTaskGuard(
+            "another task is waiting for this iterator: use a separate iterator for each task"
+        )
+        self._source = None if in_thread else open_source()
 
-    async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
-        """Return the next records or batch, waiting if necessary. Raises `StopAsyncIteration` at the end."""
-        with self._one_task:
+    async def take(self, read: Callable[[S], T], timeout: float | None = None) -> T:
+        """Return the result of `read(source)`. While it raises `NothingYet`, wait for records and call it again.
+
+        Raises `StopAsyncIteration` at the end of the source, or after the timeout.
+        """
+        with self._task_guard:
             self._context.check_open()
-            await self._context.yield_to_loop()
+            await self._context.yield_periodically()
             deadline = Deadline(timeout)
+
             while True:
                 if not self._context.can_read_now():
                     await self._context.wait_until_readable()
                     self._context.check_open()
-                if self._batches is None:
-                    self._batches = await self._context.threads.call(self._begin)
+                if self._source is None:
+                    self._source = await self._context.threads.call(self._open_source)
+
                 try:
-                    return what(self._batches)
+                    return read(self._source)
                 except StopIteration:
                     raise StopAsyncIteration from None
-                except NothingYet as nothing:
-                    self._context.spent = 0
-                    interest, has_more = nothing.interest, nothing.ready
-                if has_more is always:  # a scan has skipped a batch
+                except NothingYet as nothing_yet:
+                    self._context.records_since_yield = 0  # Waiting lets the other tasks run.
+                    interest = nothing_yet.interest
+                    has_more = nothing_yet.ready
+
+                if has_more is always:
+                    # A scan has skipped a batch. It can continue at once, and has paused only for the other tasks.
                     await asyncio.sleep(0)
                     self._context.check_open()
                 elif follower := self._follower():
-                    await _until_due(follower, deadline)
-                elif not await self._context.until(interest, has_more, deadline):
+                    # The result is ignored: after the deadline, `read` checks once more, and then ends the iteration.
+                    await _sleep_while_idle(follower, deadline)
+                elif not await self._context.wait_until(interest, has_more, deadline):
                     raise StopAsyncIteration
 
     def _follower(self) -> Follower | None:
         """Return the follower of a key, if the next records come from one."""
-        source = self._batches
-        reader = source._reader if isinstance(source, SplittingReader) and not source._parts else source
-        return reader if isinstance(reader, Follower) else None
+        reader: object = self._source
+        # A `SplittingReader` uses the reader that it wraps only when no parts of its last batch are left.
+        if isinstance(reader, SplittingReader) and not reader._parts:
+            reader = reader._reader
+
+        if isinstance(reader, Follower):
+            return reader
+        return None
 
 
 class ThreadFeed(_Feed[S]):
     """A feed that reads in a dedicated thread, for sources that block, such as a network connection."""
 
-    def __init__(self, context: Context, begin: Callable[[], S], *, is_lookup: bool = False) -> None:
-        super().__init__(context, begin, in_thread=True)
-        self._begun = context.lookups.begin(begin) if is_lookup else None  # before later appends
+    def __init__(self, context: Context, open_source: Callable[[], S], *, is_lookup: bool = False) -> None:
+        """With `is_lookup`, start opening the source now. Otherwise the first read opens it."""
+        super().__init__(context, open_source, in_thread=True)
+        # Appends also pass through the lookup thread, so "latest" and "end" are resolved before any later append.
+        self._opening = context.lookup_thread.begin(open_source) if is_lookup else None
         self._thread = DedicatedThread()
-        self._taking: Future[Any] | None = None
+        self._pending_read: Future[Any] | None = None
+        """The read whose outcome no task has received yet."""
 
-    async def take(self, what: Callable[[S], T], timeout: float | None = None) -> T:
-        """Return the next records or batch. If the task is canceled, the next call returns its result."""
-        with self._one_task:
-            found: Any = _NOTHING_YET
+    async def take(self, read: Callable[[S], T], timeout: float | None = None) -> T:
+        """Return the result of `read(source)`. If the task is canceled, the next call returns that result."""
+        with self._task_guard:
+            result: Any = _NOTHING_YET
             deadline = Deadline(timeout)
-            while found is _NOTHING_YET:
-                self._context.check_open()
-                if self._batches is None and self._begun:
-                    self._batches = await outcome(self._begun)
-                if (follower := self._follower()) and not self._taking and not await _until_due(follower, deadline):
-                    raise StopAsyncIteration
-                is_short = follower and follower.source.topic.settings["key_index"]  # these share a few connections
-                begin = partial(self._context.threads.start, pool=READS) if is_short else self._thread.begin
-                taking = self._taking = self._taking or begin(partial(self._take, what))
-                try:
-                    found = await outcome(taking)
-                except CANCELLED:
-                    raise
-                except BaseException:
-                    self._taking = None
-                    raise
-                self._taking = None
-        if found is _END:
-            raise StopAsyncIteration
-        taken: T = found
-        return taken
 
-    def _take(self, what: Callable[[S], T]) -> T | object:
-        if self._batches is None:
-            self._batches = self._begin()
+            while result is _NOTHING_YET:
+                self._context.check_open()
+                if self._source is None and self._opening is not None:
+                    self._source = await outcome(self._opening)
+
+                follower = self._follower()
+                if self._pending_read is None:
+                    if follower is not None and not await _sleep_while_idle(follower, deadline):
+                        raise StopAsyncIteration
+                    self._pending_read = self._start_read(read, follower)
+
+                try:
+                    result = await outcome(self._pending_read)
+                except CANCELLED:
+                    raise  # The read stays pending, so that its records are not skipped.
+                except BaseException:
+                    self._pending_read = None
+                    raise
+                self._pending_read = None
+
+        if result is _END:
+            raise StopAsyncIteration
+        return cast("T", result)
+
+    def _start_read(self, read: Callable[[S], T], follower: Follower | None) -> "Future[Any]":
+        work = partial(self._read_in_thread, read)
+        if follower is not None and follower.source.topic.settings["key_index"]:
+            # Reads through the key index are short, so all followers can share a few threads and connections.
+            return self._context.threads.start(work, pool=READS)
+        return self._thread.begin(work)
+
+    def _read_in_thread(self, read: Callable[[S], T]) -> T | object:
+        """Return the result of `read(source)`, or `_END`, or `_NOTHING_YET`."""
+        if self._source is None:
+            self._source = self._open_source()
+
         try:
-            return what(self._batches)
+            return read(self._source)
         except StopIteration:
             return _END
         except NothingYet:
             return _NOTHING_YET
 
 
-async def _until_due(follower: Follower, deadline: Deadline) -> bool:
-    """Sleep while a follower is idle. Return False at the deadline."""
-    follower.wakers = [partial(call_in_loop, asyncio.get_running_loop(), (woken := asyncio.Event()).set)]
+async def _sleep_while_idle(follower: Follower, deadline: Deadline) -> bool:
+    """Sleep until a follower has records or an error to deliver. Return False if the deadline passes first."""
+    woken = asyncio.Event()
+    # The waker is set before `is_idle` is checked, so that a record that arrives in between is not missed.
+    follower.wakers = [partial(call_in_loop, asyncio.get_running_loop(), woken.set)]
+
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(deadline.timeout()):
             if not follower.is_idle():
                 return True
             await woken.wait()
+
     if follower.may_be_exiting():
+        # Delay the `ClosedError` that follows: Python may abort if a daemon thread prints a traceback while it exits.
         await asyncio.sleep(MAX_SLEEP)
     return woken.is_set()
 
 
-def _feed(context: Context, begin: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:
+def _create_feed(context: Context, open_source: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:
+    """Create the kind of feed that the store needs. With `in_thread`, the first read opens the source, in a thread."""
     if not context.is_remote:
-        return _Feed(context, begin, in_thread=in_thread)
-    return ThreadFeed(context, begin, is_lookup=not in_thread)
+        return _Feed(context, open_source, in_thread=in_thread)
+    return ThreadFeed(context, open_source, is_lookup=not in_thread)
 
 
-async def _next(feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:
+async def _take_decoded(feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:
+    """Return the next batch, passed through `decode`. All attempts to read it share one deadline."""
     deadline = Deadline(timeout)
     return await feed.take(lambda reader: reader.take(decode, deadline.timeout()), timeout)
 
@@ -168,7 +214,7 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
     """
 
     def __init__(self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None) -> None:
-        self._feed: _Feed[Reader] = _feed(owner._context, lambda: SplittingReader(begin()))
+        self._feed: _Feed[Reader] = _create_feed(owner._context, lambda: SplittingReader(begin()))
         self._owner = owner
         self._timeout = timeout
 
@@ -176,8 +222,8 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
         return f"<async iterator of record batches from {self._owner!r}>"
 
     async def __anext__(self) -> RecordBatch[K, V]:
-        batch = await _next(self._feed, decode_batch, self._timeout)
-        self._owner._context.spent += len(batch)
+        batch = await _take_decoded(self._feed, decode_batch, self._timeout)
+        self._owner._context.records_since_yield += len(batch)
         return batch
 
 
@@ -191,21 +237,23 @@ class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
     def __init__(
         self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False
     ) -> None:
-        self._feed = _feed(owner._context, begin, in_thread=in_thread)
+        self._feed = _create_feed(owner._context, begin, in_thread=in_thread)
         self._owner = owner
         self._timeout = timeout
-        self._run: Iterator[Record[Any, Any]] = iter(())
-        self._left = RECORDS_PER_YIELD
+        self._fetched_records: Iterator[Record[Any, Any]] = iter(())
+        self._records_until_yield = RECORDS_PER_YIELD
 
     def __repr__(self) -> str:
         return f"<async iterator of records from {self._owner!r}>"
 
     async def __anext__(self) -> Record[K, V]:
-        self._left -= 1
-        if not self._left:
-            self._left = RECORDS_PER_YIELD
+        # Yield to other tasks before taking the record, so that a cancellation cannot lose it.
+        self._records_until_yield -= 1
+        if not self._records_until_yield:
+            self._records_until_yield = RECORDS_PER_YIELD
             await asyncio.sleep(0)
+
         while True:
-            for record in self._run:
+            for record in self._fetched_records:  # This takes one record, without the cost of calling `next`.
                 return record
-            self._run = await _next(self._feed, decode_records, self._timeout)
+            self._fetched_records = await _take_decoded(self._feed, decode_records, self._timeout)

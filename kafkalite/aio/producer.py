@@ -1,17 +1,20 @@
 """Producer: records sent in one event loop iteration share a commit, as do records sent during a commit.
 
-It wraps the synchronous producer, which handles batching, partitioning and retries. `send` never commits. At the end of
-the iteration, a thread seals the open batches and commits until none remain. With `linger_ms`, the thread starts after
-that delay, or when a batch is full.
+It wraps the blocking producer, which handles batching, partitioning and retries. `send` never commits: it only adds its
+record to an open batch. At the end of the iteration, a thread *seals* the open batches, so that they accept no more
+records, and commits until none remain. With `linger_ms`, the thread starts after that delay, or when a batch is full.
+
+Adding a record may have to look up its topic. On a local store, that happens in the event loop as soon as the index is
+free. On a `kafka://` connection, records are added in the store's *lookup thread*.
 """
 
 import asyncio
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, Self, TypeVar, Unpack, overload
 
 from kafkalite.aio.consumer_group import ConsumerGroup
@@ -43,52 +46,65 @@ MEMORY_POLL_SECONDS: Final = 1.0
 """How often a task that waits for memory checks again, even if nothing woke it."""
 
 _Waiter = tuple[object, "asyncio.Future[RecordMetadata]"]
+"""A task that waits for a record: the token that identifies the record in its batch, and the future that it awaits."""
 
 
 class _BufferFull(Exception):  # noqa: N818  (a signal, not an error)
-    """`buffer_memory` is full."""
+    """Raised where the blocking producer would wait because `buffer_memory` is full, so that the task waits instead."""
 
 
 class _CommitScheduler:
-    """Commits a synchronous producer's batches in a thread, at the end of each event loop iteration."""
+    """Commits a blocking producer's batches in a thread, at the end of each event loop iteration."""
 
     def __init__(
         self,
         context: Context,
         settings: Mapping[str, Any],
-        notify: Callable[[BaseException | None], None],
+        on_commit: Callable[[BaseException | None], None],
     ) -> None:
-        """The committing thread calls `notify` after each commit, with its error or None."""
+        """The committing thread calls `on_commit` after each commit, with its error or None."""
         self._context = context
-        self._notify = notify
-        self._linger: float = settings["linger_ms"] / 1000
-        hooks = sync.CommitHooks(self._commit_later, self.commit_soon, self._check_memory)
+        self._on_commit = on_commit
+        self._linger_seconds: float = settings["linger_ms"] / 1000
+
+        hooks = sync.CommitHooks(
+            on_open=self._commit_later, on_full=self.commit_soon, wait_for_memory=self._check_memory
+        )
         self.producer = sync.Producer(context.store._handle, context.store._own_topic, settings, hooks)
-        self._begin()
-        lifecycle.reset_in_child(self._begin)
 
-    def _begin(self) -> None:
-        self._guard = threading.Lock()
-        self._is_running = self._is_wanted = False
-        self._scheduled_loop: asyncio.AbstractEventLoop | None = None
+        self._reset()
+        lifecycle.reset_in_child(self._reset)
+
+    def _reset(self) -> None:
+        """Reset to no running or scheduled commit, initially and in a forked child."""
+        self._lock = threading.Lock()
+        """Guards `_is_committing` and `_is_commit_requested`."""
+        self._is_committing = False
+        self._is_commit_requested = False
+
+        self._timer_loop: asyncio.AbstractEventLoop | None = None
+        """The loop in which the linger timer is pending, if any."""
         self._loop: asyncio.AbstractEventLoop | None = None
+        """The loop whose tasks use the producer."""
 
-    # What the synchronous producer asks for
+    # Hooks of the blocking producer
 
     def _commit_later(self) -> None:
-        """Schedule a commit, because a batch was opened: in the loop, or for a connection in the lookup thread."""
+        """Schedule the commit of a newly opened batch. Called in the loop, or for a connection in the lookup thread."""
         if self._context.is_remote and self._loop is not None:
-            call_in_loop(self._loop, self._schedule)
+            call_in_loop(self._loop, self._start_linger_timer)
         else:
-            self._schedule()
+            self._start_linger_timer()
 
-    def _schedule(self) -> None:
+    def _start_linger_timer(self) -> None:
+        """Have the loop request a commit after `linger_ms`, unless it will already do so for an earlier batch."""
         loop = asyncio.get_running_loop()
-        if self._scheduled_loop is loop:
+        if self._timer_loop is loop:
             return
-        self._scheduled_loop = loop
-        if self._linger:
-            loop.call_later(self._linger, self._on_linger_expired)
+
+        self._timer_loop = loop
+        if self._linger_seconds:
+            loop.call_later(self._linger_seconds, self._on_linger_expired)
         else:
             loop.call_soon(self._on_linger_expired)
 
@@ -99,46 +115,50 @@ class _CommitScheduler:
     # Committing
 
     def switch_loop(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Send from this loop from now on, and commit what an earlier loop left."""
+        """Send from this loop from now on. Commit what an earlier loop left, because its timer may never fire."""
         self._loop = loop
-        if self._scheduled_loop is not None and self._scheduled_loop is not loop:
-            self._scheduled_loop = None
+        if self._timer_loop is not None and self._timer_loop is not loop:
+            self._timer_loop = None
             self.commit_soon()
 
     def _on_linger_expired(self) -> None:
-        self._scheduled_loop = None
+        self._timer_loop = None
         self.commit_soon()
 
     def commit_soon(self) -> None:
-        """Schedule a commit of everything sent so far. If a thread is already committing, it picks up this work."""
-        with self._guard:
-            self._is_wanted = True
-            if self._is_running:
+        """Request a commit of everything sent so far. If a thread is already committing, it picks up this work."""
+        with self._lock:
+            self._is_commit_requested = True
+            if self._is_committing:
                 return
-            self._is_running = True
-        try:
-            self._context.threads.start(self._run)
-        except ClosedError:  # closing commits the rest
-            self._is_running = False
+            self._is_committing = True
 
-    def _run(self) -> None:
-        """Commit until nothing is left. Runs in a thread."""
-        while self._should_continue():
+        try:
+            self._context.threads.start(self._commit_while_requested)
+        except ClosedError:
+            # The store is being closed, which commits the remaining batches.
+            self._is_committing = False
+
+    def _commit_while_requested(self) -> None:
+        """Commit until no request is left. Runs in a thread."""
+        while self._take_request():
             error: BaseException | None = None
             try:
                 self.producer._seal_all()
                 self.producer._commit(Deadline(None))
-            except BaseException as unexpected:  # noqa: BLE001  (reported to every waiting task)
-                error = unexpected
-                self.producer._linger_from_now(RETRY_SECONDS)
-            self._notify(error)
+            except BaseException as unexpected_error:  # noqa: BLE001  (reported to every waiting task)
+                error = unexpected_error
+                self.producer._linger_from_now(RETRY_SECONDS)  # The remaining batches are retried after this delay.
+            self._on_commit(error)
 
-    def _should_continue(self) -> bool:
-        with self._guard:
-            should_continue = self._is_wanted
-            self._is_wanted = False
-            self._is_running = should_continue
-        return should_continue
+    def _take_request(self) -> bool:
+        """Clear the request for a commit, and return whether there was one. If not, the calling thread must stop."""
+        # The flags change together, so that `commit_soon` never leaves its request to a thread that is about to stop.
+        with self._lock:
+            was_requested = self._is_commit_requested
+            self._is_commit_requested = False
+            self._is_committing = was_requested
+        return was_requested
 
 
 class Producer(metaclass=AnswersHabits, built_from=Context):
@@ -159,23 +179,31 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         self._context = context
         self._is_closing = False
         self._transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
-        self._begin()
+        self._reset()
+
         self._scheduler = _CommitScheduler(context, settings, self._on_commit)
         self._sync = self._scheduler.producer
         self.settings: Mapping[str, Any] = self._sync.settings
-        lifecycle.reset_in_child(self._begin)
+        lifecycle.reset_in_child(self._reset)
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         """Reset to no waiting tasks: initially, in a new event loop, and in a forked child."""
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._waiters: dict[PendingBatch, list[_Waiter]] = {}
+        self._record_waiters: dict[PendingBatch, list[_Waiter]] = {}
+        """The tasks that wait in `send`, by their record's batch."""
         self._memory_waiters: set[asyncio.Future[None]] = set()
+        """The tasks that wait for room in `buffer_memory`."""
         self._delivery_waiters: dict[asyncio.Future[None], Delivery[Any]] = {}
+        """The tasks that wait in `send_many`, each with the delivery that it waits for."""
+
         self._lookup_lock = asyncio.Lock()
+        """Keeps the tasks that wait for a local store's index in order, because asyncio's locks are fair."""
         self._waiting_lookups = 0
+        """The number of tasks that hold `_lookup_lock` or wait for it."""
 
     def __repr__(self) -> str:
-        return f"<aio.Producer of {self._context.backend.location!r}{', closed' if self._is_closing else ''}>"
+        state = ", closed" if self._is_closing else ""
+        return f"<aio.Producer of {self._context.backend.location!r}{state}>"
 
     async def __aenter__(self) -> Self:
         self._checked_loop()
@@ -188,12 +216,14 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             await self.close()
 
     def _checked_loop(self) -> asyncio.AbstractEventLoop:
+        """Return the running loop, and bind the producer to it. Raises `ClosedError` unless the producer is open."""
         if self._is_closing:
             raise ClosedError("the producer is closed: create a new one with store.producer()")
         self._context.check_open()
+
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
-            self._begin()  # forgets the tasks of an earlier loop
+            self._reset()
             self._loop = loop
             self._scheduler.switch_loop(loop)
         return loop
@@ -269,51 +299,66 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
                 deliver_at=deliver_at,
             )
 
+        # In the common case, the record joins its batch before the task is suspended.
         try:
             if self._can_add_now():
-                return await self._outcome(add(), loop)
+                return await self._wait_for_record(add(), loop)
         except _BufferFull:
             pass
-        with WaitingSend(self._sync, handle):
-            return await self._outcome(await self._add(add), loop)
 
-    async def _outcome(self, delivery: Delivery[RecordMetadata], loop: asyncio.AbstractEventLoop) -> RecordMetadata:
-        """Wait for the outcome of one record."""
+        # The record is in no batch yet, so `WaitingSend` must keep groups from storing their progress before it.
+        with WaitingSend(self._sync, handle):
+            delivery = await self._add_when_possible(add)
+            return await self._wait_for_record(delivery, loop)
+
+    async def _wait_for_record(
+        self, delivery: Delivery[RecordMetadata], loop: asyncio.AbstractEventLoop
+    ) -> RecordMetadata:
+        """Wait for the commit of one record, and return its metadata or raise its error."""
         batch = delivery._pending
         assert isinstance(batch, PendingBatch)
-        if batch.is_done and batch.error is None:  # acks=0: there is no outcome to wait for
+        if batch.is_done and batch.error is None:  # With `acks=0`, there is no outcome to wait for.
             return delivery.result()
 
-        known: asyncio.Future[RecordMetadata] = loop.create_future()
-        waiters = self._waiters.get(batch)
+        future: asyncio.Future[RecordMetadata] = loop.create_future()
+        waiters = self._record_waiters.get(batch)
         if waiters is None:
-            waiters = self._waiters[batch] = []
-            batch.when_done(lambda: call_in_loop(loop, self._notify, batch, None))
-        waiters.append((delivery._token, known))
+            # One callback serves all records of the batch, so the committing thread wakes the loop only once for it.
+            waiters = []
+            self._record_waiters[batch] = waiters
+            batch.when_done(lambda: call_in_loop(loop, self._notify_record_waiters, batch, None))
+        waiters.append((delivery._token, future))
+
         try:
-            return await known
+            return await future
         except Exception:
             take_errors_once_handled([delivery])
             raise
 
-    async def _add(self, add: Callable[[], Delivery[T]]) -> Delivery[T]:
-        """Call `add` as soon as there is memory for the record, and return its delivery."""
+    async def _add_when_possible(self, add: Callable[[], Delivery[T]]) -> Delivery[T]:
+        """Call `add` as soon as it is this task's turn and there is memory for the records. Return their delivery."""
         deadline: Deadline | None = None
         while True:
             try:
-                return add() if self._can_add_now() else await self._in_order(add)
+                if self._can_add_now():
+                    return add()
+                return await self._look_up_in_order(add)
             except _BufferFull:
-                deadline = deadline or Deadline(self.settings["max_block_ms"] / 1000)
+                if deadline is None:
+                    deadline = Deadline(self.settings["max_block_ms"] / 1000)
+
             await self._wait_for_memory(deadline)
-            self._checked_loop()
+            self._checked_loop()  # Another task may have closed the producer meanwhile.
 
     def _can_add_now(self) -> bool:
+        """Return whether a record can be added in the loop, without blocking it or overtaking an earlier record."""
         return not self._waiting_lookups and self._context.can_read_now()
 
-    async def _in_order(self, work: Callable[[], T]) -> T:
+    async def _look_up_in_order(self, work: Callable[[], T]) -> T:
         """Run a lookup after those that are already waiting, so that no record, flush or close overtakes a record."""
-        if self._context.is_remote:  # the lookup thread keeps the order
-            return await self._context.look_up(work)
+        if self._context.is_remote:
+            return await self._context.look_up(work)  # The lookup thread keeps the order.
+
         self._waiting_lookups += 1
         try:
             async with self._lookup_lock:
@@ -322,10 +367,12 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         finally:
             self._waiting_lookups -= 1
 
-    async def _after_sends(self) -> None:
+    async def _wait_for_earlier_sends(self) -> None:
         """Wait until the records that tasks have sent are in batches."""
-        if self._context.is_remote or (self._waiting_lookups and self._loop is asyncio.get_running_loop()):
-            await self._in_order(do_nothing)
+        # The tasks of an earlier loop may never continue, so only those of the running loop are waited for.
+        has_waiting_sends = self._waiting_lookups > 0 and self._loop is asyncio.get_running_loop()
+        if self._context.is_remote or has_waiting_sends:
+            await self._look_up_in_order(do_nothing)
 
     async def _wait_for_memory(self, deadline: Deadline) -> None:
         """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` at the deadline."""
@@ -338,6 +385,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
                     f"after max_block_ms={self.settings['max_block_ms']}: raise "
                     "one of them, or check why the store is slow"
                 )
+
             waiter: asyncio.Future[None] = loop.create_future()
             self._memory_waiters.add(waiter)
             try:
@@ -412,56 +460,68 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         """
         self._checked_loop()
         handle = handle_of(topic)
-        streams = [None if column is None else iter(column) for column in (values, keys, timestamps_ms, headers)]
+        columns = [None if column is None else iter(column) for column in (values, keys, timestamps_ms, headers)]
         deliveries: list[Delivery[OffsetRanges]] = []
+
         with WaitingSend(self._sync, handle):
             while True:
                 if not self._sync._has_memory():
                     await self._wait_for_memory(Deadline(self.settings["max_block_ms"] / 1000))
-                    self._checked_loop()
-                taken, some_keys, stamps, pairs = [
-                    None if one is None else list(islice(one, STREAM_RECORDS)) for one in streams
-                ]
+                    self._checked_loop()  # Another task may have closed the producer meanwhile.
+
+                chunk_values, chunk_keys, chunk_timestamps_ms, chunk_headers = map(_next_chunk, columns)
+                if chunk_values is None:
+                    chunk_values = []
                 add = partial(
                     self._sync.send_many,
                     handle,
-                    taken or [],
-                    keys=some_keys,
+                    chunk_values,
+                    keys=chunk_keys,
                     partition=partition,
-                    timestamps_ms=stamps,
-                    headers=pairs,
+                    timestamps_ms=chunk_timestamps_ms,
+                    headers=chunk_headers,
                     delay=delay,
                     deliver_at=deliver_at,
                 )
+
                 try:
-                    deliveries.append(await self._add(add))
-                except SerializationError:  # raise it again, with the record's index in the whole iterable
+                    deliveries.append(await self._add_when_possible(add))
+                except SerializationError:
+                    # The error has the record's index in this chunk. Serializing the chunk again raises an error with
+                    # its index in the whole iterable.
                     encoder = self._sync._target(handle).encoder
-                    encoder.columns(taken or [], some_keys, first=len(deliveries) * STREAM_RECORDS)
+                    encoder.columns(chunk_values, chunk_keys, first=len(deliveries) * STREAM_RECORDS)
                     raise
-                if not taken:
+
+                # The final, empty chunk was added too, which detects a column that is longer than `values`.
+                if not chunk_values:
                     break
                 await asyncio.sleep(0)
-            return await self._ranges(deliveries)
 
-    async def _ranges(self, deliveries: list[Delivery[OffsetRanges]]) -> OffsetRanges:
-        """Wait for all deliveries, and return their offsets by partition."""
+            return await self._wait_for_ranges(deliveries)
+
+    async def _wait_for_ranges(self, deliveries: list[Delivery[OffsetRanges]]) -> OffsetRanges:
+        """Wait for all deliveries. Return their offsets by partition, or raise the first error."""
         for delivery in deliveries:
             await self._wait_for_delivery(delivery)
+
+        # `error_of` marks an error as reported. It is called for all deliveries, so that `close` raises none again.
         outcomes = [delivery._pending.error_of(None) for delivery in deliveries]
         errors = [error for error in outcomes if error is not None]
         if errors:
             take_errors_once_handled(deliveries)
             raise errors[0]
+
         ranges = OffsetRanges()
-        ranges.schedule_ids = tuple(one for delivery in deliveries for one in delivery.schedule_ids)
+        ranges.schedule_ids = tuple(chain.from_iterable(delivery.schedule_ids for delivery in deliveries))
         for delivery in deliveries:
-            for partition, found in delivery.result().items():
-                start = ranges[partition].start if partition in ranges else found.start
-                ranges[partition] = range(start, found.stop)
+            for partition, offsets in delivery.result().items():
+                earliest_offsets = ranges.get(partition, offsets)
+                ranges[partition] = range(earliest_offsets.start, offsets.stop)
         return ranges
 
     async def _wait_for_delivery(self, delivery: Delivery[Any]) -> None:
+        """Wait until a delivery has succeeded or failed. Raises only an unexpected error of the committing thread."""
         loop = asyncio.get_running_loop()
         while not delivery.done():
             waiter: asyncio.Future[None] = loop.create_future()
@@ -496,10 +556,10 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         self._transactions.add(transaction)
         return transaction
 
-    # Run in the loop, on behalf of the thread that commits
+    # Waking tasks after a commit
 
     def _on_commit(self, error: BaseException | None) -> None:
-        """Notify the event loop that a commit has finished. Runs in the thread."""
+        """Notify the event loop that a commit has freed memory, or raised `error`. Runs in the committing thread."""
         if self._loop is not None and (self._memory_waiters or error is not None):
             call_in_loop(self._loop, self._wake_waiters, error)
 
@@ -507,23 +567,25 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         """Wake the tasks that are waiting for memory. Raise an unexpected error in tasks without an outcome."""
         for waiter in self._memory_waiters:
             _wake(waiter)
+
         if error is not None:
-            for batch in list(self._waiters):
-                self._notify(batch, error)
+            for batch in list(self._record_waiters):
+                self._notify_record_waiters(batch, error)
             for waiter, delivery in self._delivery_waiters.items():
                 if not waiter.done() and not delivery.done():
                     waiter.set_exception(error)
 
-    def _notify(self, batch: PendingBatch, error: BaseException | None) -> None:
-        """Deliver a batch's outcome to its waiting tasks. `close` reports failures that no task waits for."""
-        for token, known in self._waiters.pop(batch, ()):
-            if known.done():
-                continue
-            failed = batch.error_of(token) if batch.is_done else error
-            if failed is None:
-                known.set_result(batch.outcome_of(token))
+    def _notify_record_waiters(self, batch: PendingBatch, unexpected_error: BaseException | None) -> None:
+        """Deliver a batch's outcome to its waiting tasks, or `unexpected_error` if the batch has no outcome yet."""
+        for token, future in self._record_waiters.pop(batch, ()):
+            if future.done():
+                continue  # The task was canceled. If its record has failed, `close` reports that.
+
+            error = batch.error_of(token) if batch.is_done else unexpected_error
+            if error is None:
+                future.set_result(batch.outcome_of(token))
             else:
-                known.set_exception(failed)
+                future.set_exception(error)
 
     # Ending
 
@@ -541,10 +603,16 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         """
         self._checked_loop()
         check_timeout(timeout)
-        limit = None if timeout is None or not self._context.is_remote else timeout + calls.GRACE_SECONDS
+
+        # The blocking flush applies `timeout` only once it has started. On a connection, earlier sends may occupy the
+        # threads for longer than that, so the loop enforces a slightly later timeout of its own.
+        loop_timeout = None
+        if timeout is not None and self._context.is_remote:
+            loop_timeout = timeout + calls.GRACE_SECONDS
+
         try:
-            async with asyncio.timeout(limit) as scope:  # earlier sends may occupy the threads
-                await self._after_sends()
+            async with asyncio.timeout(loop_timeout) as scope:
+                await self._wait_for_earlier_sends()
                 await self._context.threads.call(lambda: self._sync.flush(timeout))
         except TimeoutError:
             if scope.expired():
@@ -567,15 +635,31 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         if not self._context.backend.is_open:
             self._sync.close()
             return
+
         for transaction in list(self._transactions):
             await transaction.close()
+
         try:
-            await self._after_sends()
-            await self._context.threads.call(lambda: self._sync._flush(Deadline(self._sync._delivery_timeout)))
+            await self._wait_for_earlier_sends()
+            await self._context.threads.call(self._flush_for_close)
         except KafkaTimeoutError:
             self._sync._mark_closed()
             raise
-        self._sync._close(0)  # every batch has its outcome; do not block the loop until the last one leaves the queue
+
+        # Every batch has its outcome. The timeout is 0, so that the loop does not block until the committing thread has
+        # removed the last one from its queue.
+        self._sync._close(0)
+
+    def _flush_for_close(self) -> None:
+        """Commit all batches within `delivery_timeout_ms`. Runs in a thread."""
+        self._sync._flush(Deadline(self._sync._delivery_timeout))
+
+
+def _next_chunk(column: Iterator[Any] | None) -> list[Any] | None:
+    """Return the next values, keys, timestamps or headers of `send_many`, or None if that argument was omitted."""
+    if column is None:
+        return None
+    return list(islice(column, STREAM_RECORDS))
 
 
 def _wake(waiter: "asyncio.Future[None]") -> None:

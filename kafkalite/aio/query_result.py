@@ -48,19 +48,23 @@ class QueryResult(AsyncIterator[sync.Row]):
 
     async def __anext__(self) -> sync.Row:
         while True:
-            for row in self._rows:
+            for row in self._rows:  # This takes one row, without the cost of calling `next`.
                 return row
+
             count = 1 if self.is_endless else ROWS_PER_FETCH
             self._rows = iter(await self._feed.take(partial(_next_rows, count)))
 
     def _checked_sync(self) -> sync.QueryResult:
+        """Return the blocking result, on which `in_own_thread` calls its methods."""
         return self._result
 
     def __repr__(self) -> str:
-        return f"<aio.QueryResult with {', '.join(self.columns)}>"  # fetching rows would block the event loop
+        # Unlike the blocking result, this shows no rows: fetching them would block the event loop.
+        return f"<aio.QueryResult with {', '.join(self.columns)}>"
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return self._result.__arrow_c_stream__(requested_schema)  # blocks; `append_table` calls it in a thread
+        # This method blocks. `Topic.append_table` calls it in a thread.
+        return self._result.__arrow_c_stream__(requested_schema)
 
     arrow = in_own_thread(sync.QueryResult.arrow)
     df = in_own_thread(sync.QueryResult.df)
@@ -76,4 +80,8 @@ def with_columns(result: sync.QueryResult) -> sync.QueryResult:
 
 
 def _next_rows(count: int, result: sync.QueryResult) -> list[sync.Row]:
-    return list(islice(result, count)) or [next(result)]
+    """Return up to `count` rows, and at least one. At the end, `next` raises the `StopIteration` that ends the feed."""
+    rows = list(islice(result, count))
+    if not rows:
+        rows.append(next(result))
+    return rows

@@ -1,8 +1,9 @@
 """ShareGroup for asyncio: a member of a job queue (KIP-932).
 
-The blocking member does the work. The event loop delivers acquired records and queues their acknowledgements. Acquiring
-records, writing acknowledgements and leaving are steps that run in a thread (`steps`). If `anext` or `poll` is
-canceled, the records acquired for it return to the group immediately, and do not count as delivered.
+The blocking member does the work. It *acquires* records, which locks them for this member. The event loop delivers
+these records and queues their acknowledgements. Acquiring records, writing acknowledgements and leaving run in a
+thread, ordered by the member's `CallQueue`. If `anext` or `poll` is canceled, the records acquired for it return to the
+group immediately, and do not count as delivered.
 """
 
 import asyncio
@@ -10,9 +11,9 @@ from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
 from typing import Generic, Literal, Self, TypeVar
 
+from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
-from kafkalite.aio.forwarding import as_step
-from kafkalite.aio.steps import CANCELLED, Steps
+from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.api import share_group as sync
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.habits import AnswersHabits
@@ -53,46 +54,59 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     def __init__(self, context: Context, group_id: str, make: Callable[[], sync.ShareGroup[K, V]]) -> None:
         """`make` creates the blocking group. It looks up topics, so it runs in a thread."""
         self._context = context
-        self._make = make
+        self._create_sync = make
         self._sync: sync.ShareGroup[K, V] | None = None
-        self._steps = Steps(context, f"member of share group {group_id!r}")
-        self._closer = Closer(group_id, self._steps.current_task)
+        self._call_queue = CallQueue(context, f"member of share group {group_id!r}")
+        self._closer = Closer(group_id, self._call_queue.current_task)
+        """Records which task closed the member. Its `with` block suppresses the resulting errors in other tasks."""
         self.group_id = group_id
 
     def __repr__(self) -> str:
-        state = ", not entered" if self._sync is None else ", closed" if self._sync._closed else ""
+        if self._sync is None:
+            state = ", not entered"
+        elif self._sync._closed:
+            state = ", closed"
+        else:
+            state = ""
         return f"<aio.ShareGroup {self.group_id!r} of {self._context.backend.location!r}{state}>"
 
     @property
     def archived_count(self) -> int:
         """The number of records that this member archived because they were rejected or reached the delivery limit."""
-        return 0 if self._sync is None else self._sync.archived_count
+        if self._sync is None:
+            return 0
+        return self._sync.archived_count
 
     # Membership
 
     async def __aenter__(self) -> Self:
         self._context.check_open()
         self._closer.reset()
+
         try:
-            await self._steps.do(self._enter)
+            await self._call_queue.call(self._enter)
         except CANCELLED:
-            self._steps.begin_if_open(self._leave)
+            # The cancellation does not stop the thread from joining, and `__aexit__` will not be called.
+            self._call_queue.begin_if_open(self._leave)
             raise
         return self
 
     def _enter(self) -> None:
         """Join the group. Runs in a thread."""
         if self._sync is None:
-            self._sync = self._make()
+            self._sync = self._create_sync()
+            # Instead of sleeping in its thread, the member raises `NothingYet`, so that the event loop waits.
             self._sync._acquisitions.sleep = nothing_yet
-            self._sync._acquisitions.sends.is_call_canceled = self._steps.has_canceled_step
+            self._sync._acquisitions.sends.is_call_canceled = self._call_queue.has_canceled_call
         self._sync.__enter__()
 
     def _leave(self) -> None:
+        """Leave the group, if the blocking member was ever created. Runs in a thread."""
         if self._sync is not None:
             self._sync._close()
 
     def _withdraw(self) -> None:
+        """Return the records of a canceled request to the group, without counting a delivery. Runs in a thread."""
         self._checked_sync()._acquisitions.withdraw()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -113,15 +127,16 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
             KafkaliteError: The acknowledgements could not be written. The member has left anyway, and the records will
                 be delivered again.
         """
-        if self._steps.is_closed:  # closing the store leaves the group
-            return
-        left = self._steps.begin(self._leave, is_exclusive=True)
+        if self._call_queue.is_closed:
+            return  # The store is being closed, which also leaves the group.
+        leaving = self._call_queue.begin(self._leave, is_exclusive=True)
 
-        if not self._context.is_closed:  # if the whole store is closing, its readers raise `ClosedError`
+        # End another task's loop quietly. If the whole store is closing, that loop raises `ClosedError` instead.
+        if not self._context.is_closed:
             self._closer.record()
-            if self._steps.one_task.is_in_use:
+            if self._call_queue.task_guard.is_in_use:
                 self.stop()
-        await outcome(left)
+        await outcome(leaving)
 
     def stop(self) -> None:
         """Stop the running iteration or `poll`, or else the next one, as if there were no more records.
@@ -132,6 +147,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
             self._sync.stop()
 
     def _checked_sync(self) -> sync.ShareGroup[K, V]:
+        """Return the blocking member. Raises `ClosedError` if the store is closed, or the block was never entered."""
         self._context.check_open()
         if self._sync is None:
             raise ClosedError(
@@ -170,7 +186,12 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         group = self._checked_sync()
         self._closer.check_open()
         sync.check_reading(until, max_records, timeout)
-        return _Records(self, lambda: calls.patiently(timeout, group._reading, until, max_records), timeout)
+
+        def begin_iteration() -> sync.IterationState:
+            # Looking up the end offsets may need the network, so `patiently` extends a very short timeout.
+            return calls.patiently(timeout, group._reading, until, max_records)
+
+        return _Records(self, begin_iteration, timeout)
 
     async def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
         """Accept the records of the previous `poll`, and return more.
@@ -197,14 +218,19 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         group = self._checked_sync()
         self._closer.check_open()
         check_timeout(timeout)
-        return await self._take(lambda left: group.poll(left, max_records=max_records), timeout) or []
+
+        records = await self._take(lambda seconds_left: group.poll(seconds_left, max_records=max_records), timeout)
+        if records is None:
+            return []
+        return records
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
-        """Return what a step takes, or None if another task closes the group."""
+        """Return the records that `take(seconds_left)` gets in a thread, or None if another task closes the group."""
         with self._closer:
-            taken = await self._steps.take(take, timeout, self._withdraw, self._closer.check_open)
-            self._closer.check_open()  # leaving gives these records to other members
-            return taken
+            records = await self._call_queue.take(take, timeout, self._withdraw, self._closer.check_open)
+            # If the member was closed meanwhile, these records go to other members, and must not be delivered here.
+            self._closer.check_open()
+            return records
         return None
 
     # Acknowledging
@@ -266,50 +292,60 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         """
         self._checked_sync().reject(record)
 
-    commit = as_step(sync.ShareGroup.commit)
+    commit = in_call_queue(sync.ShareGroup.commit)
 
     # Inspecting
 
-    lag = as_step(sync.ShareGroup.lag)
-    describe = as_step(sync.ShareGroup.describe)
+    lag = in_call_queue(sync.ShareGroup.lag)
+    describe = in_call_queue(sync.ShareGroup.describe)
 
 
 class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
     """The records of a share group, one at a time. It remains usable after an error."""
 
     def __init__(
-        self, group: ShareGroup[K, V], begin: Callable[[], sync.IterationState], timeout: float | None
+        self, group: ShareGroup[K, V], begin_iteration: Callable[[], sync.IterationState], timeout: float | None
     ) -> None:
         self._group = group
-        self._begin = begin
         self._timeout = timeout
-        if group._context.is_remote:  # the ends are those of the call, not of the first request
-            self._begin = group._steps.begin(begin).result
-        self._reading = None if group._context.is_remote else begin()
-        self._left = RECORDS_PER_YIELD
+        self._records_until_yield = RECORDS_PER_YIELD
+        self._get_iteration = begin_iteration
+        self._iteration: sync.IterationState | None = None
+
+        # The iteration begins now, because "end" refers to this moment. On a connection, that would block the loop, so
+        # it is queued, and the first request waits for the result.
+        if group._context.is_remote:
+            self._get_iteration = group._call_queue.begin(begin_iteration).result
+        else:
+            self._iteration = begin_iteration()
 
     async def __anext__(self) -> ShareRecord[K, V]:
-        self._left -= 1
-        if not self._left:
-            self._left = RECORDS_PER_YIELD
+        # Yield to other tasks before taking the record, so that a cancellation cannot lose it.
+        self._records_until_yield -= 1
+        if not self._records_until_yield:
+            self._records_until_yield = RECORDS_PER_YIELD
             await asyncio.sleep(0)
-        found = self._next_ready() or await self._group._take(self._next, self._timeout)
-        if found is None:
+
+        record = self._next_ready()
+        if record is None:
+            record = await self._group._take(self._next_in_thread, self._timeout)
+        if record is None:
             raise StopAsyncIteration
-        return found
+        return record
 
     def _next_ready(self) -> ShareRecord[K, V] | None:
         """Return the next record if it is already acquired and no thread is using the member. Runs in the loop."""
-        if self._reading is None or self._reading.is_over or not self._group._steps.is_idle:
+        if self._iteration is None or self._iteration.is_over or not self._group._call_queue.is_idle:
             return None
-        try:
-            with self._group._steps.one_task:
-                return self._group._checked_sync()._next_ready(self._reading)
-        except ClosedError:
-            return None  # `_take` decides whether that is an error or the end
 
-    def _next(self, left: float | None) -> ShareRecord[K, V] | None:
-        """Return the next record, or None at the end. Runs in a thread."""
-        if self._reading is None:
-            self._reading = self._begin()
-        return self._group._checked_sync()._next(self._reading, left)
+        try:
+            with self._group._call_queue.task_guard:
+                return self._group._checked_sync()._next_ready(self._iteration)
+        except ClosedError:
+            return None  # `ShareGroup._take` decides whether a closed member is an error, or ends the iteration.
+
+    def _next_in_thread(self, seconds_left: float | None) -> ShareRecord[K, V] | None:
+        """Return the next record, acquiring more if necessary, or None at the end."""
+        if self._iteration is None:
+            self._iteration = self._get_iteration()
+        return self._group._checked_sync()._next(self._iteration, seconds_left)

@@ -1,4 +1,4 @@
-"""Store: an open store for asyncio, as a thin wrapper around the synchronous one.
+"""Store: an open store for asyncio, as a thin wrapper around the blocking one.
 
 Calls that take a lock or flush run in threads; index lookups run in the event loop. One loop at a time may use a store.
 """
@@ -27,6 +27,7 @@ from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
+from kafkalite.api import topic as sync_topic
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT
@@ -48,9 +49,12 @@ if TYPE_CHECKING:
 
 K = TypeVar("K")
 V = TypeVar("V")
+T = TypeVar("T")
+
 _GroupOptions = GroupOptions["ConsumerGroup[Any, Any]"]
 _ShareOptions = ShareOptions[Topic[Any, Any]]
-T = TypeVar("T")
+_Child = Producer | Transaction | ConsumerGroup[Any, Any] | ShareGroup[Any, Any]
+"""An object that is closed with the store that created it."""
 
 
 @accepts_numpy
@@ -66,12 +70,18 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     """
 
     def __init__(self, store: sync.Store, threads: Threads | None = None) -> None:
+        if threads is None:
+            threads = Threads()
         self._sync = store
-        self._context = Context(store, threads or Threads())
+        self._context = Context(store, threads)
+
         self._appender = BatchQueue(partial(_commit_all, store._handle.writer), self._context.threads)
+        """Collects the concurrent appends to all topics, and commits them together in a thread."""
         lifecycle.reset_in_child(self._appender.reset)
-        self._children: weakref.WeakSet[Any] = weakref.WeakSet()
+
+        self._children: weakref.WeakSet[_Child] = weakref.WeakSet()
         self._closing: Future[None] | None = None
+        """The outcome of closing the blocking store, once that has started."""
 
     @property
     def path(self) -> Path:
@@ -89,7 +99,8 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         return Admin(self)
 
     def __repr__(self) -> str:
-        return f"<aio.Store {self.location!r}{', closed' if self._context.is_closed else ''}>"
+        state = ", closed" if self._context.is_closed else ""
+        return f"<aio.Store {self.location!r}{state}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self._sync,)
@@ -103,13 +114,9 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             await self.close()
 
     def _checked_sync(self) -> sync.Store:
+        """Return the blocking store, or raise `ClosedError` if it is closed."""
         self._context.check_open()
         return self._sync
-
-    def _adopt(self, child: T) -> T:
-        """Return a producer, transaction or group, and close it with the store."""
-        self._children.add(child)
-        return child
 
     # Topics
 
@@ -175,18 +182,22 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             ConfigError: A setting or type is invalid, or the classes of a union cannot be told apart.
             UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
-        find = partial(
-            self._checked_sync().topic,
-            name,
-            key=key,
-            value=value,
-            partitions=partitions,
-            create=create,
-            validate=validate,
-            config=config,
-            **settings,
-        )
-        return Topic(self, await self._context.threads.call(find))
+        self._context.check_open()
+
+        def open_topic() -> sync_topic.Topic[Any, Any]:
+            return self._sync.topic(
+                name,
+                key=key,
+                value=value,
+                partitions=partitions,
+                create=create,
+                validate=validate,
+                config=config,
+                **settings,
+            )
+
+        handle = await self._context.threads.call(open_topic)
+        return Topic(self, handle)
 
     topics = in_thread(sync.Store.topics)
     delete_topic = in_thread(sync.Store.delete_topic)
@@ -221,8 +232,10 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         self._context.check_open()
         if isinstance(topics, str | bytes | Topic):
             raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
-        given = [handle_of(one) for one in topics]
-        return RecordIterator(self, partial(self._sync._reader, given, start, until, nothing_yet))
+
+        handles = [handle_of(topic) for topic in topics]
+        open_reader = partial(self._sync._reader, handles, start, until, nothing_yet)
+        return RecordIterator(self, open_reader)
 
     async def sql(
         self,
@@ -266,9 +279,10 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             UnsupportedError: The `sql` extra is missing, or the statement is not supported.
         """
         self._context.check_open()
-        handles = [handle_of(one) for one in topics]
+        handles = [handle_of(topic) for topic in topics]
         feed = ThreadFeed(self._context, lambda: self._sync.sql(query, parameters, topics=handles))
-        return QueryResult(feed, await feed.take(with_columns))
+        result = await feed.take(with_columns)
+        return QueryResult(feed, result)
 
     # Producers
 
@@ -290,8 +304,12 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             ConfigError: A setting is unknown or invalid.
         """
         self._checked_sync()._handle.check_writable()
-        given = settings_table.given("producer", settings, config)
-        return self._adopt(Producer(self._context, sync.producer_settings({"linger_ms": 0.0} | given, None)))
+        explicit_settings = settings_table.given("producer", settings, config)
+        producer_settings = sync.producer_settings({"linger_ms": 0.0} | explicit_settings, None)
+
+        producer = Producer(self._context, producer_settings)
+        self._children.add(producer)
+        return producer
 
     def transaction(self, group: ConsumerGroup[Any, Any] | None = None) -> Transaction:
         """Create a transaction without a producer. Any number of these may be open at the same time.
@@ -307,7 +325,10 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         Raises:
             ConfigError: `group` is not a consumer group.
         """
-        return self._adopt(Transaction(self._context, self._checked_sync().transaction, group))
+        self._context.check_open()
+        transaction = Transaction(self._context, self._sync.transaction, group)
+        self._children.add(transaction)
+        return transaction
 
     # Groups
 
@@ -385,12 +406,20 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             ConfigError: A setting, topic or callback is invalid.
         """
         self._checked_sync()._handle.check_writable()
-        given = [topics] if isinstance(topics, str) or not isinstance(topics, Iterable) else topics
-        wanted = subscription(
-            [one._sync if isinstance(one, Topic) else one for one in given], resolve_key(key), resolve(value)
+
+        if isinstance(topics, str) or not isinstance(topics, Iterable):
+            topics = [topics]
+        # `handle_of` would reject patterns. `subscription` validates whatever is not a topic handle.
+        handles = [topic._sync if isinstance(topic, Topic) else topic for topic in topics]
+        group_subscription = subscription(handles, resolve_key(key), resolve(value))
+        explicit_settings = given_group_settings(settings, config)
+        callbacks = (on_assigned, on_revoked, on_lost)
+
+        group: ConsumerGroup[Any, Any] = ConsumerGroup(
+            self._context, group_id, group_subscription, explicit_settings, callbacks
         )
-        found = given_group_settings(settings, config)
-        return self._adopt(ConsumerGroup(self._context, group_id, wanted, found, (on_assigned, on_revoked, on_lost)))
+        self._children.add(group)
+        return group
 
     @overload
     def share_group(
@@ -443,20 +472,22 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         """
         self._checked_sync()._handle.check_writable()
         sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
-        wanted = [handle_of(one) for one in sync_share_group.listed(topics)]
-        letters = None if dead_letter is None else handle_of(dead_letter)
+        handles = [handle_of(topic) for topic in sync_share_group.listed(topics)]
+        dead_letter_handle = None if dead_letter is None else handle_of(dead_letter)
 
-        def make() -> sync_share_group.ShareGroup[Any, Any]:
+        def create_blocking_member() -> sync_share_group.ShareGroup[Any, Any]:
             return self._sync.share_group(
                 group_id,
-                wanted,
+                handles,
                 priority=priority,
                 max_delivery_count=max_delivery_count,
                 acquire_timeout_ms=acquire_timeout_ms,
-                dead_letter=letters,
+                dead_letter=dead_letter_handle,
             )
 
-        return self._adopt(ShareGroup(self._context, group_id, make))
+        group: ShareGroup[Any, Any] = ShareGroup(self._context, group_id, create_blocking_member)
+        self._children.add(group)
+        return group
 
     # The store as a whole
 
@@ -468,7 +499,8 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
 
         Over `kafka://`, this returns the most recently fetched values, so that it does not block.
         """
-        return self._checked_sync()._backend.admin.settings(may_block=False)
+        self._context.check_open()
+        return self._context.backend.admin.settings(may_block=False)
 
     ping = in_thread(sync.Store.ping, MAINTENANCE)
     flush = in_thread(sync.Store.flush)
@@ -489,7 +521,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             StoreBusyError: In three attempts, appends needed the space of records that were still to be checked.
             UnsupportedError: The store is a `kafka://` connection.
         """
-        return await self._maintain(progress, lambda report: self._sync.check(progress=report))
+        return await self._run_maintenance(progress, lambda relay: self._sync.check(progress=relay))
 
     async def backup(self, path: str | os.PathLike[str], *, progress: Progress | None = None) -> BackupReport:
         """Copy the whole store to a new location while it is in use.
@@ -522,7 +554,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             ConfigError: `path` is invalid.
             UnsupportedError: The store is a `kafka://` connection.
         """
-        return await self._maintain(progress, lambda report: self._sync.backup(path, progress=report))
+        return await self._run_maintenance(progress, lambda relay: self._sync.backup(path, progress=relay))
 
     async def compact(self, *, purge: bool = False, progress: Progress | None = None) -> CompactReport:
         """Apply retention, compact topics, merge small batches and reclaim disk space now, like the background cleaner.
@@ -548,16 +580,19 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             NotLeaderError: `purge` was passed for a replica's files. Connect through `kafka://` instead.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        return await self._maintain(progress, lambda report: self._sync.compact(purge=purge, progress=report))
+        return await self._run_maintenance(progress, lambda relay: self._sync.compact(purge=purge, progress=relay))
 
-    async def _maintain(self, progress: Progress | None, work: Callable[[Progress], T]) -> T:
-        """Run a maintenance operation in a thread. Its progress callback can stop it."""
+    async def _run_maintenance(self, progress: Progress | None, work: Callable[[Progress], T]) -> T:
+        """Run `work` in a thread, and pass it a callback that relays its progress to the event loop.
+
+        A thread cannot be canceled. So if the task is, that callback stops the work by raising an error.
+        """
         self._context.check_open()
-        reported = _Progress(asyncio.get_running_loop(), progress)
+        relay = _ProgressRelay(asyncio.get_running_loop(), progress)
         try:
-            return await self._context.threads.call(lambda: work(reported), pool=MAINTENANCE)
+            return await self._context.threads.call(lambda: work(relay), pool=MAINTENANCE)
         except (asyncio.CancelledError, GeneratorExit):
-            reported.stop = ClosedError("the task that started this operation was canceled")
+            relay.error = ClosedError("the task that started this operation was canceled")
             raise
 
     async def close(self) -> None:
@@ -571,16 +606,19 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             KafkaTimeoutError: A producer still has pending records after `delivery_timeout_ms`.
             StoreFailedError: The final flush failed.
         """
-        if self._closing is None:
-            async with contextlib.AsyncExitStack() as stack:
-                stack.push_async_callback(self._close)
-                for child in list(self._children):
-                    stack.push_async_callback(child.close)
-                self._context.close()
-        else:
+        if self._closing is not None:
             await outcome(self._closing)
+            return
 
-    async def _close(self) -> None:
+        # The stack closes the children first and the store last, even if one of them raises or the task is canceled.
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(self._close_blocking_store)
+            for child in list(self._children):
+                stack.push_async_callback(child.close)
+            self._context.close()
+
+    async def _close_blocking_store(self) -> None:
+        # Another task's `close` may have come first, while this one was closing the children.
         if self._closing is None:
             self._closing = self._context.threads.start(self._close_in_thread)
             self._context.threads.close()
@@ -592,7 +630,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
 
 
 def _commit_all(writer: Writer, operations: Sequence[Commit]) -> list[BaseException | None]:
-    """Commit operations with a shared flush, and return the error of each."""
+    """Commit operations with a shared flush, and return the error of each, or None for a success."""
     try:
         writer.commit_all(operations, DEFAULT_TIMEOUT)
     except BaseException as failure:  # noqa: BLE001  (raised in every task)
@@ -600,22 +638,23 @@ def _commit_all(writer: Writer, operations: Sequence[Commit]) -> list[BaseExcept
     return [operation.error for operation in operations]
 
 
-class _Progress:
-    """Forwards progress from a maintenance thread to the event loop. Setting `stop` raises it in that thread."""
+class _ProgressRelay:
+    """A progress callback for a maintenance thread, which has the event loop call the user's callback."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, progress: Progress | None) -> None:
-        self.stop: Exception | None = None
+        self.error: Exception | None = None
+        """If set, the thread's next report raises this error, which stops its work."""
         self._loop = loop
         self._progress = progress
 
-    def __call__(self, done: int, total: int) -> None:
-        if self.stop is not None:
-            raise self.stop
+    def __call__(self, completed: int, total: int) -> None:
+        if self.error is not None:
+            raise self.error
         if self._progress is not None:
-            call_in_loop(self._loop, self._report, self._progress, done, total)
+            call_in_loop(self._loop, self._report_in_loop, self._progress, completed, total)
 
-    def _report(self, progress: Progress, done: int, total: int) -> None:
+    def _report_in_loop(self, progress: Progress, completed: int, total: int) -> None:
         try:
-            progress(done, total)
+            progress(completed, total)
         except Exception as error:  # noqa: BLE001  (raised where the call is awaited)
-            self.stop = error
+            self.error = error

@@ -1,4 +1,11 @@
-"""What the groups of this process need to know about sends in asyncio tasks (`common.unstored_sends`)."""
+"""What the groups of this process need to know about sends in asyncio tasks.
+
+A group stores its progress only after the earlier sends of its process are stored, so that a crash cannot lose their
+records (`common.unstored_sends`). For that, each member has a *barrier*. A failed send holds it back until the program
+has *taken* the error, that is, received it.
+
+With asyncio, a send may be suspended before its records are in a batch, and its error may end an unawaited task.
+"""
 
 import asyncio
 import threading
@@ -16,7 +23,10 @@ RETRIEVAL_POLL_SECONDS: Final = 0.1
 
 
 class WaitingSend:
-    """A `Send` for a call whose records are not all in batches yet. It holds back groups until the call has ended."""
+    """Holds back groups during its `with` block, for a send whose records are not all in batches yet.
+
+    It implements the protocol `unstored_sends.Send`. `topic` is a blocking topic or a name.
+    """
 
     def __init__(self, producer: sync.Producer, topic: object) -> None:
         self._producer = producer
@@ -34,7 +44,8 @@ class WaitingSend:
     @property
     def destination(self) -> str:
         """The topic and the store, for messages."""
-        return f"topic {getattr(self._topic, 'name', self._topic)!r} of {self._producer._backend.location}"
+        topic_name = getattr(self._topic, "name", self._topic)
+        return f"topic {topic_name!r} of {self._producer._backend.location}"
 
     def is_abandoned(self) -> bool:
         """Return whether the task can no longer finish its call."""
@@ -45,9 +56,11 @@ class WaitingSend:
 
     def wait(self, deadline: Deadline) -> None:
         """Commit the records that have reached their batches, and give the task time to add the others."""
-        if self.is_abandoned() or threading.get_ident() == self._loop_thread:  # the task cannot continue meanwhile
+        if self.is_abandoned() or threading.get_ident() == self._loop_thread:
+            # The task cannot continue while its loop is stopped, or is blocked by this very call.
             unstored_sends.remove([self])
             return
+
         self._producer._seal_all()
         self._producer._commit(deadline)
         clock.sleep(POLL_SECONDS)
@@ -61,6 +74,7 @@ def take_errors_once_handled(deliveries: Sequence[Delivery[Any]]) -> None:
     task = asyncio.current_task()
     if task is None or not unstored_sends.barriers:
         return
+
     loop = task.get_loop()
     grace_period = Deadline(ERROR_GRACE_SECONDS)
 
@@ -68,12 +82,13 @@ def take_errors_once_handled(deliveries: Sequence[Delivery[Any]]) -> None:
         for delivery in deliveries:
             delivery._pending.take_error(delivery._token)
 
-    def check() -> None:
+    def check_retrieved() -> None:
         # asyncio sets this flag while it would log "Task exception was never retrieved".
         if not task._log_traceback:
             # A `TaskGroup` that has retrieved the error cancels its parent. That must reach the group first.
             loop.call_soon(take_errors)
         elif not grace_period.passed():
-            loop.call_later(RETRIEVAL_POLL_SECONDS, check)
+            loop.call_later(RETRIEVAL_POLL_SECONDS, check_retrieved)
 
-    loop.call_soon(loop.call_soon, check)  # after the callbacks of a task that ends now
+    # Wait two iterations of the loop. If the error ends the task now, its done callbacks run in the first.
+    loop.call_soon(loop.call_soon, check_retrieved)

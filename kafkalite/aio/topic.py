@@ -37,6 +37,10 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 _try_get = lifecycle.call(sync.Topic._try_get)
+"""The common case of the blocking `get`, which never waits, with a public method's guard against signal handlers.
+
+It returns a tuple whose first item is the result, or None if the lookup needs the full `get`.
+"""
 
 
 @accepts_numpy
@@ -81,12 +85,16 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         return self._sync.topic_id
 
     def _checked_sync(self) -> sync.Topic[K, V]:
+        """Return the blocking topic, or raise `ClosedError` if the store is closed."""
         self._context.check_open()
         return self._sync
 
     def _state(self) -> TopicState:
+        """Return the topic's metadata. A connection returns what it last fetched, so that the loop does not block."""
         self._context.check_open()
-        return self._sync._state if self._context.is_remote else self._sync._current_state()
+        if self._context.is_remote:
+            return self._sync._state
+        return self._sync._current_state()
 
     @property
     def settings(self) -> Mapping[str, Any]:
@@ -158,17 +166,25 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._check_writable()
-        engine, encoder = self._sync._handle.engine, self._sync._encoder
-        raw, raw_key = encoder.serialize_value(value), None if key is None else encoder.serialize_key(key)
-        record = raw, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset
+        engine = self._sync._handle.engine
+        encoder = self._sync._encoder
+        raw_value = encoder.serialize_value(value)
+        raw_key = None if key is None else encoder.serialize_key(key)
+        # A plain tuple, for speed. Both the C module and `_prepare_append` expect its items in this order.
+        record = (raw_value, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset)
+
+        # Try to commit in the event loop, unless that would overtake earlier appends that are still queued. With None
+        # as its timeout, the C module never waits for a lock or a flush. It returns None if it declines the record.
         if engine is not None and delay is None and deliver_at is None and self._appender.is_idle:
-            done = accelerator.c.append_record(engine, RecordMetadata, encoder, record, None)
-            if done is not None:
-                await asyncio.sleep(0)  # a loop of appends must not starve other tasks
-                return done
-        commit, number = await self._context.encode(partial(self._sync._prepare_append, *record, delay, deliver_at))
+            metadata = accelerator.c.append_record(engine, RecordMetadata, encoder, record, None)
+            if metadata is not None:
+                await asyncio.sleep(0)  # A loop of appends must not starve other tasks.
+                return metadata
+
+        prepare = partial(self._sync._prepare_append, *record, delay, deliver_at)
+        commit, chosen_partition = await self._context.encode(prepare)
         await self._commit(commit)
-        return self._sync._metadata(commit, number)
+        return self._sync._metadata(commit, chosen_partition)
 
     async def append_many(
         self,
@@ -219,8 +235,21 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._check_writable()
-        arguments = values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset
-        commit = await self._context.encode(partial(self._sync._prepare_append_many, *arguments, delay, deliver_at))
+        prepare = partial(
+            self._sync._prepare_append_many,
+            values,
+            keys,
+            partition,
+            timestamps_ms,
+            headers,
+            expected_end_offset,
+            expected_key_offset,
+            delay,
+            deliver_at,
+        )
+        commit = await self._context.encode(prepare)
+
+        # An expected offset must be checked even if there are no records.
         if commit.appends or commit.expectations:
             await self._commit(commit)
         return self._sync._ranges(commit)
@@ -228,7 +257,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
     append_table = in_own_thread(sync.Topic.append_table)
 
     def _commit(self, commit: Commit) -> Awaitable[object]:
-        return self._appender.submit(commit, sum(len(one.batch.payload) for one in commit.appends))
+        """Queue a commit, which a thread writes together with those of other tasks."""
+        payload_bytes = sum(len(append.batch.payload) for append in commit.appends)
+        return self._appender.submit(commit, payload_bytes)
 
     def _check_writable(self) -> None:
         self._context.check_open()
@@ -247,11 +278,13 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             DeserializationError: A record does not match the topic's types.
         """
         self._context.check_open()
-        after = b""
-        while rows := await self._context.threads.call(partial(self._sync._scheduled_rows, after)):
+
+        # The schedule is read a page at a time. Each page starts after the key of the previous page's last row.
+        last_row_key = b""
+        while rows := await self._context.threads.call(partial(self._sync._scheduled_rows, last_row_key)):
             for record in scheduled_records(self._sync._encoder, rows):
                 yield record
-            after = rows[-1][0]
+            last_row_key, _ = rows[-1]
 
     scheduled_count = in_thread(sync.Topic.scheduled_count, MAINTENANCE)
     cancel = in_thread(sync.Topic.cancel)
@@ -278,9 +311,13 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._context.check_open()
-        await self._context.yield_to_loop()
-        if self._context.can_read_now() and (found := _try_get(self._sync, key, partition)):
-            return found[0]
+        await self._context.yield_periodically()
+
+        # The common case runs in the event loop. The others may wait for a flush or the network, so they need a thread.
+        if self._context.can_read_now():
+            lookup_result = _try_get(self._sync, key, partition)
+            if lookup_result:
+                return lookup_result[0]
         return await self._context.threads.call(lambda: self._sync.get(key, partition=partition))
 
     def items(self) -> AsyncIterator[Record[K, V]]:
@@ -299,7 +336,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             TopicSettingsError: The topic has no key index.
             DeserializationError: A record does not match the topic's types. Iteration can continue after it.
         """
-        return RecordIterator(self, self._checked_sync()._table_reader, in_thread=True)
+        self._context.check_open()
+        return RecordIterator(self, self._sync._table_reader, in_thread=True)
 
     def read(
         self,
@@ -340,9 +378,11 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
         only_key = sync._key_filter(key)
-        reader = partial(self._checked_sync()._reader, partition, only_key, start, until, timeout, nothing_yet)
+        self._context.check_open()
         check_timeout(timeout)
-        return RecordIterator(self, reader, timeout)
+
+        open_reader = partial(self._sync._reader, partition, only_key, start, until, timeout, nothing_yet)
+        return RecordIterator(self, open_reader, timeout)
 
     def batches(
         self,
@@ -382,9 +422,11 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             ConcurrentUseError: Two tasks are waiting on the same iterator.
         """
         only_key = sync._key_filter(key)
-        reader = partial(self._checked_sync()._reader, partition, only_key, start, until, timeout, nothing_yet)
+        self._context.check_open()
         check_timeout(timeout)
-        return BatchIterator(self, reader, timeout)
+
+        open_reader = partial(self._sync._reader, partition, only_key, start, until, timeout, nothing_yet)
+        return BatchIterator(self, open_reader, timeout)
 
     def tail(self, n: int = 10, *, key: K | EllipsisType = ...) -> AsyncIterator[Record[K, V]]:
         """Read the last records of each partition, or of one key.
@@ -405,8 +447,10 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         """
         self._context.check_open()
         sync._check_tail(n)
-        reader = partial(self._sync._tail_reader, n, sync._key_filter(key), nothing_yet)
-        return RecordIterator(self, reader, in_thread=True)
+        only_key = sync._key_filter(key)
+
+        open_reader = partial(self._sync._tail_reader, n, only_key, nothing_yet)
+        return RecordIterator(self, open_reader, in_thread=True)
 
     async def delete_key(self, key: K | None) -> int:
         """Delete all records of a key, in all partitions, including scheduled ones. This is one commit.
@@ -434,7 +478,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             OutcomeUnknownError: A server's response was lost. The key may have been deleted, or may be deleted later.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        return await self._context.threads.call(partial(self._checked_sync().delete_key, key), MAINTENANCE)
+        self._context.check_open()
+        return await self._context.threads.call(partial(self._sync.delete_key, key), MAINTENANCE)
 
     delete_records = in_thread(sync.Topic.delete_records)
     beginning_offsets = as_lookup(sync.Topic.beginning_offsets)
@@ -443,7 +488,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
 
 
 def handle_of(topic: Any) -> Any:
-    """Return the underlying synchronous topic, or a topic name unchanged."""
+    """Return the blocking topic that an asynchronous one wraps, or a topic name unchanged."""
     if isinstance(topic, Topic):
         return topic._sync
     if isinstance(topic, str):

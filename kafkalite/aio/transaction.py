@@ -1,7 +1,7 @@
 """Transaction: commits records and a group's offsets atomically with asyncio.
 
-It wraps the synchronous transaction. Beginning and ending take locks, so they run in a thread, ordered with the group's
-other `steps`. A commit that has started always runs to completion.
+It wraps the blocking transaction. Beginning and ending take locks, so they run in a thread, ordered by a `CallQueue`.
+A commit that has started always runs to completion: `shielded_outcome` defers a cancellation until then.
 """
 
 import asyncio
@@ -11,10 +11,10 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, overload
 
+from kafkalite.aio.call_queue import CallQueue
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
-from kafkalite.aio.forwarding import as_step
-from kafkalite.aio.steps import Steps
+from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
@@ -50,13 +50,21 @@ class Transaction:
     def __init__(
         self, context: Context, make: Callable[[Any], sync.Transaction], group: ConsumerGroup[Any, Any] | None
     ) -> None:
-        """`make` creates the synchronous transaction for the synchronous group."""
+        """`make` creates the blocking transaction, given the blocking group or None."""
         if not isinstance(group, ConsumerGroup | None):
             raise ConfigError(f"group={group!r} is not valid: pass a group of this store, from store.consumer_group()")
+
         self._context = context
-        self._sync = make(None if group is None else group._sync)
-        self._steps = Steps(context, "transaction") if group is None else group._steps
+        if group is None:
+            self._sync = make(None)
+            self._call_queue = CallQueue(context, "transaction")
+        else:
+            # The transaction uses the group's member, which allows one call at a time, so they share a queue.
+            self._sync = make(group._sync)
+            self._call_queue = group._call_queue
+
         self._is_open = False
+        """Whether tasks may use the transaction. It is also False while a thread begins or ends it."""
 
     def __repr__(self) -> str:
         return f"<aio.Transaction that {self._sync._phase.value}>"
@@ -64,9 +72,10 @@ class Transaction:
     async def __aenter__(self) -> Self:
         self._context.check_open()
         try:
-            await self._steps.do(self._sync.__enter__)
+            await self._call_queue.call(self._sync.__enter__)
         except asyncio.CancelledError:
-            await shielded_outcome(self._steps.begin(self._sync.close))
+            # The cancellation does not stop the thread from beginning, and `__aexit__` will not be called.
+            await shielded_outcome(self._call_queue.begin(self._sync.close))
             raise
         self._is_open = True
         return self
@@ -75,13 +84,15 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._is_open = False
-        end = partial(self._sync.__exit__, kind, error, trace)
-        if isinstance(error, GeneratorExit):  # the coroutine is being closed: it cannot wait
-            self._steps.begin_if_open(end)
+        commit_or_abort = partial(self._sync.__exit__, kind, error, trace)
+        if isinstance(error, GeneratorExit):
+            # The coroutine is being closed, so it may not await anything. The abort continues without it.
+            self._call_queue.begin_if_open(commit_or_abort)
             return
+
         with noted_on(error, "aborting the transaction"):
-            ended = self._steps.begin(end)
-        await shielded_outcome(ended)
+            ending = self._call_queue.begin(commit_or_abort)
+        await shielded_outcome(ending)
 
     # Reading
 
@@ -122,10 +133,12 @@ class Transaction:
             UnsupportedError: The store is an Apache Kafka cluster, which cannot check the precondition.
         """
         handle = handle_of(topic)
-        self._checked_sync()
-        if self._steps.is_idle and self._sync._has_read(handle, key, partition):
+        self._check_open()
+
+        # A key that was read before is in memory, so the loop can return it, unless a thread is using the transaction.
+        if self._call_queue.is_idle and self._sync._has_read(handle, key, partition):
             return self._sync.get(handle, key, partition=partition)
-        return await self._steps.do(partial(self._sync.get, handle, key, partition=partition))
+        return await self._call_queue.call(partial(self._sync.get, handle, key, partition=partition))
 
     # Sending
 
@@ -305,7 +318,7 @@ class Transaction:
         """
         await self._add(self._sync.cancel, topic, schedule_id, missing_ok=missing_ok)
 
-    has_outdated_reads = as_step(sync.Transaction.has_outdated_reads)
+    has_outdated_reads = in_call_queue(sync.Transaction.has_outdated_reads)
 
     async def apply(self, function: Callable[[sync.Transaction], T]) -> T:
         """Call a function that was written for the blocking API in a thread, as part of this transaction.
@@ -319,30 +332,38 @@ class Transaction:
         Raises:
             TransactionStateError: The transaction is not open.
         """
-        return await self._steps.do(partial(self._checked_sync().apply, function))
+        self._check_open()
+        return await self._call_queue.call(partial(self._sync.apply, function))
 
-    async def _add(self, add: Callable[..., T], topic: Any, *given: Any, **more: Any) -> T:
-        """Add records to the synchronous transaction, which takes no lock."""
+    async def _add(self, method: Callable[..., T], topic: Any, *args: Any, **kwargs: Any) -> T:
+        """Call a method that adds to the blocking transaction's buffer: in the event loop, unless it could block."""
         handle = handle_of(topic)
-        self._checked_sync()
-        # A connection may have to look up the topic. A step that is running, such as a `get`, holds the transaction.
-        if self._context.is_remote or not self._steps.is_idle:
-            return await self._steps.do(partial(add, handle, *given, **more))
+        self._check_open()
+
+        # A connection may have to look up the topic. A call that is running, such as a `get`, holds the transaction.
+        if self._context.is_remote or not self._call_queue.is_idle:
+            return await self._call_queue.call(partial(method, handle, *args, **kwargs))
+
         if not self._context.can_read_now():
             await self._context.wait_until_readable()
-            self._checked_sync()
-        return add(handle, *given, **more)
+            self._check_open()  # Another task may have ended the transaction meanwhile.
+        return method(handle, *args, **kwargs)
 
-    def _checked_sync(self) -> sync.Transaction:
-        """Return the blocking transaction, or raise `TransactionStateError` unless it is open.
+    def _check_open(self) -> None:
+        """Raise `TransactionStateError` unless the transaction is open.
 
-        Takes no lock: a thread holds it while it ends the transaction.
+        This does not take the blocking transaction's lock, because a thread holds it for the whole of a commit.
         """
         self._context.check_open()
         if not self._is_open:
+            # The blocking transaction has a more precise error, unless it considers itself open.
             self._sync._batches.refuse_forked()
             self._sync._check_open()
             raise TransactionStateError("another task is beginning or ending this transaction: begin one for each task")
+
+    def _checked_sync(self) -> sync.Transaction:
+        """Return the blocking transaction, which must be open. `in_call_queue` calls this."""
+        self._check_open()
         return self._sync
 
     async def send_offsets(
@@ -371,7 +392,8 @@ class Transaction:
             TransactionStateError: The transaction is not open.
             UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """
-        await self._steps.do(partial(self._checked_sync().send_offsets, offsets, group, metadata=metadata))
+        self._check_open()
+        await self._call_queue.call(partial(self._sync.send_offsets, offsets, group, metadata=metadata))
 
     def require_free_space(self, fraction: float) -> None:
         """Make it a precondition of the commit that a part of the store remains free. This call does no I/O.
@@ -388,7 +410,8 @@ class Transaction:
             ConfigError: `fraction` is not in that range.
             TransactionStateError: The transaction is not open.
         """
-        self._checked_sync().require_free_space(fraction)
+        self._check_open()
+        self._sync.require_free_space(fraction)
 
     # Ending
 
@@ -414,12 +437,13 @@ class Transaction:
             OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have
                 been committed.
         """
-        self._checked_sync()
+        self._check_open()
         self._is_open = False
         try:
-            await shielded_outcome(self._steps.begin(partial(self._sync.commit, timeout)))
+            await shielded_outcome(self._call_queue.begin(partial(self._sync.commit, timeout)))
         finally:
-            self._is_open = self._sync._phase is sync.TransactionPhase.OPEN  # still open if the store was busy or full
+            # The transaction is still open if the store was busy or full.
+            self._is_open = self._sync._phase is sync.TransactionPhase.OPEN
 
     async def abort(self) -> None:
         """Abort the transaction before its block exits, and rewind its group to the committed offsets.
@@ -429,9 +453,9 @@ class Transaction:
         Raises:
             TransactionStateError: The transaction is not open.
         """
-        self._checked_sync()
+        self._check_open()
         self._is_open = False
-        await shielded_outcome(self._steps.begin(self._sync.abort))
+        await shielded_outcome(self._call_queue.begin(self._sync.abort))
 
     async def close(self) -> None:
         """Abort the transaction if it is open. Closing its producer or store calls this.
@@ -439,5 +463,6 @@ class Transaction:
         Canceling the task does not stop the operation.
         """
         self._is_open = False
-        if not self._steps.is_closed:  # closing the store aborts it
-            await self._steps.do(self._sync.close)
+        if self._call_queue.is_closed:
+            return  # The store is being closed, which also aborts the transaction.
+        await self._call_queue.call(self._sync.close)

@@ -210,7 +210,7 @@ async def test_wakeup_is_not_lost_while_the_index_is_locked(path: Path) -> None:
             await soon(lambda: sockets(store) != [])
             await topic.append(b"1")
             with held_by_thread(engine_of(store._sync).index.reading):  # while the follower wakes
-                store._context.watch().wake()
+                store._context.watcher().wake()
                 await turns(5)
             assert (await follow).value == b"1"  # type: ignore[attr-defined]
 

@@ -248,8 +248,8 @@ async def test_a_record_of_a_former_iterator_stays_delivered_when_the_next_is_ca
         async with store.share_group("g", [jobs]) as group:
             assert (await anext(aiter(group))).delivery_count == 1
             assert group._sync is not None
-            await group._steps.do(lambda: group._sync._next(group._sync._reading(None, None), 0))  # type: ignore[union-attr]
-            await group._steps.do(group._withdraw)
+            await group._call_queue.call(lambda: group._sync._next(group._sync._reading(None, None), 0))  # type: ignore[union-attr]
+            await group._call_queue.call(group._withdraw)
             assert (await anext(aiter(group))).delivery_count == 2
 
 
@@ -338,7 +338,7 @@ async def test_cancellation_while_joining_leaves_no_member(path: Path) -> None:
             with contextlib.suppress(asyncio.CancelledError):
                 await task
                 await group.close()
-            await soon(lambda group=group: group._steps.is_idle)  # type: ignore[misc]
+            await soon(lambda group=group: group._call_queue.is_idle)  # type: ignore[misc]
             assert group._sync is None or group._sync._closed
 
 

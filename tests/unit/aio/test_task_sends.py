@@ -90,6 +90,6 @@ async def test_on_revoked_can_wait_for_the_loop_that_close_ends(path: Path) -> N
             await group.poll(60)
             polling = asyncio.create_task(group.poll(None))
             await asyncio.sleep(0)
-            await group.position()  # after the poll's first step, so that it is waiting
+            await group.position()  # after the poll's first queued call, so that it is waiting
 
         assert polling.result() == []

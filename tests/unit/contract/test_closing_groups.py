@@ -40,7 +40,7 @@ def is_requesting(group: Any) -> bool:
         return group._requester is not None
     if isinstance(group, ShareGroup):
         return group._busy.locked()
-    return bool(group.wrapped._steps.one_task.is_in_use)
+    return bool(group.wrapped._call_queue.task_guard.is_in_use)
 
 
 @pytest.mark.parametrize("read", [list, lambda group: group.poll(timeout=None)], ids=["loop", "poll"])
