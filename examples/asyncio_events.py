@@ -11,6 +11,10 @@ from pathlib import Path
 
 from kafkalite import aio
 
+CLICKS = 200
+WATCHERS = 10
+WORKERS = 3
+
 
 async def handle_request(producer: aio.Producer, clicks: aio.Topic[str, int], user: str, page: int) -> int:
     """Handle one web request. Concurrent sends share a commit, and are on disk when they return."""
@@ -18,22 +22,22 @@ async def handle_request(producer: aio.Producer, clicks: aio.Topic[str, int], us
     return metadata.offset
 
 
-async def watch(clicks: aio.Topic[str, int], wanted: int) -> int:
+async def watch(clicks: aio.Topic[str, int], expected_count: int) -> int:
     """Follow the topic, as a live page would. Waiting does not use a thread."""
     count = 0
     async for _ in clicks.read(start="latest", until=None):
         count += 1
-        if count == wanted:
-            break  # otherwise the loop waits forever
+        if count == expected_count:
+            break  # Otherwise the loop waits forever.
     return count
 
 
-async def work(store: aio.Store, clicks: aio.Topic[str, int], done: list[int]) -> None:
+async def work(store: aio.Store, clicks: aio.Topic[str, int], processed_pages: list[int]) -> None:
     """Consume as a group member. Requesting the next record confirms the previous one."""
     async with store.consumer_group("billing", [clicks]) as group:
         async for record in group.records(until="end"):
-            await asyncio.sleep(0)  # simulate slow work
-            done.append(record.value)
+            await asyncio.sleep(0)  # This stands in for slow work.
+            processed_pages.append(record.value)
 
 
 async def bill(store: aio.Store, clicks: aio.Topic[str, int], bills: aio.Topic[str, int]) -> None:
@@ -44,14 +48,15 @@ async def bill(store: aio.Store, clicks: aio.Topic[str, int], bills: aio.Topic[s
                 await tx.send(bills, record.value, key=record.key)
 
 
-async def send_bills(store: aio.Store, bills: aio.Topic[str, int], sent: list[int]) -> None:
+async def send_bills(store: aio.Store, bills: aio.Topic[str, int], sent_bills: list[int]) -> None:
     """Consume from a job queue. Each bill goes to one worker, regardless of partition, and can be retried."""
     async with store.share_group("mailers", bills) as group:
         async for record in group.records(until="end"):
-            if record.value % 50 == 0 and record.delivery_count == 1:
-                group.release(record)  # the mail server was busy
+            is_mail_server_busy = record.value % 50 == 0 and record.delivery_count == 1
+            if is_mail_server_busy:
+                group.release(record)  # The bill is delivered again, to any worker.
             else:
-                sent.append(record.value)
+                sent_bills.append(record.value)
 
 
 async def main() -> None:
@@ -59,24 +64,28 @@ async def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         async with aio.connect(Path(directory) / "shop.klite") as store:
             clicks = await store.topic("clicks", partitions=4, key=str, value=int)
-            watchers = [asyncio.create_task(watch(clicks, 200)) for _ in range(10)]
-            await asyncio.sleep(0)
+            watchers = [asyncio.create_task(watch(clicks, CLICKS)) for _ in range(WATCHERS)]
+            await asyncio.sleep(0)  # Let the watchers start, because they see only later clicks.
 
             async with store.producer() as producer:
-                requests = [handle_request(producer, clicks, f"user {page % 7}", page) for page in range(200)]
-                print("requests answered:", len(await asyncio.gather(*requests)))
-            print("each of 10 watchers saw:", set(await asyncio.gather(*watchers)))
+                requests = [handle_request(producer, clicks, f"user {page % 7}", page) for page in range(CLICKS)]
+                offsets = await asyncio.gather(*requests)
+                print("requests answered:", len(offsets))
+            counts = await asyncio.gather(*watchers)
+            print(f"each of {WATCHERS} watchers saw:", set(counts))
 
-            done: list[int] = []
-            await asyncio.gather(*(work(store, clicks, done) for _ in range(3)))
-            print("all processed:", set(done) == set(range(200)))
+            processed_pages: list[int] = []
+            await asyncio.gather(*(work(store, clicks, processed_pages) for _ in range(WORKERS)))
+            print("all processed:", set(processed_pages) == set(range(CLICKS)))
 
             bills = await store.topic("bills", key=str, value=int)
             await bill(store, clicks, bills)
-            sent: list[int] = []
-            await asyncio.gather(*(send_bills(store, bills, sent) for _ in range(3)))
-            print("bills sent:", len(sent), "each once:", sorted(sent) == list(range(200)))
-            print("check:", "clean" if (await store.check()).ok else "damaged")
+            sent_bills: list[int] = []
+            await asyncio.gather(*(send_bills(store, bills, sent_bills) for _ in range(WORKERS)))
+            print("bills sent:", len(sent_bills), "each once:", sorted(sent_bills) == list(range(CLICKS)))
+
+            report = await store.check()
+            print("check:", "clean" if report.ok else "damaged")
 
 
 if __name__ == "__main__":

@@ -12,14 +12,18 @@ from pathlib import Path
 import kafkalite
 from kafkalite.errors import StoreExistsError
 
+INITIAL_READINGS = 1000
+
 
 def main() -> None:
     """Back up during continuous writes, delete the store, and continue from the backup."""
-    with tempfile.TemporaryDirectory() as name:
-        directory = Path(name)
-        with kafkalite.connect(directory / "meter.klite", durability="interval") as store:
+    with tempfile.TemporaryDirectory() as directory:
+        store_path = Path(directory) / "meter.klite"
+        backup_path = Path(directory) / "monday.klite"  # Without a suffix, the backup would be a directory.
+
+        with kafkalite.connect(store_path, durability="interval") as store:
             readings = store.topic("readings")
-            readings.append_many([b"%d" % number for number in range(1000)])
+            readings.append_many([b"%d" % number for number in range(INITIAL_READINGS)])
             stop = threading.Event()
 
             def write() -> None:
@@ -28,21 +32,23 @@ def main() -> None:
 
             writer = threading.Thread(target=write)
             writer.start()
-            made = store.backup(directory / "monday.klite")  # a single file; omit the suffix for a directory
+            report = store.backup(backup_path)
             stop.set()
             writer.join()
-            print("a backup:", made.path.name, "of", made.segments, "segment(s)")
+            print("a backup:", report.path.name, "of", report.segments, "segment(s)")
 
             try:
-                store.backup(directory / "monday.klite")
+                store.backup(backup_path)
             except StoreExistsError:
                 print("overwriting it: refused")
 
-        (directory / "meter.klite").unlink()  # simulate data loss
-        (directory / "monday.klite").rename(directory / "meter.klite")  # the stale index is detected
-        with kafkalite.connect(directory / "meter.klite", create=False) as store:
+        # Lose the store, and move the backup into its place. Opening it detects that the old store's index is stale.
+        store_path.unlink()
+        backup_path.rename(store_path)
+
+        with kafkalite.connect(store_path, create=False) as store:
             readings = store.topic("readings")
-            print("restored completely:", readings.end_offsets()[0] >= 1000)
+            print("restored completely:", readings.end_offsets()[0] >= INITIAL_READINGS)
             print("check:", "clean" if store.check().ok else "damaged")
 
 

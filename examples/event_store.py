@@ -42,37 +42,41 @@ SCHEMA = """
     CREATE TABLE IF NOT EXISTS balances (account TEXT PRIMARY KEY, balance INTEGER);
     CREATE TABLE IF NOT EXISTS position AS SELECT 0 AS next;
 """
-ADD = "INSERT INTO balances VALUES (?, ?) ON CONFLICT DO UPDATE SET balance = balance + excluded.balance"
+ADD_TO_BALANCE = "INSERT INTO balances VALUES (?, ?) ON CONFLICT DO UPDATE SET balance = balance + excluded.balance"
 
 
-def change(event: Event) -> int:
+def balance_change(event: Event) -> int:
     """Return the amount that an event adds to the balance."""
-    return event.amount if isinstance(event, Deposited) else -event.amount
+    if isinstance(event, Deposited):
+        return event.amount
+    return -event.amount
 
 
-def say(line: str) -> None:
+def print_line(line: str) -> None:
     """Print a line in a single write, so that output from two threads does not interleave."""
     sys.stdout.write(f"{line}\n")
 
 
-def withdraw(events: Events, account: str, amount: int, ready: Barrier) -> None:
+def withdraw(events: Events, account: str, amount: int, barrier: Barrier) -> None:
     """Withdraw the amount if the balance covers it, even with concurrent writers."""
     is_first_attempt = True
     while True:
         records = list(events.read(key=account))
-        balance = sum(change(record.value) for record in records)
+        balance = sum(balance_change(record.value) for record in records)
         if is_first_attempt:
-            ready.wait()  # force a conflict: both threads read the same balance
+            barrier.wait()  # Force a conflict: both threads have now read the same balance.
             is_first_attempt = False
+
         if balance < amount:
-            say(f"withdrawing {amount}: refused, the balance is {balance}")
+            print_line(f"withdrawing {amount}: refused, the balance is {balance}")
             return
+
         try:
             events.append(Withdrawn(amount), key=account, expected_key_offset=records[-1].offset)
         except kafkalite.OffsetConflictError as conflict:
-            say(f"withdrawing {amount}: the last event is {conflict.actual}, not {conflict.expected}; retrying")
+            print_line(f"withdrawing {amount}: the last event is {conflict.actual}, not {conflict.expected}; retrying")
         else:
-            say(f"withdrawing {amount}: done")
+            print_line(f"withdrawing {amount}: done")
             return
 
 
@@ -81,7 +85,7 @@ def project(events: Events, database: sqlite3.Connection) -> None:
     (start,) = database.execute("SELECT next FROM position").fetchone()
     for batch in events.batches(start=start):
         with database:
-            database.executemany(ADD, [(record.key, change(record.value)) for record in batch])
+            database.executemany(ADD_TO_BALANCE, [(record.key, balance_change(record.value)) for record in batch])
             database.execute("UPDATE position SET next = ?", (batch.offsets[-1] + 1,))
 
 
@@ -94,12 +98,14 @@ def main() -> None:
     ):
         database.executescript(SCHEMA)
         events: Events = store.topic("events", key=str, value=kafkalite.json(Event), key_index=True)
-        events.append_many([Deposited(60), Deposited(40)], keys=["a1"] * 2, expected_key_offset=-1)  # a new key
+
+        # An expected offset of -1 means that the account must have no events yet.
+        events.append_many([Deposited(60), Deposited(40)], keys=["a1", "a1"], expected_key_offset=-1)
         events.append(Deposited(7), key="b2", expected_key_offset=-1)
         project(events, database)
 
-        ready = Barrier(2, timeout=30)
-        threads = [Thread(target=withdraw, args=(events, "a1", 80, ready)) for _ in range(2)]
+        barrier = Barrier(2, timeout=30)
+        threads = [Thread(target=withdraw, args=(events, "a1", 80, barrier)) for _ in range(2)]
         for thread in threads:
             thread.start()
         for thread in threads:
@@ -112,7 +118,7 @@ def main() -> None:
 
         events.delete_key("b2")
         store.compact(purge=True)
-        with database:  # a projection has its own copy
+        with database:  # The projection has its own copy of the account, which must be erased too.
             database.execute("DELETE FROM balances WHERE account = 'b2'")
         print("offsets after erasing b2:", [record.offset for record in events.read()])
 

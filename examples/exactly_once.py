@@ -15,22 +15,31 @@ from pathlib import Path
 import kafkalite
 
 PAYMENTS = 40
-FATAL = (7, 19, 31)
+FATAL_PAYMENTS = (7, 19, 31)
 """Each of these payments kills the first worker that receives it."""
+
+
+def die_once(deaths: kafkalite.Topic[bytes, int], payment: int) -> None:
+    """Exit without any cleanup, as if killed, unless this payment has already killed a worker."""
+    earlier_payments = [death.value for death in deaths.read()]
+    if payment not in earlier_payments:
+        deaths.append(payment)
+        os._exit(1)
 
 
 def book(path: Path) -> None:
     """Book all pending payments."""
     with kafkalite.connect(path) as store, store.producer(transactional_id="bookkeeper") as producer:
-        payments, bookings = store.topic("payments", value=int), store.topic("bookings", value=int)
+        payments = store.topic("payments", value=int)
+        bookings = store.topic("bookings", value=int)
         deaths = store.topic("deaths", value=int)
+
         with store.consumer_group("bookkeeping", payments, enable_auto_commit=False) as group:
             for payment in group.records(until="end"):
                 with producer.transaction(group) as tx:
                     tx.send(bookings, payment.value)
-                    if payment.value in FATAL and payment.value not in [death.value for death in deaths.read()]:
-                        deaths.append(payment.value)
-                        os._exit(1)  # like a kill: no cleanup runs
+                    if payment.value in FATAL_PAYMENTS:
+                        die_once(deaths, payment.value)
 
 
 def main() -> None:
@@ -43,19 +52,20 @@ def main() -> None:
             store.topic("deaths", value=int)
             store.topic("payments", value=int).append_many(range(PAYMENTS))
 
-        killed = 0
+        killed_count = 0
         while True:
             worker = spawn.Process(target=book, args=(path,))
             worker.start()
             worker.join()
             if worker.exitcode == 0:
                 break
-            killed += 1
-        print("workers killed:", killed)
+            killed_count += 1
+        print("workers killed:", killed_count)
 
         with kafkalite.connect(path) as store:
-            booked = Counter(record.value for record in store.topic("bookings", value=int).read())
-            print("payments booked:", len(booked), "more than once:", sum(count > 1 for count in booked.values()))
+            booking_counts = Counter(record.value for record in store.topic("bookings", value=int).read())
+            duplicates = [payment for payment, count in booking_counts.items() if count > 1]
+            print("payments booked:", len(booking_counts), "more than once:", len(duplicates))
             print("check:", "clean" if store.check().ok else "damaged")
 
 

@@ -26,9 +26,10 @@ def main() -> None:
         tempfile.TemporaryDirectory() as directory,
         kafkalite.connect(Path(directory) / "shop.klite") as store,
     ):
-        orders = store.topic("orders", partitions=3, key=str, value=Order)  # get or create
+        # The topic is created if it does not exist.
+        orders = store.topic("orders", partitions=3, key=str, value=Order)
 
-        # append: one record, on disk when the call returns.
+        # `append` writes one record, which is on disk when the call returns.
         metadata = orders.append(Order(1, 42.0), key="alice")
         print(f"order 1 is record {metadata.offset} of partition {metadata.partition}")
 

@@ -22,8 +22,9 @@ class Temperature:
 
 def main() -> None:
     """Write two days of hourly measurements, and replay parts of them."""
-    noon = datetime.now(UTC).replace(minute=0, second=0, microsecond=0)
-    hours = [noon - timedelta(hours=ago) for ago in range(47, -1, -1)]
+    current_hour = datetime.now(UTC).replace(minute=0, second=0, microsecond=0)
+    hours = [current_hour - timedelta(hours=age) for age in reversed(range(48))]
+
     with (
         tempfile.TemporaryDirectory() as directory,
         kafkalite.connect(Path(directory) / "measurements.klite") as store,
@@ -34,20 +35,24 @@ def main() -> None:
             timestamps_ms=[round(hour.timestamp() * 1000) for hour in hours],
         )
 
-        everything = list(measurements.read())
-        print("everything:", len(everything))
+        records = list(measurements.read())
+        print("everything:", len(records))
 
-        from_offset = list(measurements.read(0, start=40))  # offsets are per partition
-        print("from offset 40:", len(from_offset))
+        # Each partition has its own offsets.
+        records = list(measurements.read(partition=0, start=40))
+        print("from offset 40:", len(records))
 
-        from_time = list(measurements.read(start=hours[24]))  # a timezone-aware datetime
-        print("from a time:", len(from_time), "starting at offset", from_time[0].offset)
+        # A `datetime` must have a time zone.
+        records = list(measurements.read(start=hours[24]))
+        print("from a time:", len(records), "starting at offset", records[0].offset)
 
-        between = list(measurements.read(start=hours[10], until=hours[20]))  # until is exclusive
-        print("between two times:", len(between))
+        # `until` is exclusive.
+        records = list(measurements.read(start=hours[10], until=hours[20]))
+        print("between two times:", len(records))
 
-        lately = list(measurements.read(start=timedelta(hours=6)))  # relative to now
-        print("the last six hours:", len(lately))
+        # A `timedelta` counts back from now.
+        records = list(measurements.read(start=timedelta(hours=6)))
+        print("the last six hours:", len(records))
 
         print("the last three:", [record.value.celsius for record in measurements.tail(3)])
 

@@ -16,29 +16,28 @@ import kafkalite
 
 WRITERS = 3
 READERS = 2
-RECORDS = 2_000
-"""The number of records per writer."""
+RECORDS_PER_WRITER = 2_000
 
 
 def write(path: Path, name: str) -> None:
     """Write a sequence of numbers."""
     with kafkalite.connect(path) as store, store.producer() as producer:
         numbers = store.topic("numbers", key=str, value=int)
-        for number in range(RECORDS):
+        for number in range(RECORDS_PER_WRITER):
             producer.send(numbers, number, key=name)
 
 
 def read(path: Path) -> Counter[str | None]:
-    """Follow the topic until all records have arrived, and verify their order."""
+    """Follow the topic until all records have arrived, verify their order, and return each writer's count."""
     with kafkalite.connect(path) as store:
         numbers = store.topic("numbers", key=str, value=int)
-        seen: Counter[str | None] = Counter()
+        counts: Counter[str | None] = Counter()
         for record in numbers.read(until=None):
-            assert record.value == seen[record.key], "each writer's numbers come in order"
-            seen[record.key] += 1
-            if seen.total() == WRITERS * RECORDS:
+            assert record.value == counts[record.key], "each writer's numbers come in order"
+            counts[record.key] += 1
+            if counts.total() == WRITERS * RECORDS_PER_WRITER:
                 break
-        return seen
+        return counts
 
 
 def main() -> None:
@@ -53,12 +52,12 @@ def main() -> None:
             store.topic("numbers", partitions=4)
 
         readers = [processes.submit(read, path) for _ in range(READERS)]
-        writers = [processes.submit(write, path, f"writer {n}") for n in range(WRITERS)]
+        writers = [processes.submit(write, path, f"writer {number}") for number in range(WRITERS)]
         for writer in writers:
             writer.result()
         for reader in readers:
-            seen = reader.result()
-            print(f"a reader got {seen.total()} records, each writer's in order: {dict(sorted(seen.items()))}")
+            counts = reader.result()
+            print(f"a reader got {counts.total()} records, each writer's in order: {dict(sorted(counts.items()))}")
 
         with kafkalite.connect(path) as store:
             print("records in the topic:", sum(store.topic("numbers").end_offsets().values()))

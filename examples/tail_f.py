@@ -33,11 +33,13 @@ def main() -> None:
 
             writer = multiprocessing.get_context("spawn").Process(target=write, args=(path,))
             writer.start()
-            for record in log.read(start="earliest", until=None):  # "latest" skips existing records
+
+            # With `start="latest"`, the existing records would be skipped.
+            for record in log.read(start="earliest", until=None):
                 delay_ms = time.time() * 1000 - record.timestamp_ms
                 print(f"{record.value}  ({delay_ms:.0f} ms after it was written)", flush=True)
                 if record.value == "bye":
-                    break  # otherwise the loop waits forever
+                    break  # Otherwise the loop waits forever.
             writer.join()
 
 

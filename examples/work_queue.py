@@ -9,32 +9,34 @@ fails goes to the dead letter topic.
 import multiprocessing
 import os
 import tempfile
-from collections import Counter
 from pathlib import Path
 
 import kafkalite
 
 JOBS = 60
 WORKERS = 3
-BROKEN = 13
-FATAL = 7
+BROKEN_JOB = 13
+"""This job fails in every attempt."""
+FATAL_JOB = 7
 """This job kills the first worker that receives it."""
-KILLED = 9
-"""That worker's exit status."""
+KILLED_STATUS = 9
+"""The exit status of the worker that is killed."""
 
 
 def work(path: Path, name: str) -> None:
     """Process jobs until none are left."""
     with kafkalite.connect(path) as store:
-        jobs, done = store.topic("jobs", value=int), store.topic("done", key=str, value=int)
+        jobs = store.topic("jobs", value=int)
+        results = store.topic("done", key=str, value=int)
+
         with store.share_group("workers", jobs, max_delivery_count=3, dead_letter="failed") as group:
             for job in group.records(until="end"):
-                if job.value == FATAL and job.delivery_count == 1:
-                    os._exit(KILLED)  # like a kill: no cleanup runs
-                if job.value == BROKEN:
-                    group.release(job)  # redeliver it to any worker
+                if job.value == FATAL_JOB and job.delivery_count == 1:
+                    os._exit(KILLED_STATUS)  # As after a kill, no cleanup runs.
+                if job.value == BROKEN_JOB:
+                    group.release(job)  # The job is delivered again, to any worker.
                 else:
-                    done.append(job.value, key=name)
+                    results.append(job.value, key=name)  # Requesting the next job accepts this one.
 
 
 def main() -> None:
@@ -45,21 +47,24 @@ def main() -> None:
         with kafkalite.connect(path) as store:
             store.topic("failed", value=int)
             store.topic("done", key=str, value=int)
-            store.topic("jobs", partitions=2, value=int, delete_finished=["workers"]).append_many(range(JOBS))
+            jobs = store.topic("jobs", partitions=2, value=int, delete_finished=["workers"])
+            jobs.append_many(range(JOBS))
 
         workers = [spawn.Process(target=work, args=(path, f"worker {number}")) for number in range(WORKERS)]
         for worker in workers:
             worker.start()
         for worker in workers:
             worker.join()
-        print("killed:", sum(worker.exitcode == KILLED for worker in workers))
+        exit_statuses = [worker.exitcode for worker in workers]
+        print("killed:", exit_statuses.count(KILLED_STATUS))
 
         with kafkalite.connect(path) as store:
-            done = Counter(record.value for record in store.topic("done", key=str, value=int).read())
-            print("jobs done:", len(done), "without the broken one:", BROKEN not in done)
+            finished_jobs = {record.value for record in store.topic("done", key=str, value=int).read()}
+            print("jobs done:", len(finished_jobs), "without the broken one:", BROKEN_JOB not in finished_jobs)
+
             for letter in store.topic("failed", value=int).read():
-                deliveries = dict(letter.headers)["_dlq.errors.delivery.count"]
-                print("dead letter: job", letter.value, "after", (deliveries or b"").decode(), "deliveries")
+                delivery_count = dict(letter.headers)["_dlq.errors.delivery.count"] or b""
+                print("dead letter: job", letter.value, "after", delivery_count.decode(), "deliveries")
             print("check:", "clean" if store.check().ok else "damaged")
 
 

@@ -13,18 +13,19 @@ from pathlib import Path
 import kafkalite
 
 PICTURES = 40
-BROKEN = 7
-FATAL = 13
-STORE = "PICTURES_STORE"
+BROKEN_PICTURE = 7
+FATAL_PICTURE = 13
+STORE_VARIABLE = "PICTURES_STORE"
 
 
 def resize(record: "kafkalite.Record[bytes, int]") -> None:
-    """The handler, which each worker imports."""
-    if record.value == BROKEN:
+    """Handle one record. Each worker process imports this function."""
+    if record.value == BROKEN_PICTURE:
         raise ValueError("not a picture")
-    if record.value == FATAL:
-        os._exit(1)  # a library that crashes
-    with kafkalite.connect(os.environ[STORE]) as store:
+    if record.value == FATAL_PICTURE:
+        os._exit(1)  # This stands in for a library that crashes.
+
+    with kafkalite.connect(os.environ[STORE_VARIABLE]) as store:
         store.topic("resized", value=int).append(record.value)
 
 
@@ -32,21 +33,24 @@ def main() -> None:
     """Fill the topic, run the pool, and print what it did."""
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "pictures.klite"
-        os.environ[STORE] = str(path)  # workers inherit it
+        os.environ[STORE_VARIABLE] = str(path)  # The workers inherit the environment.
+
         with kafkalite.connect(path) as store:
             store.topic("resized", value=int)
-            failed = store.topic("failed", value=int)
+            dead_letters = store.topic("failed", value=int)
             pictures = store.topic("pictures", partitions=4, value=int)
             pictures.append_many(range(PICTURES))
 
             group = store.consumer_group("resizers", pictures)
-            group.run(resize, workers=3, retries=1, backoff=0.1, dead_letter=failed, until="end")
+            group.run(resize, workers=3, retries=1, backoff=0.1, dead_letter=dead_letters, until="end")
 
-            done = {record.value for record in store.topic("resized", value=int).read()}
-            print("resized:", len(done), "without the two:", done.isdisjoint({BROKEN, FATAL}))
-            for letter in sorted(failed.read(), key=lambda letter: letter.value):
-                why = dict(letter.headers)["_dlq.errors.message"] or b""
-                print(f"dead letter: picture {letter.value}, which {why.decode()}")
+            resized_pictures = {record.value for record in store.topic("resized", value=int).read()}
+            bad_pictures = {BROKEN_PICTURE, FATAL_PICTURE}
+            print("resized:", len(resized_pictures), "without the two:", resized_pictures.isdisjoint(bad_pictures))
+
+            for letter in sorted(dead_letters.read(), key=lambda letter: letter.value):
+                reason = dict(letter.headers)["_dlq.errors.message"] or b""
+                print(f"dead letter: picture {letter.value}, which {reason.decode()}")
             print("check:", "clean" if store.check().ok else "damaged")
 
 

@@ -14,6 +14,7 @@ async def current_user(session: Annotated[str, Cookie()]) -> str:
 
 
 async def generate(prompt: str) -> AsyncIterator[str]:
+    """Yield the tokens of an answer, which only repeats the prompt."""
     for word in prompt.split() * 20:
         await asyncio.sleep(0.1)
         yield f"{word} "

@@ -17,35 +17,41 @@ from celery import Celery
 
 import kafkalite
 
+BILLS = 200
+JAMMED_BILL = 7
+TIMEOUT_S = 120
+
 app = Celery("shop", broker=os.environ.get("BROKER"))
 
 
 @app.task(bind=True, max_retries=3)
 def bill(self: Any, number: int) -> None:
     """Write a bill. The printer jams once, and Celery retries the task."""
-    if number == 7 and self.request.retries == 0:
+    if number == JAMMED_BILL and self.request.retries == 0:
         raise self.retry(countdown=0.1)
     with kafkalite.connect(os.environ["STORE"]) as store:
         store.topic("bills", value=int).append(number)
 
 
 def test_each_task_is_done(tmp_path: Path) -> None:
-    """Two processes run 200 tasks."""
+    """Two processes run all tasks."""
     path = tmp_path / "shop.klite"
     with kafkalite.connect(path) as store, kafkalite.serve(store, port=0) as server:
         bills = store.topic("bills", value=int)
         app.conf.broker_url = f"confluentkafka://{server.bootstrap}"
-        for number in range(200):
+        for number in range(BILLS):
             bill.delay(number)
+
         worker = subprocess.Popen(
             [sys.executable, "-m", "celery", "-A", "celery_tasks", "worker", "--concurrency=2", "--without-mingle"],
             env={**os.environ, "BROKER": app.conf.broker_url, "STORE": str(path)},
             cwd=Path(__file__).parent,
         )
-        patience = time.monotonic() + 120
-        while sum(bills.end_offsets().values()) < 200 and time.monotonic() < patience:
+        deadline = time.monotonic() + TIMEOUT_S
+        while sum(bills.end_offsets().values()) < BILLS and time.monotonic() < deadline:
             time.sleep(0.05)
         worker.terminate()
-        assert worker.wait(120) == 0
-        assert sorted(record.value for record in bills.read()) == list(range(200))
+
+        assert worker.wait(TIMEOUT_S) == 0
+        assert sorted(record.value for record in bills.read()) == list(range(BILLS))
         assert store.check().ok

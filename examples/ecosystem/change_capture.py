@@ -23,6 +23,8 @@ import kafkalite
 JARS = os.environ.get("JARS", Path(__file__).parent / "jars")
 REST = os.environ.get("CONNECT_URL", "http://127.0.0.1:8083")
 ORDERS = 1000
+CHANGES = 3 * (ORDERS + 1)
+"""Each order, and the row that the table starts with, is inserted, updated and deleted."""
 WORKER = """
 bootstrap.servers={bootstrap}
 listeners={rest}
@@ -51,7 +53,7 @@ def source(database: str) -> dict[str, object]:
         "database.port": url.port or 5432,
         "database.user": url.username,
         "database.password": url.password or "",
-        "database.dbname": url.path[1:],
+        "database.dbname": url.path.removeprefix("/"),
         "plugin.name": "pgoutput",
         "topic.prefix": "shop",
         "table.include.list": "public.orders",
@@ -72,12 +74,14 @@ def sink(path: Path) -> dict[str, object]:
 
 def configure(name: str, settings: dict[str, object]) -> None:
     """Create a connector, retrying until the worker responds."""
+    body = json.dumps({key: str(value) for key, value in settings.items()})
     request = urllib.request.Request(
         f"{REST}/connectors/{name}/config",
-        json.dumps({key: str(value) for key, value in settings.items()}).encode(),
-        {"Content-Type": "application/json"},
+        data=body.encode(),
+        headers={"Content-Type": "application/json"},
         method="PUT",
     )
+
     while True:
         try:
             urllib.request.urlopen(request).close()
@@ -85,6 +89,11 @@ def configure(name: str, settings: dict[str, object]) -> None:
             time.sleep(0.5)
         else:
             return
+
+
+def count_distinct_lines(path: Path) -> int:
+    """Count a file's lines without duplicates, because the file sink may repeat some after a crash."""
+    return len(set(path.read_text().splitlines()))
 
 
 def main(database: str) -> None:
@@ -98,21 +107,24 @@ def main(database: str) -> None:
         kafkalite.connect(f"{directory}/shop.klite") as store,
         kafkalite.serve(store, port=0) as server,
     ):
-        settings, copy = Path(directory, "worker.properties"), Path(directory, "changes.txt")
+        settings = Path(directory, "worker.properties")
+        sink_path = Path(directory, "changes.txt")
         settings.write_text(WORKER.format(bootstrap=server.bootstrap, rest=REST))
         command = ["java", "-cp", f"{JARS}/*", "org.apache.kafka.connect.cli.ConnectDistributed", str(settings)]
         changes = store.topic("shop.public.orders", value=kafkalite.json(dict))
 
         def wait_for(count: int) -> None:
+            """Wait until the topic has this many changes, or the worker has exited."""
             while sum(1 for _ in changes.read()) < count and worker.poll() is None:
                 time.sleep(0.2)
 
         sql("CREATE TABLE orders (id int PRIMARY KEY, amount int); INSERT INTO orders VALUES (0, 0)")
         worker = subprocess.Popen(command)
         configure("orders", source(database))
-        configure("file", sink(copy))
+        configure("file", sink(sink_path))
         wait_for(1)
 
+        # Kill the worker as soon as the first of the new orders has arrived.
         sql(f"INSERT INTO orders SELECT n, n FROM generate_series(1, {ORDERS}) n")
         wait_for(2)
         worker.kill()
@@ -121,13 +133,15 @@ def main(database: str) -> None:
 
         worker = subprocess.Popen(command)
         sql("DELETE FROM orders")
-        wait_for(3 * (ORDERS + 1))
-        while len(set(copy.read_text().splitlines())) < 3 * (ORDERS + 1) and worker.poll() is None:
+        wait_for(CHANGES)
+        while count_distinct_lines(sink_path) < CHANGES and worker.poll() is None:
             time.sleep(0.2)
         worker.terminate()
         worker.wait()
-        print("changes:", dict(Counter(record.value["op"] for record in changes.read())))
-        print("lines in the file:", len(set(copy.read_text().splitlines())))
+
+        operation_counts = Counter(record.value["op"] for record in changes.read())
+        print("changes:", dict(operation_counts))
+        print("lines in the file:", count_distinct_lines(sink_path))
         print("check:", "clean" if store.check().ok else "damaged")
 
 

@@ -13,6 +13,7 @@ from pydantic import BaseModel
 import kafkalite
 
 PRICES = {"tea": 4, "pot": 20}
+ORDERS = 1000
 
 
 class Order(BaseModel):
@@ -41,20 +42,20 @@ def service(bootstrap: str) -> KafkaBroker:
 
 
 def test_each_order_gets_a_bill(tmp_path: Path) -> None:
-    """1,000 orders produce 1,000 bills."""
+    """The service writes one bill for each order, with the right amount."""
     with kafkalite.connect(tmp_path / "shop.klite") as store, kafkalite.serve(store, port=0) as server:
-        orders, bills = (
-            store.topic("orders", value=kafkalite.json(dict)),
-            store.topic("bills", value=kafkalite.json(dict)),
-        )
-        orders.append_many({"item": "tea", "count": count} for count in range(1000))
+        orders = store.topic("orders", value=kafkalite.json(dict))
+        bills = store.topic("bills", value=kafkalite.json(dict))
+        orders.append_many({"item": "tea", "count": count} for count in range(ORDERS))
 
         async def serve_until_all_is_billed() -> None:
             async with service(server.bootstrap) as broker:
                 await broker.start()
-                while sum(bills.end_offsets().values()) < 1000:
+                while sum(bills.end_offsets().values()) < ORDERS:
                     await asyncio.sleep(0.05)
 
-        asyncio.run(asyncio.wait_for(serve_until_all_is_billed(), 60))
-        assert sorted(record.value["amount"] for record in bills.read()) == [4 * count for count in range(1000)]
+        asyncio.run(asyncio.wait_for(serve_until_all_is_billed(), timeout=60))
+
+        amounts = sorted(record.value["amount"] for record in bills.read())
+        assert amounts == [PRICES["tea"] * count for count in range(ORDERS)]
         assert store.check().ok

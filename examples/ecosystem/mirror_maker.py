@@ -42,25 +42,28 @@ def main(bootstrap: str) -> None:
         kafkalite.serve(store, port=0) as server,
         kafkalite.connect(f"kafka://{bootstrap}") as cluster,
     ):
-        here, there = [f"here {n}" for n in range(COUNT)], [f"there {n}" for n in range(COUNT)]
-        store.topic("orders", value=str).append_many(here)
-        cluster.topic("orders", value=str).append_many(there)
+        store_orders = [f"here {number}" for number in range(COUNT)]
+        kafka_orders = [f"there {number}" for number in range(COUNT)]
+        store.topic("orders", value=str).append_many(store_orders)
+        cluster.topic("orders", value=str).append_many(kafka_orders)
+
         settings = Path(directory, "mirror.properties")
         settings.write_text(SETTINGS.format(store=server.bootstrap, kafka=bootstrap))
         maker = subprocess.Popen(["java", "-cp", f"{JARS}/*", "org.apache.kafka.connect.mirror.MirrorMaker", settings])
 
-        got_here: list[str] = []
-        got_there: list[str] = []
-        while maker.poll() is None and (len(got_here) < COUNT or len(got_there) < COUNT):
+        copies_in_store: list[str] = []
+        copies_in_kafka: list[str] = []
+        while maker.poll() is None and (len(copies_in_store) < COUNT or len(copies_in_kafka) < COUNT):
             time.sleep(0.5)
             if "kafka.orders" in store.topics():
-                got_here = [record.value for record in store.topic("kafka.orders", value=str).read()]
+                copies_in_store = [record.value for record in store.topic("kafka.orders", value=str).read()]
             if "store.orders" in cluster.topics():
-                got_there = [record.value for record in cluster.topic("store.orders", value=str).read()]
+                copies_in_kafka = [record.value for record in cluster.topic("store.orders", value=str).read()]
         maker.terminate()
         maker.wait()
-        print("copied from Kafka:", len(got_here), "identical:", got_here == there)
-        print("copied to Kafka:", len(got_there), "identical:", got_there == here)
+
+        print("copied from Kafka:", len(copies_in_store), "identical:", copies_in_store == kafka_orders)
+        print("copied to Kafka:", len(copies_in_kafka), "identical:", copies_in_kafka == store_orders)
         print("check:", "clean" if store.check().ok else "damaged")
 
 

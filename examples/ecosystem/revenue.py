@@ -19,7 +19,14 @@ HERE = Path(__file__).parent
 JARS = os.environ.get("JARS", HERE / "jars")
 CITIES = {"alice": "Oslo", "bob": "Rome", "carol": "Oslo", "dave": "Lima"}
 ORDERS = 10_000
+ORDER_INTERVAL_MS = 30
+"""With this interval, the orders span five minutes."""
 MINUTE_MS = 60_000
+
+
+def start_of_minute(timestamp_ms: int) -> int:
+    """Round a timestamp down to the start of its window, which is one minute long."""
+    return timestamp_ms // MINUTE_MS * MINUTE_MS
 
 
 def main() -> None:
@@ -29,19 +36,22 @@ def main() -> None:
         kafkalite.connect(f"{directory}/shop.klite") as store,
         kafkalite.serve(store, port=0) as server,
     ):
-        begin_ms = (time.time_ns() // 1_000_000 // MINUTE_MS - 10) * MINUTE_MS
+        now_ms = time.time_ns() // 1_000_000
+        begin_ms = start_of_minute(now_ms) - 10 * MINUTE_MS
+
         customers = store.topic("customers", partitions=2, key=str, value=str)
         customers.append_many(CITIES.values(), keys=CITIES, timestamps_ms=[begin_ms] * len(CITIES))
         orders = store.topic("orders", partitions=2, key=str, value=str)
         revenue = store.topic("revenue", partitions=2, key=str, value=str)
         expected: Counter[str] = Counter()
 
-        def sell(numbers: range) -> None:
-            names = [list(CITIES)[number % len(CITIES)] for number in numbers]
-            times = [begin_ms + number * 30 for number in numbers]  # five minutes in total
-            orders.append_many(map(str, numbers), keys=names, timestamps_ms=times)
-            for number, name, time_ms in zip(numbers, names, times, strict=True):
-                expected[f"{CITIES[name]} {time_ms // MINUTE_MS * MINUTE_MS}"] += number
+        def sell(amounts: range) -> None:
+            """Append an order for each amount, and add it to the expected revenue of its city and minute."""
+            names = [list(CITIES)[amount % len(CITIES)] for amount in amounts]
+            times = [begin_ms + amount * ORDER_INTERVAL_MS for amount in amounts]
+            orders.append_many(map(str, amounts), keys=names, timestamps_ms=times)
+            for amount, name, time_ms in zip(amounts, names, times, strict=True):
+                expected[f"{CITIES[name]} {start_of_minute(time_ms)}"] += amount
 
         command = ["java", "-cp", f"{JARS}/*", f"{HERE}/Revenue.java", server.bootstrap, f"{directory}/state"]
         pipeline = subprocess.Popen(command)
@@ -59,6 +69,7 @@ def main() -> None:
             sums = {record.key: int(record.value) for record in revenue.read()}
         pipeline.terminate()
         pipeline.wait()
+
         print("orders summed:", ORDERS, "revenue:", sum(sums.values()), "in", len(sums), "windows")
         print("check:", "clean" if store.check().ok else "damaged")
 

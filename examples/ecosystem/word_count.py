@@ -20,7 +20,8 @@ LINES = ["all streams lead to kafka", "hello kafka streams", "join kafka summit"
 
 def main() -> None:
     """Write the lines, start the demo, and poll its counts until they are complete."""
-    expected = Counter(word for line in LINES for word in line.split())
+    expected = Counter(" ".join(LINES).split())
+
     with (
         tempfile.TemporaryDirectory() as directory,
         kafkalite.connect(f"{directory}/text.klite") as store,
@@ -38,6 +39,7 @@ def main() -> None:
             counts = {record.key: record.value for record in output}
         demo.terminate()
         demo.wait()
+
         print("words counted:", sum(counts.values()), dict(sorted(counts.items())))
         print("check:", "clean" if store.check().ok else "damaged")
 

@@ -10,7 +10,8 @@ from urllib.request import urlopen
 from flask import Flask, request
 from huey import SqliteHuey, crontab
 
-web, app = Flask(__name__), SqliteHuey(filename="jobs.db")
+web = Flask(__name__)
+app = SqliteHuey(filename="jobs.db")
 
 
 @app.task()
@@ -35,7 +36,8 @@ def clean_up() -> None:
 
 @web.post("/notes")
 def add() -> dict[str, str]:
-    return {task.func.__name__: task(request.form["text"]).id for task in (digest, notify, save)}
+    text = request.form["text"]
+    return {task.func.__name__: task(text).id for task in (digest, notify, save)}
 
 
 @web.get("/digests/<task_id>")

@@ -11,7 +11,8 @@ from flask import Flask, request
 
 from kafkalite.tasks import Tasks
 
-web, app = Flask(__name__), Tasks("jobs.klite")
+web = Flask(__name__)
+app = Tasks("jobs.klite")
 
 
 @app.task()
@@ -36,7 +37,8 @@ def clean_up() -> None:
 
 @web.post("/notes")
 def add() -> dict[str, str]:
-    return {task.func.__name__: task.enqueue(request.form["text"]).id for task in (digest, notify, save)}
+    text = request.form["text"]
+    return {task.func.__name__: task.enqueue(text).id for task in (digest, notify, save)}
 
 
 @web.get("/digests/<task_id>")

@@ -7,6 +7,7 @@ The demo uses only the public API, as an application would.
 """
 
 STORE_VARIABLE = "KAFKALITE_FLIGHTS_STORE"
+"""The environment variable that passes the store's path to the task workers."""
 
 
 class DemoFailedError(RuntimeError):

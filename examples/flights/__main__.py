@@ -40,6 +40,7 @@ def parse(arguments: list[str]) -> Options:
         prog="python -m examples.flights",
         description="Run real flights through a consumer group, events, tasks, a live stream, SQL and a Kafka client.",
     )
+
     parser.add_argument(
         "--data",
         type=file,
@@ -50,17 +51,21 @@ def parse(arguments: list[str]) -> Options:
     parser.add_argument("--limit", type=positive, metavar="N", help="read only the first N lines")
     parser.add_argument("--store", type=Path, help="create and keep the store at this new path")
     parser.add_argument("--keep", action="store_true", help="keep the temporary store")
-    return Options(**vars(parser.parse_args(arguments)))
+
+    namespace = parser.parse_args(arguments)
+    return Options(**vars(namespace))
 
 
 def main(arguments: list[str]) -> int:
     """Run the demo and return the exit status."""
     try:
-        run(Report(Console(highlight=False)), parse(arguments))
+        report = Report(Console(highlight=False))
+        run(report, parse(arguments))
     except KeyboardInterrupt:
         return 130
     except (DemoFailedError, kafkalite.KafkaliteError, OSError) as error:
-        sys.stderr.write(f"flights: {' '.join(str(error).split())}\n")
+        single_line = " ".join(str(error).split())
+        sys.stderr.write(f"flights: {single_line}\n")
         return 1
     return 0
 

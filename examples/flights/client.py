@@ -27,11 +27,16 @@ def consume(store: kafkalite.Store, count: int) -> Consumed:
     with kafkalite.serve(store, port=0) as server:
         config = {"bootstrap.servers": server.bootstrap, "group.id": "demo", "auto.offset.reset": "earliest"}
         with closing(Consumer({**config})) as consumer:
-            started, values = perf_counter(), []
+            started = perf_counter()
             consumer.subscribe(["events"])
+
+            values = []
             for _ in range(count):
                 message = consumer.poll(TIMEOUT_S)
-                if message is None or message.error():
-                    raise DemoFailedError(f"the client failed: {'timeout' if message is None else message.error()}")
+                if message is None:
+                    raise DemoFailedError("the client failed: timeout")
+                if message.error():
+                    raise DemoFailedError(f"the client failed: {message.error()}")
                 values.append(message.value() or b"")
+
             return Consumed(server.bootstrap, values, perf_counter() - started)

@@ -13,8 +13,11 @@ from typing import Final
 import kafkalite
 from examples.flights.flights import COLUMN, MISSING, Flight
 
-ONE_AT_A_TIME: Final = 300
-CHUNK: Final = 200
+NO_EVENTS: Final = -1
+"""The `expected_key_offset` of a key that has no events."""
+SINGLE_APPENDS: Final = 300
+"""The number of events that are appended one at a time."""
+EVENTS_PER_CHUNK: Final = 200
 """Events per imported batch. A read by key decodes the batches that have the key, so small ones make it faster."""
 
 
@@ -65,35 +68,46 @@ def events_topic(store: kafkalite.Store) -> kafkalite.Topic[str, Event]:
 
 
 def aircraft_of(row: Flight) -> str | None:
-    """Return the tail number of a line of the file."""
-    return None if row.key is None else row.key.decode()
+    """Return a flight's tail number, or None if the file has none."""
+    if row.key is None:
+        return None
+    return row.key.decode()
 
 
 def event_of(row: Flight) -> Event:
-    """Convert a line of the file."""
+    """Convert a flight to an event. A flight without a departure delay was canceled."""
     fields = row.line.split(b",")
-    carrier, origin, dest = (fields[COLUMN[name]].decode() for name in ("carrier", "origin", "dest"))
+    carrier = fields[COLUMN["carrier"]].decode()
+    origin = fields[COLUMN["origin"]].decode()
+    dest = fields[COLUMN["dest"]].decode()
     delay = fields[COLUMN["dep_delay"]]
-    return Canceled(carrier, origin, dest) if delay == MISSING else Departed(carrier, origin, dest, int(delay))
+
+    if delay == MISSING:
+        return Canceled(carrier, origin, dest)
+    return Departed(carrier, origin, dest, int(delay))
 
 
 def record(events: kafkalite.Topic[str, Event], rows: Sequence[Flight], advance: Callable[[int], object]) -> Recorded:
     """Store an event for each row. Calls `advance(n)` when n more are on disk."""
     last_offsets: dict[str | None, int] = {}
     started = perf_counter()
-    for row in rows[:ONE_AT_A_TIME]:
+    for row in rows[:SINGLE_APPENDS]:
         aircraft = aircraft_of(row)
-        expected = None if aircraft is None else last_offsets.get(aircraft, -1)  # -1: the key has no events
-        stored = events.append(event_of(row), key=aircraft, timestamp_ms=row.timestamp_ms, expected_key_offset=expected)
-        last_offsets[aircraft] = stored.offset
+        expected_offset = None if aircraft is None else last_offsets.get(aircraft, NO_EVENTS)
+        metadata = events.append(
+            event_of(row), key=aircraft, timestamp_ms=row.timestamp_ms, expected_key_offset=expected_offset
+        )
+        last_offsets[aircraft] = metadata.offset
         advance(1)
     seconds = perf_counter() - started
-    for base in range(ONE_AT_A_TIME, len(rows), CHUNK):
-        chunk = rows[base : base + CHUNK]
+
+    for start in range(SINGLE_APPENDS, len(rows), EVENTS_PER_CHUNK):
+        chunk = rows[start : start + EVENTS_PER_CHUNK]
         timestamps_ms = [row.timestamp_ms for row in chunk]
         events.append_many(map(event_of, chunk), keys=map(aircraft_of, chunk), timestamps_ms=timestamps_ms)
         advance(len(chunk))
-    return Recorded(len(rows), min(len(rows), ONE_AT_A_TIME), seconds)
+
+    return Recorded(count=len(rows), singly=min(len(rows), SINGLE_APPENDS), seconds=seconds)
 
 
 def history(events: kafkalite.Topic[str, Event], aircraft: str) -> History:
@@ -101,9 +115,10 @@ def history(events: kafkalite.Topic[str, Event], aircraft: str) -> History:
     started = perf_counter()
     records = list(events.read(key=aircraft))
     seconds = perf_counter() - started
-    outdated = records[-2].offset if len(records) > 1 else -1
+
+    outdated_offset = records[-2].offset if len(records) > 1 else NO_EVENTS
     try:
-        events.append(Canceled("UA", "EWR", "IAH"), key=aircraft, expected_key_offset=outdated)
+        events.append(Canceled("UA", "EWR", "IAH"), key=aircraft, expected_key_offset=outdated_offset)
     except kafkalite.OffsetConflictError:
         return History(aircraft, records, seconds, is_conflict_detected=True)
     return History(aircraft, records, seconds, is_conflict_detected=False)

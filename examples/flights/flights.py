@@ -38,6 +38,10 @@ MISSING: Final = b"NA"
 _TAIL_NUMBER: Final = COLUMN["tailnum"]
 _TIME_HOUR: Final = COLUMN["time_hour"]
 
+_ZIP_MAGIC: Final = b"PK\x03\x04"
+_GZIP_MAGIC: Final = b"\x1f\x8b"
+_ZSTANDARD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
+
 
 class Flight(NamedTuple):
     """One line of the file, as a record's value, key and timestamp."""
@@ -67,46 +71,54 @@ def read_flights(path: str | Path | None = None, *, limit: int | None = None) ->
     """
     if path is None:
         data = Path(__file__).with_name(PACKAGED).read_bytes()
-        return Flights("New York, January 2013", _parsed(data, PACKAGED, limit))
+        return Flights("New York, January 2013", _parse_file(data, PACKAGED, limit))
+
     path = Path(path)
-    return Flights(path.name, _parsed(path.read_bytes(), str(path), limit))
+    return Flights(path.name, _parse_file(path.read_bytes(), str(path), limit))
 
 
-def _parsed(data: bytes, name: str, limit: int | None) -> list[Flight]:
-    header, *lines = _decompressed(data, name).split(b"\n")
+def _parse_file(data: bytes, name: str, limit: int | None) -> list[Flight]:
+    """Parse a file's contents. `name` identifies the file in error messages."""
+    header, *lines = _decompress(data, name).split(b"\n")
     if header != HEADER:
         raise ConfigError(
             f"{name} is not a file of flights: its first line is {header[:80]!r} and should be {HEADER.decode()!r}"
         )
+
     if lines and not lines[-1]:
-        lines.pop()  # the empty string after the last newline
-    return [_flight(line, number, name) for number, line in enumerate(lines[:limit], 2)]
+        lines.pop()  # `split` returns an empty string after the last newline.
+    # The header is line 1.
+    return [_parse_line(line, number, name) for number, line in enumerate(lines[:limit], start=2)]
 
 
-def _decompressed(data: bytes, name: str) -> bytes:
+def _decompress(data: bytes, name: str) -> bytes:
+    """Decompress data in the format that its first bytes indicate. Other data is returned unchanged."""
     try:
-        if data.startswith(b"PK\x03\x04"):
+        if data.startswith(_ZIP_MAGIC):
             archive = zipfile.ZipFile(io.BytesIO(data))
             return archive.read(archive.namelist()[0])
-        if data.startswith(b"\x1f\x8b"):
+        if data.startswith(_GZIP_MAGIC):
             return gzip.decompress(data)
-        if data.startswith(b"\x28\xb5\x2f\xfd"):
+        if data.startswith(_ZSTANDARD_MAGIC):
             return zstandard.ZstdDecompressor().stream_reader(data, read_across_frames=True).read()
     except (OSError, EOFError, zlib.error, zipfile.BadZipFile, zstandard.ZstdError) as error:
         raise ConfigError(f"{name} cannot be decompressed ({error}); pass a complete file") from error
     return data
 
 
-def _flight(line: bytes, number: int, name: str) -> Flight:
+def _parse_line(line: bytes, number: int, name: str) -> Flight:
     fields = line.split(b",")
     if len(fields) != len(COLUMN):
         raise ConfigError(f"line {number} of {name} has {len(fields)} columns instead of {len(COLUMN)}: {line[:80]!r}")
-    tail_number = fields[_TAIL_NUMBER]
+
     try:
         timestamp_ms = _milliseconds(fields[_TIME_HOUR])
     except ValueError as error:
         raise ConfigError(f"line {number} of {name}: {error}") from None
-    return Flight(line, None if tail_number == MISSING else tail_number, timestamp_ms)
+
+    tail_number = fields[_TAIL_NUMBER]
+    key = None if tail_number == MISSING else tail_number
+    return Flight(line, key, timestamp_ms)
 
 
 @cache

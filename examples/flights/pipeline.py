@@ -78,7 +78,9 @@ def process(store: kafkalite.Store, rows: Sequence[Flight]) -> Processed:
 
 
 def _is_balanced(group: kafkalite.GroupInfo) -> bool:
-    return [len(member.partitions) for member in group.members] == [PARTITIONS // MEMBERS] * MEMBERS
+    """Return whether all members have joined, and each has an equal share of the partitions."""
+    partition_counts = [len(member.partitions) for member in group.members]
+    return partition_counts == [PARTITIONS // MEMBERS] * MEMBERS
 
 
 def _has_caught_up(group: kafkalite.GroupInfo) -> bool:
@@ -86,6 +88,7 @@ def _has_caught_up(group: kafkalite.GroupInfo) -> bool:
 
 
 def _wait_for_group(store: kafkalite.Store, condition: Callable[[kafkalite.GroupInfo], bool], goal: str) -> None:
+    """Wait until the group meets a condition, which `goal` describes for the error after a timeout."""
     deadline = time.monotonic() + TIMEOUT_S
     while not any(condition(group) for group in store.admin.groups() if group.group_id == GROUP_ID):
         if time.monotonic() > deadline:
@@ -136,12 +139,14 @@ def _stop_at_end_of_input(group: kafkalite.ConsumerGroup[int, bytes]) -> None:
 def _die_once(store: kafkalite.Store) -> None:
     """Kill this process, unless it has taken over from the member that was killed."""
     try:
+        # The append succeeds only while the topic is empty, so only one process gets past it.
         store.topic("kills", value=int).append(os.getpid(), expected_end_offset=0)
     except kafkalite.OffsetConflictError:
         return
+
     if kill := getattr(signal, "SIGKILL", None):
         signal.raise_signal(kill)
-    os._exit(1)  # Windows has no such signal
+    os._exit(1)  # Windows has no SIGKILL.
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from examples.flights import DemoFailedError
 from examples.flights.flights import COLUMN, Flight
 
 ANNOUNCED: Final = 20
+"""The number of departures that are announced, for all airports together."""
 INTERVAL_S: Final = 0.1
 TIMEOUT_S: Final = 60
 
@@ -39,21 +40,29 @@ def board_topic(store: kafkalite.Store) -> kafkalite.Topic[str, Announcement]:
 def departure_of(row: Flight) -> tuple[str, str]:
     """Return a flight's airport, and its line on that airport's board."""
     fields = dict(zip(COLUMN, row.line.decode().split(","), strict=True))
-    return fields["origin"], "{hour:0>2}:{minute:0>2}  {carrier} {flight:>4} to {dest}".format_map(fields)
+    text = "{hour:0>2}:{minute:0>2}  {carrier} {flight:>4} to {dest}".format_map(fields)
+    return fields["origin"], text
 
 
 def follow(store: kafkalite.Store, departures: Sequence[tuple[str, str]], airport: str) -> Generator[tuple[str, float]]:
     """Start the announcing process. Yield each line of the airport when it arrives, and the seconds that it took."""
-    board, count = board_topic(store), sum(origin == airport for origin, _ in departures)
+    board = board_topic(store)
+    line_count = [origin for origin, _ in departures].count(airport)
+    first_half = line_count // 2
+    second_half = line_count - first_half
+
     command = [sys.executable, "-m", __name__, str(store.path), json.dumps(departures)]
+    checkout = Path(__file__).parents[2]
     with tempfile.TemporaryFile("w+") as errors:
-        writer = subprocess.Popen(command, cwd=Path(__file__).parents[2], stderr=errors)  # noqa: S603
+        writer = subprocess.Popen(command, cwd=checkout, stderr=errors)  # noqa: S603
         try:
+            # Each half has its own reader. The second one resumes after the last offset of the first.
             start = 0
-            for part in count // 2, count - count // 2:
-                for record in islice(board.read(key=airport, start=start, until=None, timeout=TIMEOUT_S), part):
+            for count in (first_half, second_half):
+                for record in islice(board.read(key=airport, start=start, until=None, timeout=TIMEOUT_S), count):
                     yield record.value.text, time.time() - record.value.sent_at
                     start = record.offset + 1
+
             if writer.wait() != 0:
                 errors.seek(0)
                 raise DemoFailedError(f"the announcing process failed: {errors.read()}")

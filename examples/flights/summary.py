@@ -38,8 +38,11 @@ class Summary:
 
 
 def summarize(store: kafkalite.Store) -> Summary:
-    """Run the query."""
-    list(store.sql("SELECT 1"))  # loads DuckDB, which is not timed
+    """Run the query, and measure its time."""
+    list(store.sql("SELECT 1"))  # The first query loads DuckDB, which should not be timed.
+
     started = perf_counter()
-    tallies = {code: Tally(count, delay or 0.0, canceled) for code, count, delay, canceled in store.sql(QUERY)}
+    tallies = {}
+    for carrier, departures, mean_delay, canceled in store.sql(QUERY):
+        tallies[carrier] = Tally(departures, mean_delay or 0.0, canceled)
     return Summary(tallies, perf_counter() - started)

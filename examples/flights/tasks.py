@@ -13,13 +13,16 @@ notices = app.store.topic("notices", value=int)
 
 @app.task(takes_context=True, retries=2, backoff=0.1)
 def notify(context: TaskContext, flight: int, fault: Literal["kill", "error"] | None) -> None:
-    """Send a notice, which commits with the task's result. The first run then has the given fault."""
+    """Send a notice, which commits with the task's result. The first attempt then has the given fault."""
     context.transaction.send(notices, flight)
-    if len(context.state.worker_ids) > 1:
+
+    is_repeated_attempt = len(context.state.worker_ids) > 1
+    if is_repeated_attempt:
         return
+
     if fault == "kill":
         if kill := getattr(signal, "SIGKILL", None):
             signal.raise_signal(kill)
-        os._exit(1)  # Windows has no such signal
+        os._exit(1)  # Windows has no SIGKILL.
     if fault == "error":
         raise ConnectionError("the mail server is busy")

@@ -45,6 +45,7 @@ def run(report: Report, options: Options) -> None:
     flights = read_flights(options.data, limit=options.limit)
     if not flights.rows:
         raise ConfigError(f"{flights.name} holds no flights; pass a file with at least one row")
+
     with _temporary_directory(keep=options.keep) as directory:
         path = _new_store_path(options.store or directory / STORE_NAME)
         report.opening(kafkalite.__version__, path, flights)
@@ -55,10 +56,13 @@ def run(report: Report, options: Options) -> None:
             _follow(report, store, flights.rows)
             _summarize(report, store, len(flights.rows))
             _consume(report, store, flights.rows)
-        report.closing(perf_counter() - started, path if options.store or options.keep else None)
+
+        kept_path = path if options.store or options.keep else None
+        report.closing(perf_counter() - started, kept_path)
 
 
 def _process(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+    """Run chapter 1: a topic, a producer and a consumer group."""
     with report.working("a consumer group is reading the flights"):
         result = process(store, rows)
     report.processed(result)
@@ -70,56 +74,71 @@ def _process(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> 
 
 
 def _record(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
-    aircraft = next(filter(None, map(aircraft_of, rows)), None)
+    """Run chapter 2: an event store, with the history of the first aircraft in the file."""
+    aircraft = next((aircraft_of(row) for row in rows if row.key), None)
     if aircraft is None:
         raise ConfigError("no flight has a tail number; pass a file with at least one")
+
     events = events_topic(store)
     with report.progress(len(rows)) as advance:
         result = record(events, rows, advance)
-    found = history(events, aircraft)
-    report.recorded(result, found)
+    aircraft_history = history(events, aircraft)
+    report.recorded(result, aircraft_history)
+
     expected = [event_of(row) for row in rows if aircraft_of(row) == aircraft]
-    _verify(report, "the history matches the file", [one.value for one in found.records] == expected)
-    _verify(report, "a writer that missed the last event is refused", found.is_conflict_detected)
+    stored_events = [event_record.value for event_record in aircraft_history.records]
+    _verify(report, "the history matches the file", stored_events == expected)
+    _verify(report, "a writer that missed the last event is refused", aircraft_history.is_conflict_detected)
     report.code(snippets.EVENTS)
 
 
 def _work(report: Report, path: Path, rows: Sequence[Flight]) -> None:
+    """Run chapter 3: a background task for each canceled flight."""
     canceled = [number for number, row in enumerate(rows) if isinstance(event_of(row), Canceled)]
     with report.working("workers are sending notices"):
         result = work(path, canceled)
     report.worked(result)
+
     _verify(report, "each canceled flight has exactly one notice", sorted(result.notified) == canceled)
     report.code(snippets.TASKS)
 
 
 def _follow(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+    """Run chapter 4: a live stream of the departures from the first flight's airport."""
     departures = [departure_of(row) for row in rows[:ANNOUNCED]]
-    airport, received = departures[0][0], []
+    airport, _ = departures[0]
     report.following(airport)
+
+    received = []
     with closing(follow(store, departures, airport)) as lines:
         for text, seconds in lines:
             report.arrived(text, seconds)
             received.append(text)
+
     expected = [text for origin, text in departures if origin == airport]
     _verify(report, "each arrived once and in order, with a resume halfway", received == expected)
     report.code(snippets.STREAM)
 
 
 def _summarize(report: Report, store: kafkalite.Store, total: int) -> None:
+    """Run chapter 5: SQL over the events of chapter 2."""
     with report.working("running a query"):
         summary = summarize(store)
     report.summarized(summary)
+
     _verify(report, "the query counted every flight", summary.count == total)
     report.code(snippets.SQL)
 
 
 def _consume(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+    """Run chapter 6: a Kafka client reads the events of chapter 2."""
     with report.working("a Kafka client is reading"):
         result = consume(store, len(rows))
     report.consumed(result)
+
     expected = [{"type": type(event).__name__, **vars(event)} for event in map(event_of, rows)]
-    _verify(report, "the client's records match the file", list(map(json.loads, result.values)) == expected)
+    received = [json.loads(value) for value in result.values]
+    _verify(report, "the client's records match the file", received == expected)
     report.code(snippets.CLIENT)
 
 

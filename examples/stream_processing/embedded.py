@@ -19,14 +19,20 @@ def delete_user(store: kafkalite.Store, user: str) -> None:
 @contextmanager
 def application(store: kafkalite.Store, group: str) -> Iterator[Application]:
     """Serve the store, and yield an exactly-once application. Raises `StoreBusyError` if it is already served."""
-    user, password = f"embedded-quix-{secrets.token_hex(4)}", secrets.token_urlsafe()
+    user = f"embedded-quix-{secrets.token_hex(4)}"
+    password = secrets.token_urlsafe()
+
     with ExitStack() as stack:
-        store.admin.add_user(user, password)  # before the port opens, since every local user can reach it
+        # Add the user before the port opens, because every local account can reach the port.
+        store.admin.add_user(user, password)
         stack.callback(delete_user, store, user)
         server = stack.enter_context(kafkalite.serve(store, port=0, super_users=f"User:{user}"))
-        for other in store.admin.users():
-            if other.startswith("embedded-quix-") and other != user:  # left by a killed process
-                delete_user(store, other)
+
+        # Delete the users that killed processes have left behind.
+        for other_user in store.admin.users():
+            if other_user.startswith("embedded-quix-") and other_user != user:
+                delete_user(store, other_user)
+
         login = {
             "bootstrap.servers": server.bootstrap,
             "security.protocol": "sasl_plaintext",

@@ -68,13 +68,20 @@ Start = int | Literal["earliest"]
 
 
 async def resume_offset(shop: ShopDep, last_event_id: Annotated[int | None, Header(ge=0)] = None) -> Start:
-    # A dependency, because the status code can no longer change once the stream has started.
+    """Return where a client's stream starts, which is in partition 0, the topic's only one.
+
+    This is a dependency, because the status code can no longer change once the stream has started.
+    """
     if last_event_id is None:
         return "earliest"
     start = last_event_id + 1
-    if start < (await shop.events.beginning_offsets())[0]:
+
+    beginning_offsets = await shop.events.beginning_offsets()
+    if start < beginning_offsets[0]:
         raise HTTPException(410, f"events after {last_event_id} were deleted: connect without Last-Event-ID")
-    if start > (await shop.events.end_offsets())[0]:
+
+    end_offsets = await shop.events.end_offsets()
+    if start > end_offsets[0]:
         raise HTTPException(400, f"there is no event {last_event_id}")
     return start
 

@@ -11,7 +11,8 @@ from pydantic import BaseModel, Field
 
 from kafkalite import aio
 
-STORE_URL = os.environ.get("KAFKALITE_STORE", "shop.klite")  # a path, or kafka://host:port
+STORE_URL = os.environ.get("KAFKALITE_STORE", "shop.klite")
+"""A path, or `kafka://host:port`."""
 
 
 class Placed(BaseModel):
@@ -60,16 +61,18 @@ class Shop:
 
     async def place(self, order_id: UUID, placed: Placed) -> None:
         async with self.store.transaction() as tx:
-            await tx.send(self.events, placed, key=order_id, expected_key_offset=-1)  # -1: no events yet
+            # An expected offset of -1 means that the order must have no events yet.
+            await tx.send(self.events, placed, key=order_id, expected_key_offset=-1)
             await tx.send(self.jobs, Job(action="expire", order_id=order_id), delay=placed.pay_within_seconds)
 
     async def pay(self, order_id: UUID, paid: Paid) -> None:
         async with self.store.transaction() as tx:
-            latest = await tx.get(self.events, order_id)  # the commit fails unless this is still the latest
+            latest = await tx.get(self.events, order_id)  # The commit fails unless this is still the latest event.
             if latest is None:
                 raise UnknownOrderError(f"there is no order {order_id}")
             if not isinstance(latest.value, Placed):
                 raise OrderStateError(f"the order is already {latest.value.type}")
+
             await tx.send(self.events, paid, key=order_id)
             await tx.send(self.jobs, Job(action="ship", order_id=order_id))
 
@@ -85,4 +88,5 @@ async def open_shop() -> AsyncIterator[Shop]:
     async with aio.connect(STORE_URL) as store:
         # One partition, so that a single offset is a position in the stream of all events.
         events = await store.topic("events", partitions=1, key=UUID, value=Event, key_index=True)
-        yield Shop(store, events, await store.topic("jobs", value=Job))
+        jobs = await store.topic("jobs", value=Job)
+        yield Shop(store, events, jobs)

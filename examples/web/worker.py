@@ -20,20 +20,25 @@ async def book_parcel(order_id: UUID) -> str:
 
 
 async def handle(job: kafkalite.ShareRecord[bytes, Job], shop: Shop) -> None:
+    """Expire an order that is still unpaid, or ship a paid one. In any other state, the job is no longer needed."""
     order_id = job.value.order_id
     async with shop.store.transaction() as tx:
         latest = await tx.get(shop.events, order_id)
         if latest is None:
             raise kafkalite.DoNotRetry(f"there is no order {order_id}")
+
         match job.value.action, latest.value:
             case "expire", Placed():
                 await tx.send(shop.events, Expired(), key=order_id)
             case "ship", Paid():
-                await tx.send(shop.events, Shipped(tracking_number=await book_parcel(order_id)), key=order_id)
+                tracking_number = await book_parcel(order_id)
+                await tx.send(shop.events, Shipped(tracking_number=tracking_number), key=order_id)
 
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO)
     with kafkalite.connect(STORE_URL) as store:
-        group = store.share_group("workers", store.topic("jobs", value=Job), dead_letter=store.topic("jobs.failed"))
+        jobs = store.topic("jobs", value=Job)
+        dead_letters = store.topic("jobs.failed")
+        group = store.share_group("workers", jobs, dead_letter=dead_letters)
         group.run(handle, lifespan=open_shop, concurrency=20)
