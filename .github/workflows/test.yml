@@ -35,7 +35,7 @@ jobs:
           PIP_BUILD_CONSTRAINT: .ci/constraints.txt
       - name: Demo
         run: python -m examples.flights
-      - name: Default tier, contract suite, worker pools and examples
+      - name: Unit tier, contract suite, worker pools and examples
         run: python -m pytest -q -n auto tests/unit tests/integration/contract tests/integration/workers tests/integration/examples/test_examples.py tests/integration/network/client/test_abandoned_clients.py
       - name: Kills, retention and clients
         if: ${{ !cancelled() }}
@@ -55,6 +55,23 @@ jobs:
           PIP_BUILD_CONSTRAINT: .ci/constraints.txt
       - run: ruff check . && ruff format --check .
       - run: for platform in linux darwin win32; do mypy --platform "$platform"; done
+
+  project:
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    env:
+      PIP_CONSTRAINT: ${{ github.workspace }}/.ci/constraints.txt # the packaging tests run pip too
+      PIP_BUILD_CONSTRAINT: ${{ github.workspace }}/.ci/constraints.txt
+    steps:
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+      - uses: actions/setup-python@ece7cb06caefa5fff74198d8649806c4678c61a1 # v6.3.0
+        with:
+          python-version: "3.11"
+      - name: Programs that the guides use
+        run: sudo apt-get update && sudo apt-get install -y --no-install-recommends etcd-server kcat
+      - run: python -m venv .venv && .venv/bin/python -m pip install -e ".[dev]"
+      - name: Import rules, public names, packaging and the documentation's examples
+        run: .venv/bin/python -m pytest -q -n auto --dist loadgroup tests/project
 
   wheels:
     strategy:

@@ -146,3 +146,12 @@ def test_its_tests_include_commit_flush_and_recovery() -> None:
     command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-m", "not slow", *modules]
     listed = subprocess.check_output(command, cwd=ROOT, text=True)
     assert all(listed.count(f"{module}::") >= 5 for module in modules)
+
+
+def test_its_tests_include_tasks() -> None:
+    modules = [f"tests/unit/tasks/test_{name}.py" for name in ("app", "cron", "runner", "task_store")]
+    command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-m", "not slow", *modules]
+
+    listed = subprocess.check_output(command, cwd=ROOT, text=True)
+
+    assert all(listed.count(f"{module}::") >= 5 for module in modules)

@@ -37,3 +37,12 @@ def test_distributions_are_downloaded_by_the_ids_that_their_jobs_report() -> Non
     assert inputs_of(jobs["publish-package"], "download-artifact") == [
         {"artifact-ids": ", ".join([source, *wheels]), "merge-multiple": True, "path": "dist"}
     ]
+
+
+def test_pull_requests_run_the_project_tier() -> None:
+    workflow = yaml.safe_load((WORKFLOWS / "test.yml").read_text())
+    triggers = workflow[True]  # YAML 1.1 reads the key `on` as a boolean.
+    commands = [step.get("run", "") for step in workflow["jobs"]["project"]["steps"]]
+
+    assert "pull_request" in triggers
+    assert any(re.search(r"pytest .* tests/project$", command) for command in commands)

@@ -91,6 +91,7 @@ def test_listing_filters_and_reads_no_more_than_it_needs(
     assert [one.status for one in decoded].count("SUCCESSFUL") == 1
 
 
+@pytest.mark.slow
 def test_a_backlog_that_fills_the_store_drains(app: Tasks) -> None:
     def large(context: TaskContext, text: str) -> None:
         small.using(transaction=context.transaction).enqueue()
