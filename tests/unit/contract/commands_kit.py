@@ -8,12 +8,17 @@ from click.testing import CliRunner
 from kafkalite.cli import cli
 
 
-def run(target: str, line: str, given: str = "", exit_code: int = 0) -> str:
-    """What a command prints; if it is to fail, its complaint."""
-    result = CliRunner().invoke(cli, line.split(), input=given, env={"KAFKALITE_STORE": target})
+def run(target: str, command: str, stdin: str = "", exit_code: int = 0) -> str:
+    """Run a command, and check its exit code. Return its output, or for a failure its error message as one line."""
+    result = CliRunner().invoke(cli, command.split(), input=stdin, env={"KAFKALITE_STORE": target})
     assert result.exit_code == exit_code, result.output
-    return " ".join(result.stderr.split()) if exit_code else result.stdout
+
+    if exit_code != 0:
+        return " ".join(result.stderr.split())
+    return result.stdout
 
 
-def rows(target: str, line: str) -> list[Any]:
-    return [json.loads(one) for one in run(target, f"{line} --json").splitlines()]
+def rows(target: str, command: str) -> list[Any]:
+    """Run a command with `--json`, and return the objects that it prints."""
+    output = run(target, f"{command} --json")
+    return [json.loads(line) for line in output.splitlines()]

@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -33,50 +34,76 @@ def served_store(open_store: OpenStore) -> kafkalite.Store:
 
 @pytest.fixture(params=[case(name) for name in TARGETS])
 def target(request: pytest.FixtureRequest, tmp_path: Path, open_store: OpenStore) -> Iterator[str]:
-    """What to connect to: there is nothing there yet."""
-    places = {"file": str(tmp_path / "store.klite"), "directory": str(tmp_path / "store"), "memory": ":memory:"}
-    if request.param in places:
-        yield places[request.param]
+    """The path or URL to connect to. It has no topics yet."""
+    locations = {"file": str(tmp_path / "store.klite"), "directory": str(tmp_path / "store"), "memory": ":memory:"}
+    if request.param in locations:
+        yield locations[request.param]
     elif request.param in ("served", "plain"):
-        from tests.kit.plain_server import without_extensions  # as in `replicated`
-
-        with without_extensions() if request.param == "plain" else contextlib.nullcontext():
-            served = request.getfixturevalue("served_store")
-            server = kafkalite.serve(served, port=0, auto_create_topics_enable=False, super_users=SUPER_USERS)
-        with server:
+        with start_server(request, hides_extensions=request.param == "plain") as server:
             yield f"kafka://{server.bootstrap}"
-    else:
-        is_kafka = request.param == "kafka"
-        url = f"kafka://{request.getfixturevalue('broker')}" if is_kafka else request.getfixturevalue("replicated").url
+    elif request.param == "kafka":
+        url = f"kafka://{request.getfixturevalue('broker')}"
         yield url
-        with kafkalite.connect(url) as store:
-            for name in store.topics():
-                store.delete_topic(name)
-            if is_kafka:  # a killed member stays for 45 s, so tests that kill one use a group id of their own
-                delete_groups(store)
-            else:
-                until(lambda: delete_groups(store), "the members that the test killed have left their groups")
+        # A killed member stays for 45 s on Kafka, so tests that kill one use a group id of their own.
+        clear_cluster(url, waits_for_members=False)
+    else:
+        url = request.getfixturevalue("replicated").url
+        yield url
+        clear_cluster(url, waits_for_members=True)
+
+
+def start_server(request: pytest.FixtureRequest, *, hides_extensions: bool) -> Any:
+    """Serve `served_store`, and return the server. Without its extension APIs, clients treat it as Apache Kafka."""
+    # This is imported here, so that the local targets also run without the optional packages.
+    from tests.kit.plain_server import without_extensions
+
+    api_patch = without_extensions() if hides_extensions else contextlib.nullcontext()
+    with api_patch:
+        store = request.getfixturevalue("served_store")
+        return kafkalite.serve(store, port=0, auto_create_topics_enable=False, super_users=SUPER_USERS)
+
+
+def clear_cluster(url: str, *, waits_for_members: bool) -> None:
+    """Delete a test's topics and groups from a cluster that the next test uses too."""
+    with kafkalite.connect(url) as store:
+        for name in store.topics():
+            store.delete_topic(name)
+
+        if waits_for_members:
+            until(lambda: delete_groups(store), "the members that the test killed have left their groups")
+        else:
+            delete_groups(store)
 
 
 def delete_groups(store: kafkalite.Store) -> bool:
     """Delete the empty groups. Return whether the others have only static members, which stay for a whole session."""
-    remaining = []
+    is_finished = True
     for group in store.admin.groups():
         try:
             store.admin.delete_group(group.group_id)
         except GroupNotEmptyError:
-            remaining.append(group)
+            has_only_static_members = bool(group.members) and all(member.instance_id for member in group.members)
+            if not has_only_static_members:
+                is_finished = False
         except GroupNotFoundError:
             pass
-    return all(group.members and all(member.instance_id for member in group.members) for group in remaining)
+
+    return is_finished
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    chosen = item.callspec.params if isinstance(item, pytest.Function) and hasattr(item, "callspec") else {}
-    if chosen.get("connect") == "asyncio":
-        item.add_marker(pytest.mark.real_time)
-        is_sampled = chosen.get("target") == "file" and item.path.parent == Path(__file__).parent
-        item.add_marker(pytest.mark.slow if is_sampled else pytest.mark.full)
+    """Mark the asyncio cases. Only those of this folder that use a file run without `--full`."""
+    if not isinstance(item, pytest.Function) or not hasattr(item, "callspec"):
+        return
+    parameters = item.callspec.params
+    if parameters.get("connect") != "asyncio":
+        return
+
+    item.add_marker(pytest.mark.real_time)
+    if parameters.get("target") == "file" and item.path.parent == Path(__file__).parent:
+        item.add_marker(pytest.mark.slow)
+    else:
+        item.add_marker(pytest.mark.full)
 
 
 @pytest.fixture(params=["blocking", "asyncio"])
@@ -85,14 +112,17 @@ def connect(request: pytest.FixtureRequest) -> Iterator[OpenStore]:
     if request.param == "blocking":
         yield kafkalite.connect
         return
+
     with running_loop() as loop:
         yield partial(loop.call, aio.connect)
 
 
 @pytest.fixture
 def store(target: str, connect: OpenStore) -> Iterator[kafkalite.Store]:
-    """A new store at the target. A store of kafkalite is checked at the end."""
-    with connect(target) as found:
-        yield found
+    """A new store at the target. A local store is checked at the end."""
+    with connect(target) as store:
+        yield store
+
         if not target.startswith("kafka://"):
-            assert (report := found.check()).ok, report
+            report = store.check()
+            assert report.ok, report

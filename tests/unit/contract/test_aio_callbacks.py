@@ -70,7 +70,10 @@ async def test_a_callback_awaits_the_group_through_other_tasks(target: str) -> N
     async with shop(target) as store, member(store, on_assigned=on_assigned) as group:
         assert await read_offsets(group) == [3]
 
-    assert answers == [{FIRST: 3}, {FIRST: 1}, {FIRST: 1}]
+    position, committed, lag = answers
+    assert position == {FIRST: 3}
+    assert committed == {FIRST: 1}
+    assert lag == {FIRST: 1}  # from the position to the end, which is 4
 
 
 @pytest.mark.parametrize("committer", ["transaction", "older task"])
@@ -95,15 +98,16 @@ async def test_a_new_member_starts_at_what_on_revoked_commits(target: str, commi
         worker = asyncio.create_task(finish_work())
         async with member(store, on_revoked=on_revoked) as first:
             await read_offsets(first)
-            waiting = asyncio.create_task(first.poll(timeout=None))
+            pending_poll = asyncio.create_task(first.poll(timeout=None))
 
             async with member(store) as second:
                 while not second.assignment:
                     assert await second.poll(timeout=0.05) == []
-                assert list((await second.position()).values()) == [4]
+                positions = await second.position()
+                assert list(positions.values()) == [4]  # the end of the one partition that has moved
                 await first.close()
 
-        assert await waiting == []
+        assert await pending_poll == []
 
 
 @in_loop
@@ -124,7 +128,10 @@ async def test_a_callback_polls(target: str) -> None:
 @in_loop
 async def test_a_callback_closes(target: str, closed: str) -> None:
     async def close(group: Group, _: Partitions) -> None:
-        await (group if closed == "group" else store).close()
+        if closed == "group":
+            await group.close()
+        else:
+            await store.close()
 
     async with shop(target) as store:
         with pytest.raises(ClosedError):

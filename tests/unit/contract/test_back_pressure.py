@@ -19,6 +19,7 @@ bounded = over(clusters="Apache Kafka has no max_store_bytes")
 
 @pytest.fixture
 def small(store: kafkalite.Store) -> Iterator[kafkalite.Store]:
+    """A store with `max_store_bytes`, and an empty topic "t"."""
     store.topic("t")
     store.alter(max_store_bytes=BOUND)
     yield store
@@ -27,12 +28,15 @@ def small(store: kafkalite.Store) -> Iterator[kafkalite.Store]:
 
 def test_an_unbounded_store_has_free_space(store: kafkalite.Store) -> None:
     topic = store.topic("t")
+
     with store.transaction() as transaction:
         for fraction in (-0.1, 1, 50, math.nan, "0.5", None):
             with pytest.raises(ConfigError, match="fraction="):
                 transaction.require_free_space(fraction)
+
         transaction.require_free_space(0.9999)
         transaction.send(topic, b"a")
+
     assert len(list(topic.read())) == 1
     with pytest.raises(TransactionStateError):
         transaction.require_free_space(0.5)
@@ -40,10 +44,14 @@ def test_an_unbounded_store_has_free_space(store: kafkalite.Store) -> None:
 
 @bounded
 def test_other_appends_can_use_the_space_that_was_kept_free(small: kafkalite.Store) -> None:
+    # `fill` and `offer` require half of the space to stay free. The other half holds about HALF records.
     count = fill(small)
     assert HALF - 3 <= count <= HALF
-    assert not offer(small, delay=60)
+
+    is_accepted = offer(small, delay=60)
+    assert not is_accepted
     assert small.topic("t").end_offsets() == {0: count}
+
     for _ in range(count // 2):
         small.topic("t").append(os.urandom(SIZE))
 
@@ -53,16 +61,20 @@ def test_other_appends_can_use_the_space_that_was_kept_free(small: kafkalite.Sto
 def test_a_refused_commit_can_be_repeated(small: kafkalite.Store, fraction: float) -> None:
     fill(small, fraction=fraction)
     results = small.topic("results")
+
     with small.transaction() as transaction:
         transaction.require_free_space(fraction)
-        transaction.require_free_space(0)
-        sent = transaction.send(results, os.urandom(10 * SIZE))
+        transaction.require_free_space(0)  # this does not lower the requirement
+        delivery = transaction.send(results, os.urandom(10 * SIZE))
+
         for _ in range(2):
             with pytest.raises(StoreFullError, match=f"max_store_bytes={BOUND}"):
                 transaction.commit()
-        assert not sent.done()
+        assert not delivery.done()
+
         small.delete_topic("t")
         transaction.commit()
+
     assert results.end_offsets() == {0: 1}
 
 
@@ -70,23 +82,29 @@ def test_a_refused_commit_can_be_repeated(small: kafkalite.Store, fraction: floa
 def test_the_end_of_the_block_does_not_repeat_a_refused_commit(small: kafkalite.Store) -> None:
     with pytest.raises(TransactionStateError, match="must leave 99.9%"), small.transaction() as transaction:  # noqa: PT012, RUF043
         transaction.require_free_space(0.999)
-        sent = transaction.send("t", os.urandom(SIZE))
+        delivery = transaction.send("t", os.urandom(SIZE))
         with pytest.raises(StoreFullError):
             transaction.commit()
-        small.alter(max_store_bytes=-1)
-    assert sent.done()
+        small.alter(max_store_bytes=-1)  # another commit would now succeed
+
+    assert delivery.done()
     assert small.topic("t").end_offsets() == {0: 0}
 
 
 @only("served")
 def test_a_commit_can_wait_for_replicas(store: kafkalite.Store, served_store: kafkalite.Store) -> None:
-    topic, committer = store.topic("t"), engine_of(served_store).committer
-    for one in (served_store, store):
-        with one.transaction() as transaction:
+    topic = store.topic("t")
+    committer = engine_of(served_store).committer
+
+    for handle in (served_store, store):
+        with handle.transaction() as transaction:
             transaction.send("t", b"a")
+
             committer.leadership = Mock(check=Mock(side_effect=NotEnoughReplicasError("two hosts are gone")))
             with pytest.raises(NotEnoughReplicasError):
                 transaction.commit(timeout=2)
+
             committer.leadership = None
             transaction.commit()
+
     assert topic.end_offsets() == {0: 2}

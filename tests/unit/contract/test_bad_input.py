@@ -171,48 +171,81 @@ GROUP: list[Case] = [
     ("group.batches(timeout=float('nan'))", ConfigError),
 ]
 WRITES = [
-    "store.delete_topic('t')", "store.producer()", "store.transaction()", "store.consumer_group('g', 't')",
-    "store.admin.alter_offsets('g', {FIRST: 0})", "store.admin.delete_group('g')",
+    "store.delete_topic('t')",
+    "store.producer()",
+    "store.transaction()",
+    "store.consumer_group('g', 't')",
+    "store.admin.alter_offsets('g', {FIRST: 0})",
+    "store.admin.delete_group('g')",
     "store.admin.add_user('alice', 'secret')",
-    "store.admin.clear_acls()", "topic.append(b'x')", "topic.append_many([b'x'])", "topic.alter(retention_ms=1)",
-    "topic.delete_records({0: 1})", "store.admin.alter_group('g', share_isolation_level=None)",
-]  # fmt: skip
+    "store.admin.clear_acls()",
+    "topic.append(b'x')",
+    "topic.append_many([b'x'])",
+    "topic.alter(retention_ms=1)",
+    "topic.delete_records({0: 1})",
+    "store.admin.alter_group('g', share_isolation_level=None)",
+]
+READS = [
+    "store.topics()",
+    "store.admin.groups()",
+    "topic.read()",
+    "topic.end_offsets()",
+    "topic.settings",
+    "topic.tail()",
+]
 
 
 @pytest.fixture
 def names(store: kafkalite.Store, connect: Callable[..., kafkalite.Store]) -> Iterator[dict[str, Any]]:
-    """The objects that the calls use."""
+    """The namespace in which the calls of the tables above are evaluated."""
     topic = store.topic("t", partitions=2)
     for value in (b"a", b"b", b"c"):
         topic.append(value, partition=0)
     compacted = store.topic("compacted", cleanup_policy="compact")
-    naive = datetime(2026, 1, 1)  # noqa: DTZ001
-    with connect(":memory:") as other:
-        foreign = other.topic("t")
-        yield {"Acl": Acl, "GroupMetadata": GroupMetadata, "TopicPartition": TopicPartition, "FIRST": FIRST, **locals()}
+
+    with connect(":memory:") as other_store:
+        yield {
+            "Acl": Acl,
+            "GroupMetadata": GroupMetadata,
+            "TopicPartition": TopicPartition,
+            "FIRST": FIRST,
+            "connect": connect,
+            "store": store,
+            "topic": topic,
+            "compacted": compacted,
+            "foreign": other_store.topic("t"),
+            "naive": datetime(2026, 1, 1),  # noqa: DTZ001
+        }
 
 
 def check_refused(cases: list[Case], names: dict[str, Any]) -> None:
+    """Check that each call raises exactly its error, and not a subclass of it."""
+
     def check(case: Case) -> None:
+        source, error_type = case
         with pytest.raises(kafkalite.KafkaliteError) as raised:
-            started(eval(case[0], names))
-        assert type(raised.value) is case[1], raised.value
+            started(eval(source, names))
+        assert type(raised.value) is error_type, raised.value
 
     check_each(cases, check)
 
 
 def test_calls_on_a_store_and_a_topic(store: kafkalite.Store, names: dict[str, Any]) -> None:
     before = contents(store)
+
     check_refused([*STORE, *TOPIC], names)
+
     assert contents(store) == before
 
 
 def test_calls_on_a_producer_and_a_transaction(store: kafkalite.Store, names: dict[str, Any]) -> None:
     before = contents(store)
+
     with store.producer() as producer:
         check_refused([*SENDING, ("sender.flush(timeout=-1)", ConfigError)], names | {"sender": producer})
     with store.transaction() as transaction:
         check_refused([*SENDING, *TRANSACTION], names | {"sender": transaction})
+
     assert contents(store) == before
 
 
@@ -220,23 +253,22 @@ def test_calls_on_a_group(store: kafkalite.Store, names: dict[str, Any]) -> None
     with store.consumer_group("checked", re.compile("t")) as group:
         assert len(list(group.records(until="end"))) == 3
         assert group.committed()[FIRST] == 3
+
         check_refused(GROUP, names | {"group": group})
-        assert (group.committed()[FIRST], group.position()[FIRST]) == (3, 3)
+
+        assert group.committed()[FIRST] == 3
+        assert group.position()[FIRST] == 3
 
 
 @over(memory="nobody else can open a private store")
 def test_a_read_only_handle_refuses_every_write(store: kafkalite.Store, target: str, names: dict[str, Any]) -> None:
     before = contents(store)
+
     with names["connect"](target, read_only=True) as reader:
         handles = {"store": reader, "topic": reader.topic("t")}
         check_refused([(call, StorePermissionError) for call in WRITES], names | handles)
-    reads = [
-        "store.topics()",
-        "store.admin.groups()",
-        "topic.read()",
-        "topic.end_offsets()",
-        "topic.settings",
-        "topic.tail()",
-    ]
-    check_refused([(call, ClosedError) for call in (*WRITES, *reads)], names | handles)
+
+    # Once the handle is closed, it refuses reads too.
+    check_refused([(call, ClosedError) for call in (*WRITES, *READS)], names | handles)
+
     assert contents(store) == before

@@ -1,4 +1,7 @@
-"""The rules that consumer groups and share groups have in common."""
+"""The rules that consumer groups and share groups have in common.
+
+A *queue* is a share group, and a *letter* is a record in a dead letter topic.
+"""
 
 import os
 from collections.abc import Iterator
@@ -41,13 +44,14 @@ class Kind:
             group = self.store.share_group(self.name, topic, **settings)
         else:
             group = self.store.consumer_group(self.name, topic, **settings, auto_offset_reset=reset)
+
         with group:
             yield group
 
 
 @pytest.fixture(params=["consumer", "share"])
 def kind(request: pytest.FixtureRequest, store: Store) -> Kind:
-    return Kind(store, request.param == "share")
+    return Kind(store, is_queue=request.param == "share")
 
 
 def test_short_runs_read_all_topics_and_partitions(store: Store, kind: Kind) -> None:
@@ -59,7 +63,7 @@ def test_short_runs_read_all_topics_and_partitions(store: Store, kind: Kind) -> 
     partitions: set[tuple[str, int]] = set()
     for _ in range(16):
         with kind.member(topics) as group:
-            partitions.update(record[:2] for record in group.records(until="end", max_records=1))
+            partitions.update((record.topic, record.partition) for record in group.records(until="end", max_records=1))
 
     assert partitions == {("a", 0), ("a", 1), ("b", 0), ("b", 1)}
 
@@ -83,30 +87,46 @@ class Failing:
 
 
 def drain(group: Any) -> list[Any]:
-    """Return the values up to the end. A share group raises for an undecodable record even with a dead letter topic."""
-    records, found = group.records(until="end"), []
+    """Return the sorted values up to the end, without those that cannot be deserialized."""
+    records = group.records(until="end")
+    values = []
     while True:
+        # A share group raises for an undecodable record even if it has a dead letter topic.
         with suppress(DeserializationError):
             for record in records:
-                found.append(record.value)  # noqa: PERF401  (they must survive an error)
-            return sorted(found)
+                values.append(record.value)  # noqa: PERF401  (a comprehension would lose the values before an error)
+            return sorted(values)
 
 
 def test_a_letter_has_the_record_its_origin_and_any_error_text(store: Store, kind: Kind) -> None:
-    jobs, dead = store.topic("jobs", value=Failing()), store.topic("dead")
+    jobs = store.topic("jobs", value=Failing())
+    dead = store.topic("dead")
     values = [b"bad", b"surrogate", b"huge", b"mute", b"good"]
     jobs.append_many(values, keys=[b"k"] * 5, headers=[{"h": b"v"}] * 5, timestamps_ms=[5] * 5)
     began_ms = clock.now_ms()
+
     with kind.member(jobs, dead_letter=dead) as group:
         assert drain(group) == [b"good"]
+
     letters = list(dead.read())
-    assert [(one.key, one.value, one.headers[0]) for one in letters] == [(b"k", one, ("h", b"v")) for one in values[:4]]
-    assert min(one.timestamp_ms for one in letters) >= began_ms, "the topic's retention starts with the letter"
-    parsed = [parse_headers(one.headers) for one in letters]
-    assert [one[:4] for one in parsed] == [("jobs", 0, offset, kind.name) for offset in range(4)]
-    bad, surrogate, huge, mute = (one[5] or "" for one in parsed)
+    assert [letter.key for letter in letters] == [b"k"] * 4
+    assert [letter.value for letter in letters] == values[:4]
+    assert [letter.headers[0] for letter in letters] == [("h", b"v")] * 4
+    assert min(letter.timestamp_ms for letter in letters) >= began_ms, "the topic's retention starts with the letter"
+
+    origins = []
+    messages = []
+    for letter in letters:
+        topic, partition, offset, group_id, _delivery_count, message, _traceback = parse_headers(letter.headers)
+        origins.append((topic, partition, offset, group_id))
+        messages.append(message or "")
+    assert origins == [("jobs", 0, offset, kind.name) for offset in range(4)]
+
+    bad, surrogate, huge, mute = messages
     assert bad == "cannot be decoded: b'bad' cannot be read as Failing: bad (ValueError)"
-    assert ("ann \\ud83d" in surrogate, len(huge), "UnprintableError" in mute) == (True, 4096, True)
+    assert "ann \\ud83d" in surrogate
+    assert len(huge) == 4096  # a longer message is truncated
+    assert "UnprintableError" in mute
 
 
 @pytest.mark.parametrize(
@@ -115,24 +135,30 @@ def test_a_letter_has_the_record_its_origin_and_any_error_text(store: Store, kin
     ids=str,
 )
 def test_a_topic_that_cannot_keep_every_letter_is_refused(store: Store, kind: Kind, settings: dict[str, Any]) -> None:
-    jobs, dead = store.topic("jobs"), store.topic("dead", **settings)
-    with pytest.raises(ConfigError, match=next(iter(settings))), kind.member(jobs, dead_letter=dead):
+    jobs = store.topic("jobs")
+    dead = store.topic("dead", **settings)
+    (setting_name,) = settings
+
+    with pytest.raises(ConfigError, match=setting_name), kind.member(jobs, dead_letter=dead):
         pass
 
 
 def test_no_limit_and_no_later_setting_refuses_a_letter(store: Store, kind: Kind) -> None:
-    jobs, dead = store.topic("jobs", value=Failing()), store.topic("dead")
+    jobs = store.topic("jobs", value=Failing())
+    dead = store.topic("dead")
     changes: list[dict[str, Any]] = [
         {"message_timestamp_before_max_ms": 0, "min_insync_replicas": 4},
         {"max_message_bytes": 10, "compression_type": "zstd"},
         {"cleanup_policy": "compact"},
     ]
+
     with kind.member(jobs, dead_letter=dead) as group:
         for change in changes:
             jobs.append(bytes(MIB), timestamp_ms=5)
             dead.alter(**change)
             assert drain(group) == []
-    assert [(one.key, one.value) for one in dead.read()] == [(None, bytes(MIB))] * 3
+
+    assert [(letter.key, letter.value) for letter in dead.read()] == [(None, bytes(MIB))] * 3
 
 
 def test_a_record_that_is_removed_while_it_is_processed_gets_its_letter(store: Store, kind: Kind) -> None:
@@ -142,13 +168,16 @@ def test_a_record_that_is_removed_while_it_is_processed_gets_its_letter(store: S
                 other.topic("jobs").delete_records({0: 1})
             return super().deserialize(data)
 
-    jobs, dead = store.topic("jobs", value=Trimming()), store.topic("dead")
+    jobs = store.topic("jobs", value=Trimming())
+    dead = store.topic("dead")
     jobs.append(b"bad", key=b"k")
+
     with kafkalite.connect(store.location) as other, kind.member(jobs, dead_letter=dead) as group:
         dead.alter(max_message_bytes=10)
         assert drain(group) == []
         group.commit()
-    assert [(one.key, one.value) for one in dead.read()] == [(b"k", b"bad")]
+
+    assert [(letter.key, letter.value) for letter in dead.read()] == [(b"k", b"bad")]
 
 
 @pytest.mark.slow
@@ -157,53 +186,67 @@ def test_reading_to_the_end_stops_if_the_topic_is_deleted(store: Store, is_recre
     jobs = store.topic("jobs")
     for _ in range(40):  # more than a client fetches ahead
         jobs.append(os.urandom(300_000))
+
     with store.consumer_group(uuid4().hex, jobs) as group:
         records = group.records(until="end")
         next(records)
+
         store.delete_topic("jobs")
         if is_recreated:
             store.topic("jobs").append(b"new")
+
         assert len(list(records)) < 40
 
 
 @pytest.mark.slow
 def test_a_letter_may_exceed_max_commit_bytes(store: Store, kind: Kind) -> None:
-    before = {name: store.settings[name] for name in ("segment_bytes", "max_commit_bytes")}
+    original_settings = {name: store.settings[name] for name in ("segment_bytes", "max_commit_bytes")}
     store.alter(segment_bytes=MIB)  # the limit is checked when a commit needs a new segment
-    jobs, dead = store.topic("jobs", value=Failing()), store.topic("dead")
+    jobs = store.topic("jobs", value=Failing())
+    dead = store.topic("dead")
     jobs.append_many([bytes(MIB)] * 4)
     store.alter(max_commit_bytes=MIB)
+
     try:
         with kind.member(jobs, dead_letter=dead) as group:
             assert drain(group) == []
     finally:  # all tests share the replicated store
-        store.alter(**before)
+        store.alter(**original_settings)
+
     assert dead.end_offsets() == {0: 4}
 
 
 def test_a_letter_waits_for_a_deleted_topic_and_goes_to_its_successor(store: Store, kind: Kind) -> None:
     jobs = store.topic("jobs", value=Failing())
+
     with kind.member(jobs, dead_letter=store.topic("dead")) as group:
         store.delete_topic("dead")
         jobs.append(b"bad")
         with pytest.raises(UnknownTopicError):
             drain(group)
+
         dead = store.topic("dead")
         assert drain(group) == []
-    assert [one.value for one in dead.read()] == [b"bad"]
+
+    assert [letter.value for letter in dead.read()] == [b"bad"]
 
 
 @pytest.mark.parametrize("reset", ["earliest", "latest"])
 def test_an_added_partition_is_read_from_its_beginning(store: Store, kind: Kind, reset: str) -> None:
     jobs = store.topic("jobs", value=str)
     jobs.append("old")
+    initial_values = ["old"] if reset == "earliest" else []
+
     with kind.member(jobs, reset=reset) as group:
-        assert drain(group) == (["old"] if reset == "earliest" else [])
+        assert drain(group) == initial_values
+
         jobs.alter(partitions=2)
         jobs.append("while joined", partition=1)
         assert drain(group) == ["while joined"]
+
     if store.location.startswith("kafka://") and not kind.is_queue and reset == "latest":
         return  # a new member cannot tell which partitions were added, as docs/reference/network.md says
+
     jobs.alter(partitions=3)
     jobs.append("while away", partition=2)
     jobs.append("next", partition=0)
@@ -212,23 +255,29 @@ def test_an_added_partition_is_read_from_its_beginning(store: Store, kind: Kind,
 
 
 def test_only_an_empty_group_is_reset_or_deleted(store: Store, kind: Kind) -> None:
-    jobs, first = store.topic("jobs", value=str), TopicPartition("jobs", 0)
+    jobs = store.topic("jobs", value=str)
+    first = TopicPartition("jobs", 0)
     jobs.append_many("abc")
+
     with kind.member(jobs) as group:
         assert drain(group) == [*"abc"]
         with pytest.raises(GroupNotEmptyError):
             store.admin.alter_offsets(kind.name, {first: 0})
         with pytest.raises(GroupNotEmptyError):
             store.admin.delete_group(kind.name)
+
     with pytest.raises(OffsetOutOfRangeError):
         store.admin.alter_offsets(kind.name, {first: 4})
+
     store.admin.alter_offsets(kind.name, {first: 1})
     assert store.admin.groups(kind.name)[0].lag == 2
     with kind.member(jobs, reset="latest") as group:
         assert drain(group) == [*"bc"]
+
     store.admin.alter_offsets(kind.name, {first: 0})
     with kind.member(jobs, reset="latest") as group:
         assert drain(group) == [*"abc"]
+
     store.admin.delete_group(kind.name)
     with kind.member(jobs) as group:
         assert drain(group) == [*"abc"]
@@ -239,10 +288,12 @@ def test_a_group_continues_after_removed_records_and_restarts_in_a_recreated_top
     jobs.append("a")
     with kind.member(jobs) as group:
         assert drain(group) == ["a"]
+
     jobs.append_many("bcd")
     jobs.delete_records({0: 3})
     with kind.member(jobs) as group:
         assert drain(group) == ["d"]
+
     store.delete_topic("jobs")
     jobs = store.topic("jobs", value=str)
     jobs.append_many("xy")
@@ -253,28 +304,37 @@ def test_a_group_continues_after_removed_records_and_restarts_in_a_recreated_top
 def test_a_timeout_and_a_stop_end_a_wait(store: Store, kind: Kind) -> None:
     jobs = store.topic("jobs", value=str)
     with kind.member(jobs) as group:
-        assert (group.poll(timeout=0.01), list(group.records(until=None, timeout=0.01))) == ([], [])
+        assert group.poll(timeout=0.01) == []
+        assert list(group.records(until=None, timeout=0.01)) == []
+
         group.stop()
         assert group.poll(timeout=None) == []
+
         jobs.append("a")
-        assert [one.value for one in group.records(until=None, max_records=1)] == ["a"]
+        assert [record.value for record in group.records(until=None, max_records=1)] == ["a"]
 
 
 def test_a_record_that_was_not_confirmed_is_delivered_again(store: Store, kind: Kind) -> None:
     jobs = store.topic("jobs", value=str)
     jobs.append_many("ab")
+
     with kind.member(jobs) as group:
-        assert [next(group.records(until="end")).value for _ in range(2)] == ["a", "a"]
+        # Only a request for the next record confirms a record, and neither iterator gets one.
+        assert next(group.records(until="end")).value == "a"
+        assert next(group.records(until="end")).value == "a"
+
     with kind.member(jobs) as group:
         assert drain(group) == [*"ab"]
 
 
 def start_after_cleaning(store: Store, topic: kafkalite.Topic[Any, Any]) -> int:
+    """Run the cleaner, and return the log start offset of the topic's only partition."""
     store.compact()
     return topic.beginning_offsets()[0]
 
 
 def finish(kind: Kind, topic: kafkalite.Topic[Any, Any], count: int) -> None:
+    """Let a new member of the group process the next `count` records."""
     with kind.member(topic) as group:
         assert len(list(group.records(until=None, max_records=count, timeout=60))) == count
 
@@ -283,39 +343,51 @@ def finish(kind: Kind, topic: kafkalite.Topic[Any, Any], count: int) -> None:
 def test_finished_records_are_removed_once_every_group_has_finished_them(
     store: Store, kind: Kind, is_other_a_queue: bool
 ) -> None:
-    jobs, kept = store.topic("jobs", delete_finished=True), store.topic("kept")
-    for topic in (jobs, kept):
+    jobs = store.topic("jobs", delete_finished=True)
+    archive = store.topic("kept")
+    for topic in (jobs, archive):
         topic.append_many([b"job"] * 10)
-    assert (len(list(jobs.read())), start_after_cleaning(store, jobs)) == (10, 0)  # there is no group yet
+    assert len(list(jobs.read())) == 10
+    assert start_after_cleaning(store, jobs) == 0  # there is no group yet
+
     other = Kind(store, is_other_a_queue)
     with other.member(jobs) as group:
         if not is_other_a_queue:
             assert next(iter(group.records(until=None, timeout=60))).offset == 0  # a remote member joins when it reads
     finish(kind, jobs, 6)
     assert start_after_cleaning(store, jobs) == 0  # the other group has only joined
+
     finish(other, jobs, 3)
     assert start_after_cleaning(store, jobs) == 3
+
     store.admin.delete_group(other.name)
     assert start_after_cleaning(store, jobs) == 6
+
     finish(kind, jobs, 4)
-    finish(kind, kept, 10)
-    assert (start_after_cleaning(store, jobs), start_after_cleaning(store, kept)) == (10, 0)
-    kept.alter(delete_finished=True)
-    assert start_after_cleaning(store, kept) == 10
-    assert jobs.append(b"next").offset == 10
+    finish(kind, archive, 10)
+    assert start_after_cleaning(store, jobs) == 10
+    assert start_after_cleaning(store, archive) == 0
+
+    archive.alter(delete_finished=True)
+    assert start_after_cleaning(store, archive) == 10
+
+    assert jobs.append(b"next").offset == 10  # an emptied topic does not reuse offsets
 
 
 @pytest.mark.parametrize("how", ["release", "defer"])
 def test_a_record_that_is_in_flight_or_waits_for_a_retry_is_not_finished(store: Store, how: str) -> None:
     jobs = store.topic("jobs", delete_finished=True)
     jobs.append_many([b"job"] * 10)
+
     with store.share_group("g", jobs) as group:
+        # Record 2 stays in flight, record 5 waits for an hour, and the others are accepted.
         records = group.poll(timeout=60)
         for record in records[:2] + records[3:5] + records[6:]:
             group.accept(record)
         getattr(group, how)(records[5], 3600)
         group.commit()
         assert start_after_cleaning(store, jobs) == 2
+
         group.reject(records[2])
         group.commit()
         assert start_after_cleaning(store, jobs) == 5
@@ -325,56 +397,72 @@ def test_a_record_that_is_in_flight_or_waits_for_a_retry_is_not_finished(store: 
 def test_a_deleted_record_loses_its_pending_retry(store: Store, is_compacted: bool) -> None:
     jobs = store.topic("jobs", key_index=True)
     jobs.append_many([b"job"] * 3, keys=[b"a", b"b", b"c"])
+
     with Kind(store, is_queue=True).member(jobs) as group:
         for record in group.poll(max_records=3, timeout=30):
             group.release(record, delay=3600)
         group.commit()
+
         if is_compacted:
             jobs.append(b"new", key=b"b")
             jobs.alter(cleanup_policy="compact")
             store.compact()
         else:
             jobs.delete_key(b"b")
-        assert [one["delayed"] for one in group.describe()] == [2]
+
+        assert [partition["delayed"] for partition in group.describe()] == [2]  # the retries of a and c
+
         jobs.delete_key(b"a")
         jobs.delete_key(b"c")
-        assert b"job" not in [one.value for one in group.records(until="end")]
+        assert b"job" not in [record.value for record in group.records(until="end")]
 
 
 def test_compaction_removes_the_retries_of_every_partition(store: Store) -> None:
     jobs = store.topic("jobs", partitions=2, cleanup_policy="compact")
     jobs.append(b"old", key=b"k", partition=1)
+
     with Kind(store, is_queue=True).member(jobs) as group:
-        group.release(group.poll(max_records=1, timeout=30)[0], delay=3600)
+        records = group.poll(max_records=1, timeout=30)
+        group.release(records[0], delay=3600)
         group.commit()
+
         jobs.append(b"new", key=b"k", partition=1)
         store.compact()
-        assert sum(one["delayed"] for one in group.describe()) == 0
+
+        assert sum(partition["delayed"] for partition in group.describe()) == 0
 
 
 @pytest.mark.parametrize("delay", [0, 3600])
 def test_a_released_record_is_not_delivered_again_after_its_deletion(store: Store, delay: int) -> None:
     jobs = store.topic("jobs", key_index=True)
     jobs.append_many([b"job"] * 2, keys=[b"a", b"b"])
+
     with Kind(store, is_queue=True).member(jobs) as group:
         (record,) = group.poll(max_records=1, timeout=30)
+
         jobs.delete_key(b"a")
         group.release(record, delay)
         group.commit()
-        assert [one["delayed"] for one in group.describe()] == [0]
-        assert [one.key for one in group.records(until="end")] == [b"b"]
+
+        assert [partition["delayed"] for partition in group.describe()] == [0]
+        assert [record.key for record in group.records(until="end")] == [b"b"]
 
 
 def test_a_named_group_counts_before_it_has_joined_and_in_addition_to_others(store: Store, kind: Kind) -> None:
-    jobs, other = store.topic("jobs", delete_finished=[kind.name]), Kind(store, False)
+    jobs = store.topic("jobs", delete_finished=[kind.name])
+    other = Kind(store, is_queue=False)
     jobs.append_many([b"job"] * 10)
+
     finish(other, jobs, 6)
-    assert start_after_cleaning(store, store.topic("jobs", delete_finished=(kind.name,))) == 0
+    reopened_jobs = store.topic("jobs", delete_finished=(kind.name,))  # a tuple is the same setting as a list
+    assert start_after_cleaning(store, reopened_jobs) == 0  # the named group has not joined yet
+
     finish(kind, jobs, 8)
-    assert start_after_cleaning(store, jobs) == 6
+    assert start_after_cleaning(store, jobs) == 6  # the other group is now the slower one
+
     jobs.alter(delete_finished=[kind.name, "absent"])
     finish(other, jobs, 4)
-    assert start_after_cleaning(store, jobs) == 6
+    assert start_after_cleaning(store, jobs) == 6  # without the absent group, it would be 8
 
 
 def test_records_waits_for_new_records(kind: Kind) -> None:

@@ -36,6 +36,7 @@ def other_thread() -> Iterator[ThreadPoolExecutor]:
 
 
 def is_requesting(group: Any) -> bool:
+    """Return whether a thread or a task is inside a request for the group's records."""
     if isinstance(group, ConsumerGroup):
         return group._requester is not None
     if isinstance(group, ShareGroup):
@@ -55,7 +56,9 @@ def test_close_ends_a_wait_for_records(
         group.close()
 
         assert reading.result(PATIENCE) == []
-        assert isinstance(other_thread.submit(read, group).exception(PATIENCE), ClosedError)
+
+        late_read = other_thread.submit(read, group)
+        assert isinstance(late_read.exception(PATIENCE), ClosedError)
 
 
 @pytest.mark.parametrize("max_records", [None, 2])

@@ -1,4 +1,8 @@
-"""A read to the end of a compacted topic returns each key that existed throughout, whenever the cleaner runs."""
+"""A read to the end of a compacted topic returns each key that existed throughout, whenever the cleaner runs.
+
+A read is *overtaken* if compaction removes an unread record in favor of one after the read's end. The read then moves
+its end to include the replacement, which begins another *lap*.
+"""
 
 import random
 from collections import Counter
@@ -15,9 +19,11 @@ from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.mirror import Mirror
 from tests.kit.following import count_calls
-from tests.unit.contract.kit import LOCAL, blocking_only, only, over
+from tests.unit.contract.kit import blocking_only, only, over
 
 KEYS = range(60)
+NEW_KEY = 1000
+"""A key that is first written after a read has begun, so the read need not continue to it."""
 NO_CLEANER = "a broker compacts when it chooses, and never its active segment"
 
 Table = Topic[int, Any]
@@ -27,18 +33,21 @@ Read = Callable[[Store, Table, Callable[[], object]], Records]
 
 
 def write(topic: Table, keys: Iterable[int], value: bytes) -> None:
-    remaining = iter(keys)
-    while batch := list(islice(remaining, 20)):
+    """Append the value for each key, in batches of 20 records."""
+    remaining_keys = iter(keys)
+    while batch := list(islice(remaining_keys, 20)):
         topic.append_many([value] * len(batch), keys=batch)
 
 
 def table(store: Store, **options: Any) -> Table:
+    """Create a compacted topic with the value b"old" for each of `KEYS`."""
     topic = store.topic("prices", key=int, cleanup_policy="compact", **options)
     write(topic, KEYS, b"old")
     return topic
 
 
 def replace(store: Store, topic: Table, keys: Iterable[int]) -> None:
+    """Append the value b"new" for each key, and let compaction remove its older records."""
     write(topic, keys, b"new")
     store.compact()
 
@@ -86,10 +95,10 @@ every_read = pytest.mark.parametrize("read", [plain, batches, several_topics, co
 def test_an_overtaken_read_continues_to_the_replacements(store: Store, read: Read, replaced: range) -> None:
     topic = table(store, partitions=2)
 
-    records = list(read(store, topic, lambda: replace(store, topic, [*replaced, 1000])))
+    records = list(read(store, topic, lambda: replace(store, topic, [*replaced, NEW_KEY])))
 
     assert {record.key for record in records} == set(KEYS)
-    assert len({(record.partition, record.offset) for record in records}) == len(records)
+    assert len({(record.partition, record.offset) for record in records}) == len(records)  # no record is repeated
 
 
 @over(clusters=NO_CLEANER)
@@ -101,10 +110,12 @@ def test_a_change_of_the_policy_hides_no_key(store: Store, read: Read, before: A
 
     def compact_once() -> None:
         topic.alter(cleanup_policy="compact")
-        replace(store, topic, [*KEYS[30:35], 1000])
+        replace(store, topic, [*KEYS[30:35], NEW_KEY])
         topic.alter(cleanup_policy=after)
 
-    assert sorted(record.key for record in read(store, topic, compact_once)) == list(KEYS)
+    records = list(read(store, topic, compact_once))
+
+    assert sorted(record.key for record in records) == list(KEYS)
 
 
 @over(clusters=NO_CLEANER)
@@ -131,21 +142,23 @@ def test_the_tail_of_a_key_does_not_end_at_an_outdated_value(store: Store, key_i
     assert last.value in (b"current", b"new")
 
 
-@only(LOCAL[0])
+@only("file")
 @pytest.mark.parametrize("is_overtaken", [False, True])
 @blocking_only("it uses the backend")
 def test_a_group_passes_a_gap_only_if_it_has_missed_nothing(store: Store, is_overtaken: bool) -> None:
     topic = table(store)
-    replace(store, topic, [5])
-    name = kafkalite.TopicPartition("prices", 0)
-    progress = {name: 0}
+    replace(store, topic, [5])  # this leaves a gap at offset 5, and moves the end to 61
+    partition = kafkalite.TopicPartition("prices", 0)
+    progress = {partition: 0}
     topics = store._backend.topics
-    laps = catch_up.GroupLaps(topics, [topics.get("prices")], {name: 61}, progress.copy)
+    laps = catch_up.GroupLaps(topics, [topics.get("prices")], {partition: 61}, progress.copy)
 
     if is_overtaken:
         replace(store, topic, [6])
-    laps.record_run(name, 7, 30)
-    progress[name] = 30
+
+    # The group reads the offsets 7 to 29, so it loses nothing when key 20 is replaced afterward.
+    laps.record_run(partition, 7, 30)
+    progress[partition] = 30
     laps.pass_gaps()
     replace(store, topic, [20])
 
@@ -158,7 +171,7 @@ def test_a_read_that_has_lost_nothing_keeps_its_end(store: Store, read: Read) ->
     topic = table(store)
     write(topic, KEYS[30:], b"old")
 
-    records = list(read(store, topic, lambda: replace(store, topic, range(1000, 1050))))
+    records = list(read(store, topic, lambda: replace(store, topic, range(NEW_KEY, NEW_KEY + 50))))
 
     assert {record.key for record in records} == set(KEYS)
 
@@ -202,7 +215,8 @@ def test_the_read_of_a_key_does_not_end_at_an_outdated_value(store: Store, key_i
     replace(store, topic, [7, 8])
 
     *_, last = records
-    assert (last.key, last.value) == (7, b"new")
+    assert last.key == 7
+    assert last.value == b"new"
 
 
 @over(clusters=NO_CLEANER)
@@ -217,7 +231,7 @@ def test_an_overtaken_arrow_stream_has_all_keys(store: Store) -> None:
 
 
 @pytest.mark.slow
-@only(LOCAL[0])  # a client would fetch all of so small a topic in advance
+@only("file")  # a client would fetch all of so small a topic in advance
 @pytest.mark.parametrize("read", [plain, consumer_group, share_group])
 def test_a_read_that_cannot_catch_up_raises(store: Store, read: Read, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catch_up, "MAX_LAPS", 2)
@@ -241,17 +255,17 @@ def test_a_read_that_cannot_catch_up_raises(store: Store, read: Read, monkeypatc
 @over(clusters=NO_CLEANER)
 @pytest.mark.parametrize("read", [plain, consumer_group, share_group])
 def test_random_updates_hide_no_key(store: Store, read: Read, seed: int) -> None:
-    choices = random.Random(seed)
+    rng = random.Random(seed)
     topic = table(store, partitions=3, max_message_bytes=200)
 
     def update() -> None:
-        replace(store, topic, choices.choices(KEYS, k=choices.randrange(40)))
+        replace(store, topic, rng.choices(KEYS, k=rng.randrange(40)))
 
     keys = set()
-    moments = choices.sample(range(80), 10)
+    update_points = rng.sample(range(80), 10)
     for count, record in enumerate(read(store, topic, update)):
         keys.add(record.key)
-        if count in moments:
+        if count in update_points:
             update()
 
     assert keys == set(KEYS)
@@ -305,5 +319,5 @@ def test_a_share_group_passes_a_long_gap_in_a_few_commits(store: Store, monkeypa
     with store.share_group("jobs", topic) as group:
         offsets = [record.offset for record in group.records(until="end")]
 
-    assert offsets == [499, 999]
+    assert offsets == [499, 999]  # the last record of each key
     assert calls["_commit"] < 30

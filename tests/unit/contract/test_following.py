@@ -1,4 +1,8 @@
-"""Followers of keys, which share a scan."""
+"""Followers of keys.
+
+A *follower* is a `topic.read(key=..., until=None)`. The followers of a topic share one *scan*, a thread that reads the
+new records and wakes the followers of their keys.
+"""
 
 import gc
 import random
@@ -6,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import chain, islice
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -25,7 +29,9 @@ Topic = kafkalite.Topic[Any, Any]
 def topic(request: pytest.FixtureRequest, store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> Topic:
     monkeypatch.setattr(following, "REFRESH_SECONDS", 0.1)
     monkeypatch.setattr(following, "MAX_SLEEP", 0.1)
-    if request.param == "unindexed" or request.node.callspec.params["target"] in CLUSTERS:  # they have no index
+
+    is_cluster = request.node.callspec.params["target"] in CLUSTERS  # a cluster has no key index
+    if request.param == "unindexed" or is_cluster:
         return store.topic("t", key=int, value=int)
     return store.topic("t", key=int, value=int, key_index=True)
 
@@ -35,78 +41,115 @@ def test_a_record_wakes_only_its_followers(
     store: kafkalite.Store, topic: Topic, silent: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topic.alter(partitions=3)
-    own, *others = (follow(store.topic("t", key=int, value=int), key) for key in range(silent + 1))
-    with ThreadPoolExecutor(silent + 1) as pool:
-        first, *waiting = (pool.submit(next, one) for one in (own, *others))
-        until(lambda: sleepers() == silent + 1)
+    followers = [follow(store.topic("t", key=int, value=int), key) for key in range(silent + 1)]
+
+    with ThreadPoolExecutor(len(followers)) as pool:
+        first_read, *silent_reads = (pool.submit(next, follower) for follower in followers)
+        until(lambda: sleepers() == len(followers))
+
+        # Patch each follower instead of their class, because an earlier test's scan may still wake its own.
         (scan,) = scans()
         calls = Counter[str]()
-        for follower in chain.from_iterable(scan.followers.values()):  # an earlier test's scan may still wake its own
+        for follower in chain.from_iterable(scan.followers.values()):
             count_calls(monkeypatch, calls, follower, "wake")
         count_calls(monkeypatch, calls, type(scan._backend), "reader", "history")
+
         for number in range(5):
             topic.append(number, key=0)
-            assert (next(own) if number else first.result()).value == number
-        counted, is_indexed = calls.copy(), topic.settings["key_index"]
+            record = first_read.result() if number == 0 else next(followers[0])
+            assert record.value == number
+        calls_before_deletion = calls.copy()
+        is_indexed = topic.settings["key_index"]
+
+        # Deleting the topic ends the waits of the silent followers.
         store.delete_topic("t")
-        for one in waiting:
-            assert isinstance(one.exception(), UnknownTopicError)
-    reads = {"history": 5} if is_indexed else {} if scan._backend.is_remote else {"reader": 5}
-    assert counted == {"wake": 5} | reads
+        for read in silent_reads:
+            assert isinstance(read.exception(), UnknownTopicError)
+
+    # Each record costs one wake-up and at most one read, however many followers are silent.
+    if is_indexed:
+        assert calls_before_deletion == {"wake": 5, "history": 5}
+    elif scan._backend.is_remote:
+        assert calls_before_deletion == {"wake": 5}
+    else:
+        assert calls_before_deletion == {"wake": 5, "reader": 5}
+
+
+class ModeledFollower(NamedTuple):
+    """A follower, and the values that it must return next."""
+
+    key: int
+    records: Iterator[Any]
+    unread_values: list[int]
 
 
 def test_followers_that_come_and_go_get_each_record_once(topic: Topic, seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     topic.alter(partitions=3)
-    model: dict[int, list[int]] = {key: [] for key in range(6)}
-    followers: list[tuple[int, Iterator[Any], list[int]]] = []
+    values_by_key: dict[int, list[int]] = {key: [] for key in range(6)}
+    followers: list[ModeledFollower] = []
+
+    def join(key: int, start: str) -> None:
+        unread_values = values_by_key[key].copy() if start == "earliest" else []
+        followers.append(ModeledFollower(key, follow(topic, key, start=start), unread_values))
+        topic.end_offsets()  # with asyncio, this waits until the follower has looked up its start
 
     def append(values: range, keys: list[int]) -> None:
         topic.append_many(values, keys=keys)
         for key, value in zip(keys, values, strict=True):
-            for expected in [model[key], *(unread for own, _, unread in followers if own == key)]:
-                expected.append(value)
+            values_by_key[key].append(value)
+            for follower in followers:
+                if follower.key == key:
+                    follower.unread_values.append(value)
 
-    for step in range(120):
-        action = chance.choices(["join", "append", "read", "leave", "rescan"], [4, 10, 12, 2, 1])[0]
+    for turn in range(120):
+        (action,) = rng.choices(["join", "append", "read", "leave", "rescan"], weights=[4, 10, 12, 2, 1])
         if action == "join" or not followers:
-            key, start = chance.randrange(6), chance.choice(["earliest", "latest"])
-            followers.append((key, follow(topic, key, start=start), model[key][:] if start == "earliest" else []))
-            topic.end_offsets()  # after the follower's own lookup
+            join(key=rng.randrange(6), start=rng.choice(["earliest", "latest"]))
         elif action == "append":
-            keys = chance.choices(range(6), k=chance.randint(1, 5))
-            append(range(10 * step, 10 * step + len(keys)), keys)
+            keys = rng.choices(range(6), k=rng.randint(1, 5))
+            first_value = 10 * turn  # so that no value occurs twice
+            append(range(first_value, first_value + len(keys)), keys)
         elif action == "read":
-            _, records, unread = chance.choice(followers)
-            for _ in range(chance.randint(0, len(unread))):
-                assert next(records).value == unread.pop(0)
+            follower = rng.choice(followers)
+            for _ in range(rng.randint(0, len(follower.unread_values))):
+                expected_value = follower.unread_values.pop(0)
+                assert next(follower.records).value == expected_value
         elif action == "leave":
-            followers.pop(chance.randrange(len(followers)))
+            followers.pop(rng.randrange(len(followers)))
         else:
             for scan in scans():
                 scan.close()
-    append(range(-6, 0), list(model))
-    for _, records, unread in followers:
-        assert [record.value for record in islice(records, len(unread))] == unread
+
+    # A final record for each key exposes any duplicate that a follower would return before it.
+    append(range(-6, 0), list(values_by_key))
+    for follower in followers:
+        records = islice(follower.records, len(follower.unread_values))
+        assert [record.value for record in records] == follower.unread_values
 
 
 def test_a_follower_continues_after_a_timeout_and_an_invalid_record(store: kafkalite.Store, topic: Topic) -> None:
     topic.append(1, key=0)
     batches = topic.batches(key=0, until=None, timeout=0.01)
     assert [list(batch.values) for batch in batches] == [[1]]
+
     store.topic("t", key=int, value=bytes).append_many([b"bad", topic.value_serde.serialize(2)], keys=[0, 0])
     until_scanned(3)
+
     with pytest.raises(DeserializationError):
         next(batches)
     assert [list(batch.values) for batch in batches] == [[2]]
 
 
 def test_removed_records_concern_only_the_followers_that_missed_them(topic: Topic) -> None:
-    slow, other = follow(topic, 0), follow(topic, 1)
+    slow = follow(topic, 0)
+    other = follow(topic, 1)
     topic.append_many([0, 1], keys=[0, 1])
     until_scanned(2)
-    until(lambda: not scans()[0].recent)
+    until(lambda: not scans()[0].recent)  # the scan no longer has the records in memory
+
     topic.delete_records({0: 1})
+
     assert next(other).value == 1
     with pytest.raises(OffsetOutOfRangeError):
         next(slow)
@@ -114,24 +157,28 @@ def test_removed_records_concern_only_the_followers_that_missed_them(topic: Topi
 
 def test_a_key_is_followed_into_an_added_partition(topic: Topic) -> None:
     followers = [follow(topic, key) for key in range(6)]
-    topic.end_offsets()  # after the followers' own lookups
+    topic.end_offsets()  # with asyncio, this waits until the followers have looked up their starts
+
     topic.alter(partitions=4)
     topic.append_many(range(6), keys=range(6))
-    records = [next(one) for one in followers]
+
+    records = [next(follower) for follower in followers]
     assert [record.value for record in records] == list(range(6))
-    assert any(record.partition for record in records)
+    assert any(record.partition != 0 for record in records)
 
 
 def test_each_follower_learns_that_its_topic_was_replaced(store: kafkalite.Store, topic: Topic) -> None:
     followers = [follow(topic, key) for key in range(2)]
-    topic.end_offsets()  # after the followers' own lookups
+    topic.end_offsets()  # with asyncio, this waits until the followers have looked up their starts
+
     store.delete_topic("t")
-    new = store.topic("t", key=int, value=int)
-    new.append(7, key=0)
-    assert next(follow(new, 0)).value == 7
-    for one in followers * 2:
+    new_topic = store.topic("t", key=int, value=int)
+    new_topic.append(7, key=0)
+
+    assert next(follow(new_topic, 0)).value == 7
+    for follower in followers * 2:  # a second request raises the error again
         with pytest.raises(UnknownTopicError):
-            next(one)
+            next(follower)
 
 
 def test_a_scan_ends_after_its_last_follower(topic: Topic) -> None:
@@ -139,6 +186,8 @@ def test_a_scan_ends_after_its_last_follower(topic: Topic) -> None:
     topic.append(0, key=0)
     next(records)
     assert scans()
+
     del records
     gc.collect()
+
     until(lambda: not scans())

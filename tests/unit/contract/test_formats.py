@@ -9,10 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import TopicSettingsError, UnsupportedError
-from tests.unit.contract.formats_kit import (
-    WRITES,
-    Write,
-)
+from tests.unit.contract.formats_kit import WRITES, Write
 from tests.unit.contract.kit import CLUSTERS, SERVERS, only, over
 
 recording = over(clusters="Apache Kafka records no formats")
@@ -46,12 +43,13 @@ def test_a_new_topic_records_the_formats_of_its_types(store: kafkalite.Store) ->
         "json": [Trip, Trip | TripV2, dict, kafkalite.JSON, kafkalite.json(int)],
         "msgpack": [kafkalite.MSGPACK],
     }
-    for expected, examples in types.items():
-        for number, tp in enumerate(examples):
-            settings = store.topic(f"{expected}{number}", key=tp, value=tp).settings
 
-            assert settings["key_format"] == expected
-            assert settings["value_format"] == expected
+    for format_name, examples in types.items():
+        for number, example in enumerate(examples):
+            settings = store.topic(f"{format_name}{number}", key=example, value=example).settings
+
+            assert settings["key_format"] == format_name
+            assert settings["value_format"] == format_name
 
 
 @recording
@@ -75,11 +73,13 @@ def test_another_format_is_refused_until_the_topic_is_altered(store: kafkalite.S
         write(store, new, None, [2])
     with pytest.raises(TopicSettingsError, match=re.escape("topic.alter(key_format='int')")):
         write(store, store.topic("t", key=int), 7, b"")
+
     new.alter(value_format="msgpack")
     write(store, new, None, [3])
     with pytest.raises(TopicSettingsError):
         write(store, old, None, [4])
 
+    # The topic has [1] as JSON, and [3] as MessagePack.
     assert [record.value for record in store.topic("t").read()] == [b"[1]", b"\x91\x03"]
 
 

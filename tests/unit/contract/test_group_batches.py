@@ -18,6 +18,7 @@ everywhere = only("file", *SERVERS, *CLUSTERS)
 
 
 def values(batches: Iterator[Any], count: int | None = None) -> list[list[int]]:
+    """Read `count` batches, or all of them, and return the values of each."""
     return [list(batch.values) for batch in islice(batches, count)]
 
 
@@ -25,12 +26,13 @@ def values(batches: Iterator[Any], count: int | None = None) -> list[list[int]]:
 @pytest.mark.parametrize("size", [7, 1300])
 def test_batches_are_full_however_the_records_were_stored(store: Store, seed: int, size: int) -> None:
     topic = store.topic("t", value=int)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     numbers: list[int] = []
     for _ in range(20):
-        appended = range(len(numbers), len(numbers) + chance.choice([1, 3, 40, 700]))
-        topic.append_many(appended)
-        numbers += appended
+        count = rng.choice([1, 3, 40, 700])
+        new_numbers = range(len(numbers), len(numbers) + count)
+        topic.append_many(new_numbers)
+        numbers += new_numbers
 
     with store.consumer_group("g", topic) as group:
         batches = values(group.batches(max_records=size, max_wait=AN_HOUR, until="end"))
@@ -43,8 +45,10 @@ def test_only_the_batches_before_the_last_request_are_confirmed(store: Store) ->
     topic = store.topic("t", value=int)
     for start in range(0, 3000, 600):
         topic.append_many(range(start, start + 600))
+
     with store.consumer_group("g", topic) as group:
-        values(group.batches(max_records=1000, max_wait=AN_HOUR), 2)
+        # The request for the second batch confirms the first. Nothing confirms the second.
+        values(group.batches(max_records=1000, max_wait=AN_HOUR), count=2)
 
     with store.consumer_group("g", topic) as group:
         assert [record.value for record in group.records(until="end")] == list(range(1000, 3000))
@@ -66,7 +70,7 @@ def test_a_partial_batch_arrives_in_the_end(store: Store) -> None:
     topic.append(1)
 
     with store.consumer_group("g", topic) as group:
-        assert values(group.batches(max_wait=0.05), 1) == [[1]]
+        assert values(group.batches(max_wait=0.05), count=1) == [[1]]
 
 
 @everywhere
@@ -77,7 +81,7 @@ def test_an_invalid_record_splits_its_batch_without_another_wait(store: Store) -
     topic.append_many(range(600, 1200))
 
     with store.consumer_group("g", topic, on_error="skip") as group:
-        batches = values(group.batches(max_records=1201, max_wait=AN_HOUR), 2)
+        batches = values(group.batches(max_records=1201, max_wait=AN_HOUR), count=2)
 
     assert batches == [list(range(600)), list(range(600, 1200))]
 
@@ -87,7 +91,9 @@ def test_an_invalid_record_splits_its_batch_without_another_wait(store: Store) -
     "arguments", [{"max_records": 0}, {"max_wait": -1}, {"max_wait": float("nan")}, {"max_wait": "1"}]
 )
 def test_invalid_arguments_are_refused(store: Store, arguments: dict[str, Any]) -> None:
-    with store.consumer_group("g", store.topic("t")) as group, pytest.raises(ConfigError, match=next(iter(arguments))):
+    (argument_name,) = arguments
+
+    with store.consumer_group("g", store.topic("t")) as group, pytest.raises(ConfigError, match=argument_name):
         group.batches(**arguments)
 
 
@@ -104,13 +110,14 @@ class TestWaiting:
         topic = store.topic("t", value=int)
         for second in (1, 2, 5):
             background.after(second, lambda value=second: topic.append(value))
-        started = clock.monotonic()
+        start_time = clock.monotonic()
 
         with store.consumer_group("g", topic) as group:
             batches = group.batches(max_records=10, max_wait=3, timeout=2)
 
-            assert values(batches, 1) == [[1, 2]]
-            assert clock.monotonic() - started == pytest.approx(4, abs=0.01)
+            # The first record arrives after 1 s, and its batch then waits for 3 s.
+            assert values(batches, count=1) == [[1, 2]]
+            assert clock.monotonic() - start_time == pytest.approx(4, abs=0.01)
             assert values(batches) == [[5]]
 
     def test_a_stop_leaves_the_waiting_records_unconfirmed(self, store: Store) -> None:
@@ -134,4 +141,5 @@ class TestWaiting:
                 partitions.append(batch.partition)
                 clock.sleep(1)
 
+        # After two batches of a second each, the record in partition 0 has waited longer than `max_wait`.
         assert partitions == [1, 1, 0, 1]

@@ -29,6 +29,7 @@ def test_calling_a_class_names_the_method_of_the_store(package: Any, class_name:
             ((store, "orders"), {"key": str, "value": str}),
             ((store, "billing", ["orders"]), {}),
         ]
+
         for args, kwargs in calls:
             with pytest.raises(TypeError, match=rf"store\.{method}\("):
                 getattr(package, class_name)(*args, **kwargs)
@@ -54,6 +55,7 @@ def test_a_foreign_class_names_ours(package: Any) -> None:
 @only("file")
 def test_a_foreign_method_names_ours_and_is_not_listed(store: Store) -> None:
     topic = store.topic("orders")
+
     with store.producer() as producer:
         for owner, foreign_name, our_name in [
             (store, "execute", "store.sql"),
@@ -63,7 +65,7 @@ def test_a_foreign_method_names_ours_and_is_not_listed(store: Store) -> None:
             (store.consumer_group("billing", topic), "subscribe", "store.consumer_group"),
             (store.share_group("mailers", topic), "subscribe", "store.share_group"),
         ]:
-            instance = getattr(owner, "wrapped", owner)
+            instance = getattr(owner, "wrapped", owner)  # with asyncio, inspect the object inside the test's adapter
             with pytest.raises(AttributeError, match=our_name):
                 getattr(instance, foreign_name)
             assert foreign_name not in dir(instance)
@@ -95,8 +97,8 @@ def test_a_text_header_is_stored_as_utf_8(store: Store) -> None:
             sender.send(topic, b"", headers=iter(headers.items()))
             sender.send_many(topic, [b""], headers=[headers])
 
-    stored = (("city", b"K\xc3\xb6ln"), ("empty", b""), ("raw", b"\xff"), ("null", None))
-    assert [record.headers for record in topic.read()] == [stored] * 6
+    stored_headers = (("city", b"K\xc3\xb6ln"), ("empty", b""), ("raw", b"\xff"), ("null", None))
+    assert [record.headers for record in topic.read()] == [stored_headers] * 6
 
 
 @only("file")

@@ -23,7 +23,12 @@ class Reading:
 
 def test_arguments_of_topics_and_producers(store: kafkalite.Store) -> None:
     topic = store.topic("t", partitions=TWO, retention_ms=np.int64(-1), config={"max.message.bytes": np.uint32(9999)})
-    assert topic.append(b"0", partition=ONE, timestamp_ms=np.int64(5))[1:] == (1, 0, 5)
+
+    metadata = topic.append(b"0", partition=ONE, timestamp_ms=np.int64(5))
+    assert metadata.partition == 1
+    assert metadata.offset == 0
+    assert metadata.timestamp_ms == 5
+
     topic.append_many([b"1", b"2"], partition=ONE, timestamps_ms=np.array([6, 7]))
     with store.producer(linger_ms=ONE) as producer:
         producer.send(topic, b"3", partition=ONE, timestamp_ms=np.uint64(8), delay=None).result(SECONDS)
@@ -31,21 +36,31 @@ def test_arguments_of_topics_and_producers(store: kafkalite.Store) -> None:
         producer.flush(SECONDS)
     with store.transaction() as transaction:
         transaction.send(topic, b"5", partition=ONE, timestamp_ms=np.int32(10))
+
     records = list(topic.read(ONE, start=ZERO, until={ONE: np.int64(99)}, timeout=SECONDS))
-    assert [(one.partition, one.timestamp_ms) for one in records] == [(1, time) for time in range(5, 11)]
-    assert {type(number) for one in records for number in one[1:4]} == {int}
+    assert [record.partition for record in records] == [1] * 6
+    assert [record.timestamp_ms for record in records] == [5, 6, 7, 8, 9, 10]
+    for record in records:
+        assert type(record.partition) is int
+        assert type(record.offset) is int
+        assert type(record.timestamp_ms) is int
+
     topic.delete_records({ONE: TWO})
-    assert (topic.beginning_offsets()[1], len(list(topic.tail(ONE)))) == (2, 1)
+    assert topic.beginning_offsets()[1] == 2
+    assert len(list(topic.tail(ONE))) == 1
 
 
 def test_arguments_of_groups(store: kafkalite.Store) -> None:
     topic = store.topic("t")
     topic.append_many([b"0", b"1", b"2"])
     store.admin.alter_offsets("g", {TopicPartition("t", ZERO): ONE})
+
     with store.consumer_group("g", topic) as group:
-        assert [one.value for one in group.poll(max_records=ONE, timeout=SECONDS)] == [b"1"]
+        assert [record.value for record in group.poll(max_records=ONE, timeout=SECONDS)] == [b"1"]
+
         group.seek(TopicPartition("t", ZERO), ZERO)
-        assert [one.value for one in group.records(until="end", max_records=ONE, timeout=SECONDS)] == [b"0"]
+        assert [record.value for record in group.records(until="end", max_records=ONE, timeout=SECONDS)] == [b"0"]
+
         group.commit({TopicPartition("t", ZERO): TWO})
 
 
@@ -70,11 +85,12 @@ def test_keys_and_values(serde: Any, value: Any, expected: Any) -> None:
         topic = store.topic("t", value=serde)
         topic.append(value)
         topic.append_many([value])
-        assert [one.value for one in topic.read()] == [expected] * 2
-        for key in int, dict:
-            keyed = store.topic(key.__name__, key=key, key_index=True)
-            keyed.append(b"found", key=ONE if key is int else {"a": ONE})
-            assert keyed.get(1 if key is int else {"a": 1}) is not None
+        assert [record.value for record in topic.read()] == [expected] * 2
+
+        for key_type, numpy_key, python_key in [(int, ONE, 1), (dict, {"a": ONE}, {"a": 1})]:
+            table = store.topic(key_type.__name__, key=key_type, key_index=True)
+            table.append(b"found", key=numpy_key)
+            assert table.get(python_key) is not None
 
 
 @pytest.mark.parametrize(
@@ -86,12 +102,15 @@ def test_what_json_cannot_hold_is_refused(value: Any) -> None:
 
 
 def test_delays_and_parameters() -> None:
-    assert (kafkalite.Backoff(TWO, jitter=ZERO).delay(1), kafkalite.RetryAfter(TWO).seconds) == (2, 2)
+    assert kafkalite.Backoff(TWO, jitter=ZERO).delay(1) == 2
+    assert kafkalite.RetryAfter(TWO).seconds == 2
+
     with kafkalite.connect(":memory:") as store, store.producer() as producer:
         topic = store.topic("t", value=kafkalite.JSON)
         topic.append({"n": 1}, expected_end_offset=ZERO)
         producer.send(topic, {"n": 2}, delay=np.int16(3600)).result()
         assert topic.scheduled_count() == 1
+
         for emit in "", " EMIT CHANGES LIMIT 1":
             assert list(store.sql(f"SELECT n FROM t WHERE n = ? AND _offset < ?{emit}", [ONE, SECONDS])) == [(1,)]
         assert list(store.sql("SELECT n FROM t WHERE n IN $some", {"some": (ONE, TWO)})) == [(1,)]

@@ -35,6 +35,7 @@ class Stage:
         self.source = store.topic("in", partitions=1, value=int)
         for value in INPUT:  # on Apache Kafka, `append_many` would add a transaction marker
             self.source.append(value)
+
         self.output_store = output_store
         self.output = output_store.topic("out", value=int)
         self.producer = output_store.producer(linger_ms=3_600_000)
@@ -43,6 +44,7 @@ class Stage:
         return getattr(self.store, kind)(self.group_id, self.source, **settings)
 
     def forward(self, records: Iterator[Any], count: int | None = None) -> None:
+        """Send the values of the next `count` records to the output, without a flush."""
         for record in islice(records, count):
             self.producer.send(self.output, record.value)
 
@@ -54,13 +56,16 @@ class Stage:
         return delivery
 
     def stored(self) -> list[int]:
+        """Return the values that have reached the output topic."""
         return [record.value for record in self.output.read()]
 
     def committed(self) -> int:
+        """Return the group's committed offset in the input, or 0 if it has none."""
         (group,) = self.store.admin.groups(self.group_id)
         return sum(partition.committed or 0 for partition in group.partitions)
 
     def input_after_restart(self, kind: str = "consumer_group") -> list[int]:
+        """Return the values that a new member of the group receives."""
         with self.member(kind) as group:
             return sorted(record.value for record in group.records(until="end"))
 
@@ -95,11 +100,13 @@ def test_a_commit_stores_earlier_sends(stage: Stage, call: str) -> None:
             "close": group.close,
             "end": lambda: list(records),
         }
+        # Closing does not confirm the third record, which is still in flight.
+        expected_offsets = {"commit": 3, "commit_offsets": 3, "seek": 4, "close": 2, "end": 6}
 
         calls[call]()
 
         assert stage.stored() == [0, 1, 2]
-        assert stage.committed() == {"seek": 4, "close": 2, "end": 6}.get(call, 3)
+        assert stage.committed() == expected_offsets[call]
 
 
 @everywhere
@@ -130,7 +137,7 @@ def test_a_dead_letter_stores_earlier_sends(stage: Stage) -> None:
     with stage.member(dead_letter=stage.store.topic("letters")) as group:
         stage.forward(group.records(until="end"), len(INPUT) + 1)
 
-        assert stage.stored() == INPUT
+        assert stage.stored() == INPUT  # 7 was sent after the dead letter, so it still lingers
 
 
 @with_share_groups
@@ -189,7 +196,7 @@ class TestInTheBackground:
             stage.producer.flush()
             manual_clock.advance(2)
 
-            assert stage.committed() == 4
+            assert stage.committed() == 4  # the fifth record is still in flight
 
     def test_the_oldest_unstored_batch_is_the_limit(self, stage: Stage, manual_clock: ManualClock) -> None:
         with stage.member() as group, stage.output_store.producer(linger_ms=3_600_000) as second:
@@ -204,7 +211,7 @@ class TestInTheBackground:
             stage.producer.flush()
             manual_clock.advance(2)
 
-            assert stage.committed() == 2
+            assert stage.committed() == 2  # the second producer still has the output of offset 2
 
     def test_a_batch_that_is_older_than_the_member_counts(self, stage: Stage, manual_clock: ManualClock) -> None:
         stage.producer.send(stage.output, -1)
@@ -240,7 +247,7 @@ class TestInTheBackground:
                 producer.send(stage.output, record.value)
             manual_clock.advance(2)
 
-            assert stage.committed() == 3
+            assert stage.committed() == 3  # the fourth record is still in flight
 
     def test_an_acknowledgement_follows_its_send(self, stage: Stage, manual_clock: ManualClock) -> None:
         with stage.member("share_group") as group:
@@ -281,12 +288,12 @@ def test_a_failed_send_stops_the_group(stage: Stage, kind: str, has_callback: bo
         next(records)
         delivery = stage.failing_send()
         if has_callback:
-            delivery.add_done_callback(lambda done: done.exception())
+            delivery.add_done_callback(lambda failed_delivery: failed_delivery.exception())
 
         with pytest.raises(DeliveryError, match="topic 'doomed'") as raised:
             list(records)
 
-        delivery.exception()  # too late
+        delivery.exception()  # taking the error now is too late to let the group continue
         with pytest.raises(DeliveryError):
             group.commit()
 
@@ -302,6 +309,7 @@ def test_a_send_that_fails_at_the_exit_keeps_its_input(stage: Stage, order: int)
     blocks = ExitStack()
     for block in (stage.producer, group)[::order]:
         blocks.enter_context(block)
+
     records = iter(group)
     next(records)
     stage.failing_send()
@@ -335,6 +343,7 @@ def test_an_error_that_ends_the_program_keeps_its_input(stage: Stage, kind: str,
             group.accept(first)
         else:
             next(records)
+
         try:
             delivery.result()
         finally:

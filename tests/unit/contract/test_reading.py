@@ -18,50 +18,57 @@ class Order:
     id: int
 
 
-def numbers(topic: kafkalite.Topic[bytes, str], *values: str, partition: int = 0, timestamp_ms: int = 1_000) -> None:
+def fill(topic: kafkalite.Topic[bytes, str], *values: str, partition: int = 0, timestamp_ms: int = 1_000) -> None:
     for value in values:
         topic.append(value, partition=partition, timestamp_ms=timestamp_ms)
 
 
 def test_record_round_trips(store: kafkalite.Store) -> None:
     orders = store.topic("orders", key=str, value=Order)
-    place = orders.append(Order(7), key="alice", headers=[("a", b"1"), ("a", None)], timestamp_ms=1_700_000_000_000)
-    assert place == ("orders", 0, 0, 1_700_000_000_000)
-    assert list(orders.read()) == [
-        Record("orders", 0, 0, 1_700_000_000_000, "alice", Order(7), (("a", b"1"), ("a", None)))
-    ]
+    timestamp_ms = 1_700_000_000_000
+
+    metadata = orders.append(Order(7), key="alice", headers=[("a", b"1"), ("a", None)], timestamp_ms=timestamp_ms)
+
+    assert metadata == kafkalite.RecordMetadata("orders", partition=0, offset=0, timestamp_ms=timestamp_ms)
+    assert list(orders.read()) == [Record("orders", 0, 0, timestamp_ms, "alice", Order(7), (("a", b"1"), ("a", None)))]
 
 
 def test_null_and_empty_differ(store: kafkalite.Store) -> None:
     raw = store.topic("raw")
+
     raw.append(None, key=b"")
     raw.append(b"", key=None)
+
     assert [(record.key, record.value) for record in raw.read()] == [(b"", None), (None, b"")]
 
 
 def test_positions(store: kafkalite.Store) -> None:
     topic = store.topic("t", partitions=2, value=str)
-    numbers(topic, "a", "b", "c", timestamp_ms=1_000)
-    numbers(topic, "d", timestamp_ms=9_000)
-    numbers(topic, "x", partition=1, timestamp_ms=5_000)
+    fill(topic, "a", "b", "c", timestamp_ms=1_000)
+    fill(topic, "d", timestamp_ms=9_000)
+    fill(topic, "x", partition=1, timestamp_ms=5_000)
 
-    def read(**given: object) -> list[str]:
-        return sorted(record.value for record in topic.read(**given))  # type: ignore[arg-type]
+    def read(**arguments: object) -> list[str]:
+        return sorted(record.value for record in topic.read(**arguments))  # type: ignore[arg-type]
 
     assert read() == ["a", "b", "c", "d", "x"]
     assert read(partition=0, start=1, until=3) == ["b", "c"]
-    assert read(start={0: 3}) == ["d"]
+    assert read(start={0: 3}) == ["d"]  # a partition that is not named is not read
     assert read(start={0: 1, 1: 0}, until={0: 2, 1: 1}) == ["b", "x"]
+
     assert read(start=datetime.fromtimestamp(5, UTC)) == ["d", "x"]
     assert read(until=datetime.fromtimestamp(5, UTC)) == ["a", "b", "c"]
-    assert read(start=timedelta(hours=1)) == []
+    assert read(start=timedelta(hours=1)) == []  # the records are from 1970, and not from the last hour
+
     assert read(start="latest") == []
-    assert sorted(record.value for record in topic.tail(1)) == ["d", "x"]
-    assert (topic.beginning_offsets(), topic.end_offsets()) == ({0: 0, 1: 0}, {0: 4, 1: 1})
+    assert sorted(record.value for record in topic.tail(1)) == ["d", "x"]  # one from each partition
+    assert topic.beginning_offsets() == {0: 0, 1: 0}
+    assert topic.end_offsets() == {0: 4, 1: 1}
 
 
 def test_positions_are_checked(store: kafkalite.Store) -> None:
     topic = store.topic("t", partitions=2)
+
     with pytest.raises(OffsetOutOfRangeError, match="start=5 is outside"):
         started(topic.read(0, start=5))
     with pytest.raises(ConfigError, match="2 partitions"):
@@ -77,6 +84,7 @@ def test_records_of_one_key(store: kafkalite.Store) -> None:
     for value in ("1", "2", "3"):
         topic.append(value, key="a")
         topic.append(value, key="b")
+
     assert [record.value for record in topic.read(key="b")] == ["1", "2", "3"]
 
 
@@ -84,13 +92,16 @@ def test_several_topics(store: kafkalite.Store) -> None:
     store.topic("a").append(b"1")
     names = store.topic("b", value=str)
     names.append("2")
+
     assert sorted((record.topic, record.value) for record in store.read(["a", names])) == [("a", b"1"), ("b", "2")]
 
 
 def test_batches_have_columns(store: kafkalite.Store) -> None:
     topic = store.topic("t", value=str)
-    numbers(topic, "a", "b")
+    fill(topic, "a", "b")
+
     batches = list(topic.batches())
+
     assert [value for batch in batches for value in batch.values] == ["a", "b"]
     assert [offset for batch in batches for offset in batch.offsets] == [0, 1]
     assert {batch.timestamp_type for batch in batches} == {"create"}
@@ -100,11 +111,14 @@ def test_an_undecodable_record_raises_in_its_place(store: kafkalite.Store) -> No
     raw = store.topic("t")
     for value in (b'{"id":1}', b"nonsense", b'{"id":3}'):
         raw.append(value)
+
     records = store.topic("t", value=Order).read()
     assert next(records).value == Order(1)
+
     with pytest.raises(DeserializationError, match="partition 0, offset 1") as caught:
         next(records)
     assert caught.value.record.value == b"nonsense"
+
     assert next(records).value == Order(3)
     assert next(records, None) is None
 
@@ -115,6 +129,7 @@ def test_follower_receives_later_records(store: kafkalite.Store) -> None:
     topic.append("before")
     records = topic.read(until=None)
     assert next(records).value == "before"
+
     with on_wait(lambda: topic.append("after")):
         assert next(records).value == "after"
 
@@ -122,9 +137,11 @@ def test_follower_receives_later_records(store: kafkalite.Store) -> None:
 def test_an_iterator_says_what_it_reads_without_reading(store: kafkalite.Store) -> None:
     topic = store.topic("orders", value=str)
     topic.append("tea")
+
     for records in topic.read(), topic.read(until=None, timeout=60):
         assert repr(records).endswith(f"iterator of records from {topic!r}>")
         assert next(records).value == "tea"
+
     assert repr(topic.batches()).endswith(f"iterator of record batches from {topic!r}>")
     assert repr(store.read([topic])).endswith(f"iterator of records from {store!r}>")
 

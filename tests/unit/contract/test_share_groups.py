@@ -50,6 +50,7 @@ def foreign(connect: OpenStore) -> Iterator[Topic[Any, Any]]:
 
 
 def deliveries(records: Any) -> list[tuple[int, int]]:
+    """Return the value and the delivery count of each record."""
     return [(record.value, record.delivery_count) for record in records]
 
 
@@ -59,29 +60,40 @@ def test_a_new_group_starts_at_the_first_record_and_accepted_records_are_finishe
     with store.share_group(name, jobs) as group:
         assert deliveries(group.records(None, max_records=6, timeout=PATIENCE)) == [(value, 1) for value in range(6)]
         group.commit()
+
     jobs.append(6, key=b"k", headers=[("h", b"v"), ("h", None)], timestamp_ms=2_000_000_000)
     with store.share_group(name, "jobs") as group:
         [record] = group.poll(timeout=PATIENCE)
+
     assert type(record) is ShareRecord
-    assert record[:2] + record[3:] == ("jobs", 0, 2_000_000_000, b"k", (6).to_bytes(8), (("h", b"v"), ("h", None)))
+    # The offset is not checked, because on Kafka a transaction marker precedes the record.
+    assert record.topic == "jobs"
+    assert record.partition == 0
+    assert record.timestamp_ms == 2_000_000_000
+    assert record.key == b"k"
+    assert record.value == (6).to_bytes(8)  # the group was given only the topic's name, so it returns bytes
+    assert record.headers == (("h", b"v"), ("h", None))
 
 
 def test_a_released_record_is_delivered_again_and_a_rejected_one_is_not(
     store: Store, jobs: Topic[bytes, int], name: str
 ) -> None:
-    seen = []
+    records = []
     with store.share_group(name, jobs) as group:
         for record in group.records(None, max_records=7, timeout=PATIENCE):
-            seen.append(record)
+            records.append(record)
             if record.value == 1:
                 group.reject(record)
-            elif (record.value, record.delivery_count) == (2, 1):
+            elif record.value == 2 and record.delivery_count == 1:
                 group.release(record)
         group.commit()
-        assert (group.archived_count, group.poll(timeout=0)) == (1, [])
+
+        assert group.archived_count == 1
+        assert group.poll(timeout=0) == []
         with pytest.raises(InvalidRecordStateError, match="not in flight"):
-            group.accept(seen[0])
-    assert sorted(deliveries(seen)) == [(0, 1), (1, 1), (2, 1), (2, 2), (3, 1), (4, 1), (5, 1)]
+            group.accept(records[0])
+
+    assert sorted(deliveries(records)) == [(0, 1), (1, 1), (2, 1), (2, 2), (3, 1), (4, 1), (5, 1)]
 
 
 def test_records_that_a_loop_never_saw_are_not_counted(store: Store, jobs: Topic[bytes, int], name: str) -> None:
@@ -92,9 +104,11 @@ def test_records_that_a_loop_never_saw_are_not_counted(store: Store, jobs: Topic
 
 def test_a_record_that_cannot_be_deserialized_is_raised_and_rejected(store: Store, name: str) -> None:
     store.topic("jobs").append_many([b"{", (2).to_bytes(8)])
+
     with store.share_group(name, store.topic("jobs", value=int)) as group:
         with pytest.raises(DeserializationError, match="offset 0"):
             group.poll(timeout=PATIENCE)
+
         assert deliveries(group.poll(timeout=PATIENCE)) == [(2, 1)]
         group.commit()
         assert group.archived_count == 1
@@ -105,16 +119,23 @@ def test_members_share_the_records_and_see_each_others_locks(store: Store, jobs:
     with store.share_group("g", jobs) as first, store.share_group("g", jobs) as second:
         assert deliveries(first.poll(max_records=2)) == [(0, 1), (1, 1)]
         assert deliveries(second.records(until="end", timeout=0)) == [(value, 1) for value in range(2, 6)]
-        assert second.lag() == {TopicPartition("jobs", 0): 2}
+        assert second.lag() == {TopicPartition("jobs", 0): 2}  # the records that the first member holds
+
         state: Any = second.describe()[0]
-        assert (state["topic"], state["start offset"], state["end offset"]) == ("jobs", 0, 6)
-        assert [(one["first"], one["last"], one["state"], "owner" in one) for one in state["spans"]] == [
-            (0, 1, "ACQUIRED", True),
-            (2, 5, "ACKNOWLEDGED", False),
-        ]
+        assert state["topic"] == "jobs"
+        assert state["start offset"] == 0
+        assert state["end offset"] == 6
+
+        locked_span, finished_span = state["spans"]
+        assert locked_span.items() >= {"first": 0, "last": 1, "state": "ACQUIRED"}.items()
+        assert "owner" in locked_span
+        assert finished_span.items() >= {"first": 2, "last": 5, "state": "ACKNOWLEDGED"}.items()
+        assert "owner" not in finished_span
         assert len(store.admin.groups("g")[0].members) == 2
+
         first.close()
         assert deliveries(second.records(until="end")) == [(0, 2), (1, 2)]
+
     assert store.admin.groups("g")[0].members == ()
 
 
@@ -123,15 +144,23 @@ def test_the_delivery_limit_leads_to_a_dead_letter_and_a_delay_holds_a_record_ba
     store: Store, jobs: Topic[bytes, int]
 ) -> None:
     dead = store.topic("dead", value=int)
+
     with store.share_group("g", jobs, max_delivery_count=2, dead_letter=dead) as group:
         for record in group.records(until="end", timeout=0):
-            if record.value in (1, 4):
-                group.release(record, delay=3600 if record.value == 4 else 0)
-        assert (group.archived_count, sum(group.lag().values())) == (1, 1)
-        assert sum(one["delayed"] for one in group.describe()) == 1
-    assert sum(one.delayed for one in store.admin.groups("g")[0].partitions) == 1
+            if record.value == 1:
+                group.release(record, delay=0)
+            elif record.value == 4:
+                group.release(record, delay=3600)
+
+        # Job 1 has used both of its deliveries, and job 4 waits for its second.
+        assert group.archived_count == 1
+        assert sum(group.lag().values()) == 1
+        assert sum(partition["delayed"] for partition in group.describe()) == 1
+    assert sum(partition.delayed for partition in store.admin.groups("g")[0].partitions) == 1
+
     [letter] = dead.read()
-    assert (letter.value, dict(letter.headers)["_dlq.errors.delivery.count"]) == (1, b"2")
+    assert letter.value == 1
+    assert dict(letter.headers)["_dlq.errors.delivery.count"] == b"2"
 
 
 @not_on_kafka
@@ -139,18 +168,27 @@ def test_the_delivery_limit_leads_to_a_dead_letter_and_a_delay_holds_a_record_ba
 def test_a_deferred_record_uses_no_delivery_and_holds_up_no_other(
     store: Store, jobs: Topic[bytes, int], delay: float
 ) -> None:
-    seen: list[Any] = []
+    first_job_counts: list[int] = []
+    other_jobs: list[Any] = []
+
     with store.share_group("g", jobs, max_delivery_count=2) as group:
         for record in group.records(until="end"):
-            seen.append(record)
-            counts = [count for value, count in deliveries(seen) if value == 0]
-            if record.value == 0 and len(counts) == 4:
+            if record.value != 0:
+                other_jobs.append(record)
+                continue
+
+            # Job 0 is released once. Otherwise it is deferred, until it has come eight times and job 5 has passed it.
+            first_job_counts.append(record.delivery_count)
+            has_last_job_arrived = any(job.value == 5 for job in other_jobs)
+            if len(first_job_counts) == 4:
                 group.release(record)
-            elif record.value == 0 and (len(counts) < 8 or 5 not in dict(deliveries(seen))):
+            elif len(first_job_counts) < 8 or not has_last_job_arrived:
                 group.defer(record, delay)
+
         assert group.archived_count == 0
-    assert counts[:8] == [1, 1, 1, 1, 2, 2, 2, 2]
-    assert [one for one in deliveries(seen) if one[0]] == [(value, 1) for value in range(1, 6)]
+
+    assert first_job_counts[:8] == [1, 1, 1, 1, 2, 2, 2, 2]  # only the release has used a delivery
+    assert deliveries(other_jobs) == [(value, 1) for value in range(1, 6)]
 
 
 @pytest.mark.slow
@@ -158,18 +196,21 @@ def test_a_deferred_record_uses_no_delivery_and_holds_up_no_other(
 @pytest.mark.parametrize("limit", [1, 5])
 def test_priority_takes_the_topics_in_the_order_listed(store: Store, limit: int) -> None:
     topics = [store.topic(name, value=int, partitions=10) for name in ("urgent", "normal", "bulk")]
-    for number in range(60):
-        topics[2 - number // 20].append(number, partition=number % 10)
+    for index, topic in enumerate(reversed(topics)):  # the urgent records are the newest
+        for number in range(20 * index, 20 * (index + 1)):
+            topic.append(number, partition=number % 10)
+
     with store.share_group("g", topics, priority=True, max_delivery_count=limit) as group:
-        assert [record.topic for record in group.records(until="end")] == [
-            one.name for one in topics for _ in range(20)
-        ]
+        topic_names = [record.topic for record in group.records(until="end")]
+
+        assert topic_names == ["urgent"] * 20 + ["normal"] * 20 + ["bulk"] * 20
 
 
 @not_on_kafka
 def test_a_released_urgent_record_comes_before_the_others(store: Store, jobs: Topic[bytes, int]) -> None:
     urgent = store.topic("urgent", value=int)
     urgent.append(9)
+
     with store.share_group("g", [urgent, jobs], priority=True) as group:
         for count in (1, 2, 3):
             [record] = group.poll(timeout=PATIENCE)
@@ -179,22 +220,26 @@ def test_a_released_urgent_record_comes_before_the_others(store: Store, jobs: To
 
 @not_on_kafka
 def test_prefetched_records_delay_an_urgent_one_by_at_most_100_ms(store: Store) -> None:
-    urgent, bulk = store.topic("urgent", value=int), store.topic("bulk", value=int)
+    urgent = store.topic("urgent", value=int)
+    bulk = store.topic("bulk", value=int)
     bulk.append_many(range(300))
-    seen: list[Any] = []
+
+    records: list[Any] = []
     with store.share_group("g", [urgent, bulk], priority=True) as group:
         for record in group.records(None, max_records=301, timeout=PATIENCE):
-            seen.append(record)
-            if len(seen) == 100:  # by now the member acquires many records at a time
+            records.append(record)
+            if len(records) == 100:  # by now the member acquires many records at a time
                 urgent.append(-1)
                 clock.sleep(0.1)
-    assert deliveries(seen) == [(value, 1) for value in [*range(100), -1, *range(100, 300)]]
+
+    assert deliveries(records) == [(value, 1) for value in [*range(100), -1, *range(100, 300)]]
 
 
 @not_on_kafka
 def test_the_end_waits_for_an_expired_lock(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", jobs, acquire_timeout_ms=200) as slow, store.share_group("g", jobs) as other:
         [record] = slow.poll(timeout=PATIENCE, max_records=1)
+
         assert sorted(value for value, _ in deliveries(other.records(until="end"))) == list(range(6))
         with pytest.raises(InvalidRecordStateError, match="lock expired"):
             slow.accept(record)
@@ -205,6 +250,7 @@ def test_a_deleted_topic_and_a_consumer_groups_id_are_errors(store: Store, jobs:
     store.admin.alter_offsets("taken", {TopicPartition("jobs", 0): 1})
     with pytest.raises(ConfigError, match="consumer group"):
         store.share_group("taken", jobs).__enter__()
+
     with store.share_group("g", jobs) as group:
         store.delete_topic("jobs")
         with pytest.raises(UnknownTopicError):
@@ -229,8 +275,9 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, for
     ):
         with pytest.raises(error):
             store.share_group(**{"group_id": name, "topics": jobs} | arguments).__enter__()
-    with store.share_group(name, jobs) as entered:
-        group: Any = entered
+
+    group: Any
+    with store.share_group(name, jobs) as group:
         [record] = group.poll(timeout=PATIENCE, max_records=1)
         calls: list[Callable[[], object]] = [
             lambda: group.poll(max_records=0),
@@ -244,9 +291,11 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, for
         ]
         if isinstance(group, kafkalite.ShareGroup):  # asyncio has no `run`
             calls.append(lambda: group.run(print, workers=0))
+
         for call in calls:
             with pytest.raises(ConfigError, match="is not valid"):
                 call()
+
         group.accept(record)
 
 
@@ -259,13 +308,17 @@ def test_kafka_refuses_what_its_share_consumer_cannot_do(store: Store, jobs: Top
         {"acquire_timeout_ms": 20_000},
         {"priority": True},
     ):
-        with pytest.raises(UnsupportedError, match=next(iter(settings))):
+        (setting_name,) = settings
+        with pytest.raises(UnsupportedError, match=setting_name):
             store.share_group(name, jobs, **settings).__enter__()
+
     if isinstance(store, Store):  # asyncio has no `run`
         with pytest.raises(UnsupportedError, match="run"):
             store.share_group(name, jobs).run(print)
+
     with store.share_group(name, jobs) as group:
         [record] = group.poll(timeout=PATIENCE, max_records=1)
+
         for call in (
             lambda: group.records(until="end"),
             group.lag,
@@ -275,6 +328,7 @@ def test_kafka_refuses_what_its_share_consumer_cannot_do(store: Store, jobs: Top
         ):
             with pytest.raises(UnsupportedError):
                 started(call())
+
         group.accept(record)
 
 
@@ -286,14 +340,18 @@ def test_a_task_that_waits_is_canceled_woken_and_timed_out(target: str, name: st
             async with store.share_group(name, jobs) as group:
                 with pytest.raises(ConfigError, match="timeout=-1"):
                     await group.poll(timeout=-1)
+
                 with pytest.raises(TimeoutError):
                     await asyncio.wait_for(group.poll(timeout=None), 0.05)
-                waiting = asyncio.create_task(group.poll(timeout=PATIENCE))
+
+                pending_poll = asyncio.create_task(group.poll(timeout=PATIENCE))
                 await jobs.append(7)
-                [record] = await waiting
+                [record] = await pending_poll
+
                 group.release(record)
-                again = [one async for one in group.records(None, max_records=1, timeout=PATIENCE)]
-                assert deliveries([record, *again]) == [(7, 1), (7, 2)]
+                redeliveries = [job async for job in group.records(None, max_records=1, timeout=PATIENCE)]
+                assert deliveries([record, *redeliveries]) == [(7, 1), (7, 2)]
+
                 await group.commit()
                 assert await asyncio.wait_for(group.poll(timeout=0.01), PATIENCE) == []
 
@@ -302,9 +360,11 @@ def test_a_task_that_waits_is_canceled_woken_and_timed_out(target: str, name: st
 
 @not_on_kafka
 def test_a_member_holds_one_record_at_a_time_if_there_is_no_second_delivery(store: Store) -> None:
-    """Otherwise a crash would archive records that never started."""
+    """If the member held more, its crash would archive records whose processing never started."""
     topics = [store.topic(name, partitions=3) for name in "ab"]
     for number in range(12):
         topics[number % 2].append(b"job", partition=number % 3)
+
     with store.share_group("g", topics, max_delivery_count=1) as group:
-        assert [len(group.poll(timeout=PATIENCE)) for _ in range(12)] == [1] * 12
+        for _ in range(12):
+            assert len(group.poll(timeout=PATIENCE)) == 1

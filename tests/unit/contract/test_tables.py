@@ -11,6 +11,9 @@ def test_a_table_comes_back_equal(store: kafkalite.Store) -> None:
     times = [datetime(2013, 1, day, tzinfo=UTC) for day in (2, 1)]
     table = pa.table({"carrier": ["UA", None], "delay": [None, 2.0], "at": times})
     topic = store.topic("flights")
-    assert topic.append_table(table, key="carrier", timestamp="at") == 2
-    assert [(one.key, one.timestamp) for one in topic.read()] == [(b"UA", times[0]), (None, times[1])]
+
+    count = topic.append_table(table, key="carrier", timestamp="at")
+
+    assert count == 2
+    assert [(record.key, record.timestamp) for record in topic.read()] == [(b"UA", times[0]), (None, times[1])]
     assert store.sql('SELECT carrier, delay, "at" FROM flights ORDER BY _offset').arrow() == table

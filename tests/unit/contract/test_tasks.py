@@ -20,47 +20,61 @@ pytestmark = [only("file", "served", "replicated"), pytest.mark.slow, pytest.mar
 @pytest.fixture
 def app(target: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Tasks]:
     monkeypatch.setattr("kafkalite.tasks.app.RECHECK_SECONDS", 3600)  # so only a commit can end a wait
-    with contextlib.closing(Tasks(target)) as found:
-        yield found
+    with contextlib.closing(Tasks(target)) as app:
+        yield app
 
 
 def test_an_event_and_its_task_commit_together(app: Tasks, kafkalite_store: kafkalite.Store) -> None:
-    orders, charge = app.store.topic("orders", value=int), declare(app, lambda order: order)
-    results = []
+    orders = app.store.topic("orders", value=int)
+    charge = declare(app, lambda order: order)
+
+    # Each transaction enqueues the same unique task twice. That of order 0 is aborted, and that of order 1 commits.
+    results_by_order = {}
     for order in range(2):
         with contextlib.suppress(ZeroDivisionError), app.store.transaction() as tx:
             tx.send(orders, order)
-            results += [charge.using(transaction=tx, unique="a").enqueue(order) for _ in range(2)]
-            assert (app.run_due(), 1 / order) == (0, 1)
-    assert (app.run_due(), results[2].get(), results[3].get(), [one.value for one in orders.read()]) == (1, 1, 1, [1])
+            results_by_order[order] = [charge.using(transaction=tx, unique="a").enqueue(order) for _ in range(2)]
+            assert app.run_due() == 0
+            if order == 0:
+                raise ZeroDivisionError
+
+    run_count = app.run_due()
+
+    assert run_count == 1
+    assert [result.get() for result in results_by_order[1]] == [1, 1]
+    assert [record.value for record in orders.read()] == [1]
     with pytest.raises(TaskNotFoundError):
-        results[0].get()
+        results_by_order[0][0].get()
+
+    # A transaction of another store cannot enqueue the task.
     with kafkalite_store.transaction() as tx, pytest.raises(ConfigError):
         charge.using(transaction=tx).enqueue(2)
 
 
 def test_a_step_commits_once_after_a_failure_and_a_conflict(app: Tasks) -> None:
-    totals, attempts = app.store.topic("totals", key=str, value=int, key_index=True), []
+    totals = app.store.topic("totals", key=str, value=int, key_index=True)
+    attempts = []
     ship = declare(app, lambda: None)
 
     @app.task(takes_context=True, retries=1, backoff=0)
     async def add(context: TaskContext) -> None:
         attempts.append(context.attempt)
-        before = context.transaction.get(totals, "a")
-        context.transaction.send(totals, before.value + 1 if before else 1, key="a")
+        previous = context.transaction.get(totals, "a")
+        total = previous.value + 1 if previous else 1
+        context.transaction.send(totals, total, key="a")
         await ship.using(transaction=context.transaction).aenqueue()
-        assert len(attempts) > 1
+
+        assert len(attempts) > 1  # the first call fails on purpose
         if len(attempts) == 2:
-            totals.append(10, key="a")
+            totals.append(10, key="a")  # the second call's commit has a conflict with this
 
     result = add.enqueue()
     app.run_due()
-    assert (attempts, errors_of(result), [one.value for one in totals.read()]) == (
-        [1, 2, 2],
-        ["AssertionError"],
-        [10, 11],
-    )
-    assert [one.status for one in app.task_store.find(name="job")] == ["SUCCESSFUL"]
+
+    assert attempts == [1, 2, 2]  # a conflict uses no attempt
+    assert errors_of(result) == ["AssertionError"]
+    assert [record.value for record in totals.read()] == [10, 11]
+    assert [state.status for state in app.task_store.find(name="job")] == ["SUCCESSFUL"]  # `ship` was enqueued once
 
 
 def test_priorities_cancel_and_retry(app: Tasks) -> None:
@@ -69,11 +83,22 @@ def test_priorities_cancel_and_retry(app: Tasks) -> None:
     for priority in (-1, 0, 1, 2):
         task.using(priority=priority).enqueue(priority)
     later = task.using(run_after=timedelta(days=1)).enqueue(9, "x" * 1000)
-    assert (app.run_due(), calls, later.cancel()) == (4, [1, 2, 0, -1], True)
+
+    run_count = app.run_due()
+    assert run_count == 4
+    assert calls == [1, 2, 0, -1]  # only the sign of a priority counts
+
+    assert later.cancel() is True
     with pytest.raises(TaskFailedError, match="canceled"):
         later.get()
     assert app.task_store.counts() == {"READY": 0, "RUNNING": 0, "SUCCESSFUL": 4, "FAILED": 1}
-    assert (app.task_store.retry(later.id), app.run_due(), calls[-1], later.cancel()) == (later.id, 1, 9, False)
+
+    retried_id = app.task_store.retry(later.id)
+    run_count = app.run_due()
+    assert retried_id == later.id
+    assert run_count == 1
+    assert calls[-1] == 9
+    assert later.cancel() is False  # the task has finished
 
 
 def test_a_commit_wakes_those_who_wait(app: Tasks) -> None:
@@ -82,15 +107,19 @@ def test_a_commit_wakes_those_who_wait(app: Tasks) -> None:
     async def wait() -> list[int]:
         async with app.astore.transaction() as tx:
             results = [await task.using(transaction=tx).aenqueue(number) for number in range(40)]
-        waiting = asyncio.gather(*(one.aget() for one in results))
+        all_values = asyncio.gather(*(result.aget() for result in results))
+
         with pytest.raises(TimeoutError, match="is a worker running"):
             await results[0].aget(0.05)
-        assert await (await task.aenqueue(0)).acancel()
+
+        extra_result = await task.aenqueue(0)
+        assert await extra_result.acancel()
+
         await asyncio.to_thread(app.run_due)
-        return await waiting
+        return await all_values
 
     with ThreadPoolExecutor() as threads:
-        blocked = threads.submit(task.enqueue(7).get)
+        blocking_get = threads.submit(task.enqueue(7).get)
         for _ in range(2):  # Flask has an event loop for each request
             assert asyncio.run(wait()) == list(range(40))
-        assert blocked.result() == 7
+        assert blocking_get.result() == 7

@@ -15,35 +15,48 @@ def values(topic: Names) -> str:
 
 
 def test_records_appear_together_at_the_end(store: kafkalite.Store) -> None:
-    one, two = store.topic("one", value=str), store.topic("two", value=str)
+    first_topic = store.topic("one", value=str)
+    second_topic = store.topic("two", value=str)
+
     with store.producer() as producer:
         with producer.transaction() as transaction:
-            first = transaction.send(one, "a", key=b"k")
-            many = transaction.send_many(two, ["b", "c"])
-            assert not first.done()
-            assert (values(one), values(two)) == ("", "")
+            delivery = transaction.send(first_topic, "a", key=b"k")
+            batch_delivery = transaction.send_many(second_topic, ["b", "c"])
+
+            assert not delivery.done()
+            assert values(first_topic) == ""
+            assert values(second_topic) == ""
             with pytest.raises(TransactionStateError, match="ask for outcomes after"):
-                first.result()
+                delivery.result()
             with pytest.raises(TransactionStateError, match="open"):
-                producer.send(one, "x")
-        assert (first.result().offset, many.result()) == (0, {0: range(2)})
-        assert (values(one), values(two)) == ("a", "bc")
-        producer.send(one, "d").result()
-    assert values(one) == "ad"
+                producer.send(first_topic, "x")
+
+        assert delivery.result().offset == 0
+        assert batch_delivery.result() == {0: range(2)}
+        assert values(first_topic) == "a"
+        assert values(second_topic) == "bc"
+
+        producer.send(first_topic, "d").result()
+
+    assert values(first_topic) == "ad"
 
 
 def test_an_exception_aborts(store: kafkalite.Store) -> None:
     topic = store.topic("t", value=str)
+
     with pytest.raises(ZeroDivisionError), store.transaction() as transaction:  # noqa: PT012
-        sent = transaction.send(topic, "a")
-        _ = 1 / 0
+        delivery = transaction.send(topic, "a")
+        raise ZeroDivisionError
+
     with store.transaction() as transaction:
         transaction.send(topic, "b")
         transaction.abort()
         with pytest.raises(TransactionStateError, match="was aborted"):
             transaction.send(topic, "c")
+
     assert values(topic) == ""
-    assert isinstance(sent.exception(), TransactionStateError)
+    assert isinstance(delivery.exception(), TransactionStateError)
+
     topic.append("d")
     assert values(topic) == "d"
 
@@ -56,29 +69,39 @@ def test_an_exception_without_a_text_aborts(store: kafkalite.Store) -> None:
         __str__ = __repr__
 
     with pytest.raises(MuteError), store.transaction() as transaction:  # noqa: PT012
-        sent = transaction.send(store.topic("t"), b"a")
+        delivery = transaction.send(store.topic("t"), b"a")
         raise MuteError
-    assert isinstance(sent.exception(), TransactionStateError)
+
+    assert isinstance(delivery.exception(), TransactionStateError)
 
 
 def test_a_groups_offsets_are_committed_with_the_records(store: kafkalite.Store) -> None:
-    source, target = store.topic("source", value=str), store.topic("target", value=str)
+    source = store.topic("source", value=str)
+    target = store.topic("target", value=str)
     with store.producer() as producer:
         producer.send_many(source, "abc")
+
     with store.consumer_group("g", source, enable_auto_commit=False) as group, store.producer() as producer:
-        with pytest.raises(ZeroDivisionError), producer.transaction(group):
-            assert [record.value for record in group.records(until="end")][1 // 0 :]
+        # An abort returns the group to its first record, although it has read all three.
+        with pytest.raises(ZeroDivisionError), producer.transaction(group):  # noqa: PT012
+            list(group.records(until="end"))
+            raise ZeroDivisionError
+
         with producer.transaction(group) as transaction:
             for record in group.records(until="end", max_records=2):
                 transaction.send(target, record.value.upper())
         assert values(target) == "AB"
+
+        # After a commit, an abort returns the group only to the committed offset.
         with pytest.raises(ZeroDivisionError), producer.transaction(group) as transaction:  # noqa: PT012
             for record in group.records(until="end"):
                 transaction.send(target, record.value.upper())
-                _ = 1 / 0
+                raise ZeroDivisionError
+
         with producer.transaction(group) as transaction:
             for record in group.records(until="end"):
                 transaction.send(target, record.value.upper())
+
     assert values(target) == "ABC"
     with store.consumer_group("g", source) as group:
         assert list(group.records(until="end")) == []
@@ -89,21 +112,25 @@ def test_new_producer_with_the_same_transactional_id_fences_the_old_one(
     store: kafkalite.Store, connect: OpenStore, target: str
 ) -> None:
     topic = store.topic("t", value=str)
+
     with store.producer(transactional_id="name") as old, connect(target) as other:
         with pytest.raises(TransactionStateError, match="in transactions only"):
             old.send(topic, "x")
         with old.transaction() as transaction:
             transaction.send(topic, "a")
+
         with other.producer(transactional_id="name") as new:
             with pytest.raises(ProducerFencedError), old.transaction() as transaction:
                 transaction.send(topic, "b")
             with new.transaction() as transaction:
                 transaction.send("t", b"c")
+
     assert values(topic) == "ac"
 
 
 def test_group_with_auto_commit_is_refused(store: kafkalite.Store) -> None:
     topic = store.topic("t", value=str)
+
     with (
         store.consumer_group("g", topic) as group,
         pytest.raises(ConfigError, match="enable_auto_commit=False"),
