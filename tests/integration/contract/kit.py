@@ -14,6 +14,7 @@ from tests.unit.contract.kit import only
 
 @contextmanager
 def running(group: Any, handler: Any, **options: Any) -> Iterator[None]:
+    """Run the group's worker pool in a thread for the duration of the block."""
     thread = threading.Thread(target=group.run, args=(handler,), kwargs=options)
     thread.start()
     try:
@@ -32,5 +33,6 @@ def numbers(count: int) -> list[bytes]:
 
 
 def pid_of(value: str) -> int:
+    """Wait until a worker has begun the record with this value, and return its process id."""
     until(lambda: value in values("began"))
-    return next(int(pid) for _, began, pid in events() if began == value)
+    return next(int(pid) for _, event_value, pid in events() if event_value == value)

@@ -23,9 +23,12 @@ def test_dead_letters_of_workers_are_sent_again(target: str, tmp_path: Path, mon
     run(target, "topic create jobs failed")
     run(target, "produce jobs", "a\nbad\nc\n")
     run(target, f"work {handlers.__name__}:fail_at_bad {options}")
-    assert rows(target, "resend failed --error KeyError") == []
-    assert [one["offset"] for one in rows(target, "resend failed --error ValueError --dry-run")] == [0]
+
+    assert rows(target, "resend failed --error KeyError") == []  # the handler raised a ValueError
+    assert [letter["offset"] for letter in rows(target, "resend failed --error ValueError --dry-run")] == [0]
+
     assert rows(target, "resend failed") == [{"topic": "jobs", "records": 1}]
-    assert rows(target, "resend failed") == []
+    assert rows(target, "resend failed") == []  # a letter is resent only once
+
     run(target, f"work {handlers.__name__}:handle {options}")
     assert handlers.values("handled") == ["a", "c", "bad"]

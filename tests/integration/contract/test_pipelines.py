@@ -22,9 +22,12 @@ BEFORE = [b"%d" % number for number in range(40)]
 
 
 def run_pool(store: Store, target: str, kind: str, directory: Path, mishap: bytes) -> None:
+    """Run a pool that forwards "in" to "out". `mishap` is the value of a record that makes the handler fail."""
     store.topic("out")
     store.topic("in").append_many([*BEFORE, mishap, b"after"])
-    getattr(store, kind)("stage", "in").run(
+
+    group = getattr(store, kind)("stage", "in")
+    group.run(
         partial(pipeline.forward, directory),
         lifespan=partial(pipeline.lingering_producer, target),
         dead_letter=store.topic("dead"),

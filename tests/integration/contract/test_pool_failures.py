@@ -1,4 +1,18 @@
-"""Pools survive their own failures: in both kinds of group, with both kinds of handler, on a file and on a server."""
+"""Pools survive their own failures: in both kinds of group, with both kinds of handler, on a file and on a server.
+
+A *burst* is a pool that stops at the end of its topics. An *orphan* is a worker whose supervisor has died.
+
+`fill` creates the topic "jobs" from a list of values for each partition. `values("began")` and `values("handled")` list
+the records whose calls have begun and succeeded. A record's value tells the handler what to do:
+
+    bad        raise an error
+    gate       wait until the file "release" exists
+    hang, gil  block in the first delivery; "gil" also holds the GIL and blocks signals
+    bystander  take two seconds
+    parent     kill the supervisor
+    killer     kill the whole pool
+    once-N     kill the whole pool in the first delivery
+"""
 
 import contextlib
 import os
@@ -8,6 +22,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -33,6 +48,7 @@ __all__ = ["_event_directory"]  # fixtures
 pytestmark = blocking_only("asyncio has no `run`")
 needs_signals = pytest.mark.needs("signals")
 KILLED = -KILL
+"""The exit status of a process that was killed."""
 Work = Callable[..., Child]
 
 
@@ -44,16 +60,20 @@ def work(store: kafkalite.Store, target: str) -> Iterator[Work]:
 
         def start(handler: str, is_queue: bool, *arguments: str) -> Child:
             command = ["-m", "kafkalite", "work", target, f"{handlers.__name__}:{handler}", "-g", "g", "-t", "jobs"]
-            command += ["--share"] * is_queue + ["--concurrency", "3"] * (handler == "concurrent")
+            if is_queue:
+                command.append("--share")
+            if handler == "concurrent":
+                command += ["--concurrency", "3"]
             return stack.enter_context(Child([sys.executable, *command, *arguments]))
 
         yield start
 
 
 def restart(start: Callable[[], Child], limit: int) -> Child:
-    """Start a pool until it is not killed. Return that one."""
+    """Start a pool up to `limit` times, until one exits without being killed. Return that one."""
     for _ in range(limit):
-        if (child := start()).wait() != KILLED:
+        child = start()
+        if child.wait() != KILLED:
             return child
     pytest.fail(f"all {limit} pools were killed")
 
@@ -68,10 +88,18 @@ def restart(start: Callable[[], Child], limit: int) -> Child:
 def test_a_worker_is_replaced_after_max_jobs(store: kafkalite.Store, is_queue: bool, handler: str) -> None:
     store.topic("dead")
     fill(store, numbers(5), [b"bad", b"x", b"y"])
-    options = {"max_jobs": 4, "lifespan": handlers.lifespan, "concurrency": 3 if handler == "concurrent" else 1}
+    concurrency = 3 if handler == "concurrent" else 1
+    options = {"max_jobs": 4, "lifespan": handlers.lifespan, "concurrency": concurrency}
+
     status = run(store, getattr(handlers, handler), is_queue=is_queue, attempts=2, **options)
-    assert list(Counter(pid for what, _, pid in events() if what == "began").values()) == [4, 4, 1]
-    assert (status.handled, status.restarts, len(values("closed")), list(letters(store))) == (7, 0, 3, [b"bad"])
+
+    # Seven good records and two attempts at the bad one are nine calls, which take three workers.
+    calls_by_pid = Counter(pid for event, _, pid in events() if event == "began")
+    assert list(calls_by_pid.values()) == [4, 4, 1]
+    assert status.handled == 7
+    assert status.restarts == 0  # a planned replacement is not a restart
+    assert len(values("closed")) == 3
+    assert list(letters(store)) == [b"bad"]
 
 
 @pytest.mark.matrix
@@ -80,7 +108,9 @@ def test_a_worker_is_replaced_after_max_jobs(store: kafkalite.Store, is_queue: b
 def test_a_replacement_keeps_the_end_of_a_burst(store: kafkalite.Store, is_queue: bool) -> None:
     store.topic("dead")
     jobs = fill(store, numbers(3))
+
     run(store, handlers.blocking, is_queue=is_queue, max_jobs=2, watch=lambda _: jobs.append(b"new"), watch_seconds=0)
+
     assert values("handled") == ["0", "1", "2"]
 
 
@@ -96,10 +126,12 @@ def test_an_orphan_does_not_keep_its_record(
     store: kafkalite.Store, work: Work, is_queue: bool, handler: str, job: str
 ) -> None:
     fill(store, [job.encode(), b"b"])
-    old = work(handler, is_queue)
+    old_pool = work(handler, is_queue)
     orphan = pid_of(job)
-    os.kill(old.pid, KILL)
+
+    os.kill(old_pool.pid, KILL)
     work(handler, is_queue, "--burst").succeed()
+
     assert set(values("handled")) == {job, "b"}
     until(lambda: not is_running(orphan))
 
@@ -112,9 +144,10 @@ def test_job_timeout_holds_in_an_orphan(store: kafkalite.Store, target: str) -> 
         from kafkalite.workers import pool
         pool.ORPHAN_SECONDS = 600
         kafkalite.connect({target!r}).consumer_group("g", "jobs").run(handlers.blocking, job_timeout=2)"""
-    with Child([sys.executable, "-c", code]) as old:
+
+    with Child([sys.executable, "-c", code]) as supervisor:
         orphan = pid_of("gil")
-        os.kill(old.pid, KILL)
+        os.kill(supervisor.pid, KILL)
         until(lambda: not is_running(orphan))
 
 
@@ -124,9 +157,12 @@ def test_job_timeout_holds_in_an_orphan(store: kafkalite.Store, target: str) -> 
 @needs_signals
 def test_an_orphan_finishes_its_record_and_starts_no_other(store: kafkalite.Store, work: Work, is_queue: bool) -> None:
     fill(store, [*numbers(40), b"parent", b"x", b"y"])
+
     assert work("blocking", is_queue).wait() == KILLED
     until(lambda: not is_running(pid_of("parent")))
-    assert values("began")[-1] == values("handled")[-1] == "parent"
+
+    assert values("began")[-1] == "parent"
+    assert values("handled")[-1] == "parent"
 
 
 # Records that kill the whole pool
@@ -140,12 +176,15 @@ def test_an_orphan_finishes_its_record_and_starts_no_other(store: kafkalite.Stor
 def test_only_the_record_that_kills_the_pool_becomes_a_dead_letter(
     store: kafkalite.Store, work: Work, is_queue: bool, handler: str
 ) -> None:
-    given = [b"bystander", b"x"], [*numbers(40), b"killer", b"y", b"z"]
-    fill(store, *given)
-    arguments = "--burst", "--dead-letter", "dead", "--workers", "2" if handler == "blocking" else "1"
-    restart(partial(work, handler, is_queue, *arguments), 6).succeed()
+    partitions = [[b"bystander", b"x"], [*numbers(40), b"killer", b"y", b"z"]]
+    fill(store, *partitions)
+    workers = "2" if handler == "blocking" else "1"
+    start = partial(work, handler, is_queue, "--burst", "--dead-letter", "dead", "--workers", workers)
+
+    restart(start, limit=6).succeed()
+
     assert list(letters(store)) == [b"killer"]
-    assert set(values("handled")) == {one.decode() for some in given for one in some} - {"killer"}
+    assert set(values("handled")) == {value.decode() for value in chain.from_iterable(partitions)} - {"killer"}
 
 
 @pytest.mark.full
@@ -153,8 +192,11 @@ def test_only_the_record_that_kills_the_pool_becomes_a_dead_letter(
 @needs_signals
 def test_the_killer_is_found_far_from_the_start(store: kafkalite.Store, work: Work) -> None:
     fill(store, [*numbers(2 * WINDOW + 50), b"killer", b"y"])
-    restart(partial(work, "blocking", False, "--burst", "--on-error", "skip"), 6).succeed()
-    assert len(set(values("handled"))) == 2 * WINDOW + 51
+    start = partial(work, "blocking", False, "--burst", "--on-error", "skip")
+
+    restart(start, limit=6).succeed()
+
+    assert len(set(values("handled"))) == 2 * WINDOW + 51  # all records except the killer
 
 
 @pytest.mark.full
@@ -162,9 +204,15 @@ def test_the_killer_is_found_far_from_the_start(store: kafkalite.Store, work: Wo
 @needs_signals
 def test_by_default_the_killer_stops_a_pool_and_the_next_one_delivers_it(store: kafkalite.Store, work: Work) -> None:
     fill(store, [b"killer"])
-    last = restart(partial(work, "blocking", False, "--burst"), 4)
-    assert (last.wait(), "offset 0 killed its worker 3 times" in last.complaints[-1]) == (1, True)
-    assert (work("blocking", False, "--burst").wait(), values("began")) == (KILLED, ["killer"] * 4)
+    start = partial(work, "blocking", False, "--burst")
+
+    stopped_pool = restart(start, limit=4)
+    assert stopped_pool.wait() == 1
+    assert "offset 0 killed its worker 3 times" in stopped_pool.complaints[-1]
+
+    next_pool = start()
+    assert next_pool.wait() == KILLED
+    assert values("began") == ["killer"] * 4
 
 
 @pytest.mark.full
@@ -172,17 +220,24 @@ def test_by_default_the_killer_stops_a_pool_and_the_next_one_delivers_it(store: 
 @both_kinds
 @needs_signals
 def test_kills_at_different_records_do_not_add_up(store: kafkalite.Store, work: Work, is_queue: bool) -> None:
-    given = [b"a", *(b"once-%d" % number for number in range(5)), b"z"]
-    fill(store, given)
-    restart(partial(work, "blocking", is_queue, "--burst", "--dead-letter", "dead"), 6).succeed()
-    assert (letters(store), set(values("handled"))) == ({}, {one.decode() for one in given})
+    jobs = [b"a", *(b"once-%d" % number for number in range(5)), b"z"]
+    fill(store, jobs)
+    start = partial(work, "blocking", is_queue, "--burst", "--dead-letter", "dead")
+
+    restart(start, limit=6).succeed()
+
+    assert letters(store) == {}
+    assert set(values("handled")) == {job.decode() for job in jobs}
 
 
 @only("file")
 def test_marks_do_not_cost_a_commit_for_each_record(store: kafkalite.Store) -> None:
     fill(store, numbers(WINDOW))
+
     run(store, handlers.blocking, is_queue=False, dead_letter=None)
-    assert engine_of(store).read(lambda snapshot: snapshot.log_end_offset(OFFSETS_LOG)) < WINDOW / 10
+
+    offset_record_count = engine_of(store).read(lambda snapshot: snapshot.log_end_offset(OFFSETS_LOG))
+    assert offset_record_count < WINDOW / 10
 
 
 # Bursts
@@ -198,11 +253,14 @@ def test_a_burst_that_a_signal_stops_has_not_succeeded(
 ) -> None:
     fill(store, [b"gate", b"b"])
     burst = work("blocking", is_queue, "--burst")
-    pid_of("gate")
+    pid_of("gate")  # this waits until the job has begun
+
     os.killpg(burst.pid, number)
     until(lambda: any("stopping" in line for line in burst.complaints))
     (tmp_path / "release").touch()
-    assert (burst.wait(), values("handled")) == (status, ["gate"])
+
+    assert burst.wait() == status  # 128 plus the signal's number, as in a shell
+    assert values("handled") == ["gate"]
 
 
 @pytest.mark.matrix
@@ -214,12 +272,19 @@ def test_a_burst_waits_for_the_records_of_another_member(store: kafkalite.Store,
     statuses: list[PoolStatus] = []
     options: dict[str, Any] = {"is_queue": is_queue, "watch": statuses.append, "watch_seconds": 0.2}
     burst = threading.Thread(target=run, args=(store, handlers.blocking), kwargs=options)
-    with (store.share_group if is_queue else store.consumer_group)("g", "jobs") as other:
-        held = next(iter(other))
+    new_group = store.share_group if is_queue else store.consumer_group
+
+    def reports_since_startup() -> int:
+        return len([status for status in statuses if status.workers[0].state != "starting"])
+
+    with new_group("g", "jobs") as other:
+        in_flight_record = next(iter(other))
         burst.start()
-        until(lambda: sum(one.workers[0].state != "starting" for one in statuses) > 8 or not burst.is_alive())
-        assert held.value.decode() not in values("began")
+        # Give the burst time to take the record or to end, neither of which it may do.
+        until(lambda: reports_since_startup() > 8 or not burst.is_alive())
+        assert in_flight_record.value.decode() not in values("began")
     burst.join()
+
     assert sorted(values("handled")) == ["a", "b"]
 
 
@@ -233,9 +298,14 @@ def test_a_burst_includes_the_scheduled_records_that_are_due(
     jobs = fill(store, [])
     jobs.append(b"due", delay=1)
     jobs.append(b"later", delay=3600)
-    ahead = SimpleNamespace(**vars(clock) | {"now_ms": lambda: clock.now_ms() + 1000})
-    monkeypatch.setattr(groups, "clock", ahead)  # the record is due for the pool, but not delivered yet
+
+    # With its clock a second ahead, the pool sees a record that is due, but not delivered yet.
+    fast_clock = SimpleNamespace(**vars(clock))
+    fast_clock.now_ms = lambda: clock.now_ms() + 1000
+    monkeypatch.setattr(groups, "clock", fast_clock)
+
     run(store, handlers.blocking, is_queue=is_queue)
+
     assert values("handled") == ["due"]
 
 
@@ -250,8 +320,10 @@ def test_a_burst_ends_at_the_marker_of_a_transaction(store: kafkalite.Store, tar
     producer.begin_transaction()
     producer.produce("jobs", b"a")
     producer.commit_transaction()
-    until(lambda: jobs.end_offsets() == {0: 2})
+    until(lambda: jobs.end_offsets() == {0: 2})  # the record and the marker
+
     run(store, handlers.blocking, is_queue=False, dead_letter=None, watch=lambda _: jobs.append(b"new"))
+
     assert values("handled")[0] == "a"
 
 
@@ -269,14 +341,16 @@ def test_a_burst_waits_for_records_after_an_open_transaction(
     producer.produce("jobs", b"aborted")
     producer.flush()
     jobs.append(b"b")
-    rounds = []
+    handled_counts = []
 
     def watch(status: PoolStatus) -> None:
-        rounds.append(status.handled)
-        if rounds.count(1) == 4 and status.handled == 1:
+        """Abort the transaction at the fourth report in which the pool has handled only the record before it."""
+        handled_counts.append(status.handled)
+        if handled_counts.count(1) == 4 and status.handled == 1:
             producer.abort_transaction()
 
     run(store, handlers.blocking, is_queue=is_queue, dead_letter=None, watch=watch)
+
     assert values("handled") == ["a", "b"]
 
 
@@ -285,7 +359,7 @@ def test_a_burst_does_not_wait_for_the_records_of_a_replaced_topic(store: kafkal
     fill(store, [b"old"] * 3)
     start = pool._Pool._start
 
-    def replace_first(self: Any, slot: Any) -> None:
+    def replace_topic_and_start(self: Any, slot: Any) -> None:
         store.delete_topic("jobs")
         fill(store, [b"a"])
         start(self, slot)
@@ -296,8 +370,9 @@ def test_a_burst_does_not_wait_for_the_records_of_a_replaced_topic(store: kafkal
         assert not deadline.passed(), "the pool waits for offsets that the new topic does not have"
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(pool._Pool, "_start", replace_first)
+        patch.setattr(pool._Pool, "_start", replace_topic_and_start)
         run(store, handlers.blocking, is_queue=True, dead_letter=None, watch=watch)
+
     assert values("handled") == ["a"]
 
 
@@ -309,9 +384,19 @@ def test_a_burst_does_not_wait_for_the_records_of_a_replaced_topic(store: kafkal
 @needs_signals
 def test_children_of_a_handler_handle_signals_as_usual(store: kafkalite.Store, is_async: bool) -> None:
     fill(store, [b"a"])
-    handler, lifespan = handlers.start_children, None
+    handler: Any
     if is_async:
-        handler, lifespan = handlers.start_children_async, handlers.with_wakeup_fd  # type: ignore[assignment]
+        handler = handlers.start_children_async
+        lifespan = handlers.with_wakeup_fd
+        rounds = 2  # this handler starts the children in the event loop, and again in a thread
+    else:
+        handler = handlers.start_children
+        lifespan = None
+        rounds = 1
+
     run(store, handler, is_queue=is_async, attempts=1, dead_letter=None, lifespan=lifespan)
-    assert values("child") == ["fork:True", "spawn:True"] * (1 + is_async)
-    assert values("ended") == ["-15", "-15", "-15", "-2"] * (1 + is_async)
+
+    # A forked and a spawned child each report whether they have the default signal handling.
+    assert values("child") == ["fork:True", "spawn:True"] * rounds
+    # Three more children are ended by SIGTERM (15), and one by SIGINT (2).
+    assert values("ended") == ["-15", "-15", "-15", "-2"] * rounds

@@ -30,18 +30,27 @@ def test_a_failing_job_becomes_a_dead_letter_without_waiting_for_its_lock(
     store: kafkalite.Store, handler: object, job_timeout: float | None, message: str
 ) -> None:
     assert callable(handler)
-    jobs, dead = store.topic("jobs"), store.topic("dead")
+    jobs = store.topic("jobs")
+    dead = store.topic("dead")
     jobs.append_many([b"bad", b"c"])
     queue = store.share_group("g", jobs, max_delivery_count=2, acquire_timeout_ms=3_600_000, dead_letter=dead)
+
     queue.run(handler, backoff=0.1, job_timeout=job_timeout, until="end")
-    assert (sorted(values("began")), values("handled")) == (["bad", "bad", "c"], ["c"])
+
+    assert sorted(values("began")) == ["bad", "bad", "c"]
+    assert values("handled") == ["c"]
+
     (letter,) = dead.read()
-    assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")
+    assert letter.value == b"bad"
+    assert headers(letter)["delivery.count"] == "2"
     assert message in headers(letter).get("message", "")
 
 
 @pytest.mark.full
 def test_a_job_that_outlasts_its_lock_runs_once(store: kafkalite.Store) -> None:
     store.topic("jobs").append_many([b"slow", b"b"])
+
     store.share_group("g", "jobs", acquire_timeout_ms=100).run(handlers.take_long_at_slow, workers=2, until="end")
-    assert sorted(values("began")) == sorted(values("handled")) == ["b", "slow"]
+
+    assert sorted(values("began")) == ["b", "slow"]
+    assert sorted(values("handled")) == ["b", "slow"]
