@@ -310,7 +310,7 @@ def _copy_journal(
         retained.release_oldest()
 
     # If a flush of the source has failed meanwhile, the page cache may have dropped its unflushed frames.
-    if positions.durable < positions.tail and not _has_unflushed_frames(staging, engine.journal.store_id, positions):
+    if positions.durable < positions.tail and not _is_tail_intact(staging, engine.journal.store_id, positions):
         raise StoreFailedError(
             f"{engine.place.path} has unflushed data that does not verify: close the store in all processes and open "
             "it again, which recovers it, then make the backup"
@@ -385,7 +385,7 @@ class _Copier:
             self._progress(self._copied_bytes, self._total_bytes)
 
 
-def _has_unflushed_frames(place: Place, store_id: bytes, positions: Positions) -> bool:
+def _is_tail_intact(place: Place, store_id: bytes, positions: Positions) -> bool:
     """Return whether the backup has all frames from the source's durable position to its tail."""
     with place.journal(store_id) as journal, contextlib.suppress(CorruptRecordError):
         first_frame = next(journal.search(positions.durable), None)

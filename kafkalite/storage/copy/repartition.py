@@ -605,7 +605,7 @@ class _Groups:
             first_offset = int.from_bytes(key[-OFFSET_BYTES:])
             last_offset = int.from_bytes(value[:OFFSET_BYTES])
             self._refuse_unfinished(group_id, source, first_offset, last_offset + 1)
-            # Retention has removed the records of this retry, or it would have been refused.
+            # The check has passed, so the records of this retry no longer exist, and its row is obsolete.
             self._tombstones[DELAYED_LOG].append((key[len(table) :], None))
 
     def _refuse_unfinished(self, group_id: str, source: _Source, first: int, end: int) -> None:

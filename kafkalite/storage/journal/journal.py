@@ -141,7 +141,8 @@ class Journal:
     def check_linked(self, number: int, *, is_flushed: bool = False) -> None:
         """Before a write to a segment is acknowledged: raise `StoreGoneError` if its file, or the store's, is gone.
 
-        This takes one system call, unless the store's directory has just changed.
+        `is_flushed` says that the call follows a flush. This takes one system call, unless the store's directory has
+        just changed.
         """
         root = self.segments.root
         if self.segments.is_single_file:
@@ -348,7 +349,7 @@ class Journal:
             raise CorruptRecordError(f"the journal after {position:#x} is incomplete: the cleaner has freed a part")
         segment_end = end if next_header is None else next_header.predecessor
 
-        # Find the end of the last commit that fits. The first commit is included whatever its size.
+        # Take the commits whose last frame begins within `max_bytes`, and the first one whatever its size.
         frame_position = frames_start
         commits_end = frames_start
         while frame_position < segment_end and (frame_position - position < max_bytes or commits_end == frames_start):

@@ -19,7 +19,8 @@ and frames follow at 96. The next segment is prepared ahead, filled with zeros, 
 leaves nothing behind: its successor's link leads past it.
 
 A *position* is a segment's number and a byte within it. A *chain* is a frame's checksum, which covers the chain before
-it. An *era* is the time between two rebuilds after a crash. A *roll* begins the next segment.
+it. A new *era* begins with each rebuild, or with each new leader of a replicated store. A *roll* begins the next
+segment. SPARE is the store's lock for preparing and removing segments.
 
 In a directory a segment is the file NUMBER.segment (20 digits). In a single file, segments are ranges in any order. A
 range without a segment has a *placeholder*: a header with the magic b"klvacant", and number 0 if the range is free, or

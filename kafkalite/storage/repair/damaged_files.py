@@ -27,7 +27,7 @@ from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.system import disk
 
 FIRST_GENERATION: Final = 2
-"""The generation of a new superblock, once its creation has written both slots."""
+"""The generation that a creation writes into the first slot. The second slot then gets the next one."""
 MAX_FAILED_SEARCHES: Final = 64
 """After this many frames that match no segment, the rest of a range without headers is not searched."""
 NEARBY_NUMBERS: Final = 8
@@ -272,7 +272,7 @@ def find_segment_path(
         number = numbers.pop()
         extent = segments[number]
         if end and segment.number_of(end.position) != number:
-            end = None  # That is the end of a missing segment.
+            end = None  # The known end belongs to a missing segment, not to this one.
         path.append(PathSegment(extent, end))
 
         if extent.header is None:

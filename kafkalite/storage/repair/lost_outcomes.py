@@ -15,7 +15,8 @@ order     This reads all commits in order, and numbers each producer's transacti
 Without evidence, a transaction is aborted. One that is still open stays open: its client, or its timeout, ends it.
 
 A *log* is the batches of one partition. A *filler* is an empty batch that a repair puts in place of lost offsets. A
-*copy* is a batch that the cleaner has appended again, with its original offsets.
+*copy* is a batch that the cleaner has appended again, with its original offsets. A *state* is a record of the internal
+log that tracks the transactional ids.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -244,7 +245,7 @@ class LostOutcomes:
         producer_id = entry.batch.producer_id
         producer = self._producers.setdefault(producer_id, _Producer())
         if producer.has_ended and not entry.is_copy:
-            # The batch belongs to a new transaction, and the state that began it is lost.
+            # The batch belongs to a new transaction, and the state that began it is lost or was cleaned away.
             producer.number += 1
             producer.has_ended = False
             producer.epoch_and_start = None

@@ -2,7 +2,7 @@
 
 A *frame* holds one batch of a *log*, which is a partition. Its *chain* is a checksum that also covers the chain of the
 frame before. Log 0 is the catalog, whose records are called *facts*. A store that was closed cleanly is *sealed*: its
-superblock says where the journal ends. An *era* is the time between two rebuilds, and its number is the leader epoch.
+superblock says where the journal ends. A rebuild or a new leader begins an *era*, whose number is the leader epoch.
 
 Every frame can be checked alone, so damage to one hides no other: the search continues at the next multiple of 8. The
 rules for what counts are those of a recovery, but damage does not stop it:
@@ -439,7 +439,7 @@ class Salvage:
             yield from self._commits_of(path_segment)
             self._report_progress(extent.size)
 
-        # A copy is taken when an original batch of its log reaches its offset. These copies come after the last one.
+        # Each original batch has brought along the copies up to its offset. Those after a log's last original remain.
         for log_id in self._copies:
             for entry in self._copies_before(log_id, NO_LIMIT):
                 yield [entry]
@@ -461,7 +461,7 @@ class Salvage:
 
         for event in self._frames_and_damage(path_segment):
             if isinstance(event, DamagedRange):
-                # Both values are None if the damaged headers do not tell.
+                # Both values are None if the headers within the damage cannot be trusted.
                 has_commit_end, ends_with_commit = self._read_damaged_headers(data, event)
                 if commit and has_commit_end is not False:
                     # The frames after the damage seem to belong to another commit, so this one has lost its end.

@@ -41,7 +41,7 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
     try:
         problems = _purge(place, groups)
     except StoreFullError:
-        # Moving batches needs room. Make what room there is, and let the purge exceed `max_store_bytes`.
+        # Moving batches needs room. Shrink a single file first, and let the purge exceed `max_store_bytes`.
         if not place.is_directory:
             _shrink(place, progress)
         problems = _purge(place, groups, may_exceed_bound=True)
@@ -96,7 +96,7 @@ def _purge(place: Place, groups: Groups, *, may_exceed_bound: bool = False) -> S
         except CorruptRecordError as error:
             raise _damage_error(place, error) from error
 
-        # Segments that are kept for a continuous backup could not be freed.
+        # The purge must also free the segments that the cleaner would keep for a continuous backup.
         upload_state.release(place, engine.journal.store_id)
         scheduler_of(engine).groups = groups
         engine.space.may_exceed_bound = may_exceed_bound
