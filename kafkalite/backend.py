@@ -4,7 +4,8 @@
 arguments and serializes records, so a backend receives only valid values and bytes. A backend raises `UnsupportedError`
 for an unsupported operation before it sends anything.
 
-A topic is a `TopicState` on both sides. On a Kafka cluster, the log id of a partition is its number.
+A topic is a `TopicState` on both sides. On a Kafka cluster, the log id of a partition is its number. A `timeout` is in
+seconds, and None waits forever.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -29,7 +30,7 @@ T = TypeVar("T")
 P = TypeVar("P")
 """A member's key for one of its partitions. Only the member interprets it."""
 MAX_UNUSED_CLAIMS: Final = 100
-"""Claims of transactional ids that a store handle keeps for later producers, which would otherwise claim them again."""
+"""How many claims of transactional ids a store handle keeps, so that later producers need not claim them again."""
 
 
 # Reading
@@ -71,7 +72,7 @@ class Fetched(NamedTuple):
         return self._replace(columns=Columns(*columns))
 
     def is_joinable(self, later: "Fetched") -> bool:
-        """Return whether later records agree with these in what a batch reports once for all its records."""
+        """Return whether later records can join these in one batch, which has one leader epoch and timestamp type."""
         return self.leader_epoch == later.leader_epoch and self.is_log_append_time == later.is_log_append_time
 
 
@@ -80,7 +81,7 @@ class KeyRange(NamedTuple):
 
     key: bytes
     partition_of: Callable[[bytes], int]
-    """The topic is current at its last call."""
+    """Returns the key's partition. A backend may call it several times, the last time with an up-to-date topic."""
     start: int | None = None
     """None for the log start offset."""
     end: int | None = None
@@ -89,7 +90,7 @@ class KeyRange(NamedTuple):
 
 
 class KeyPage(NamedTuple):
-    """The first records of a `KeyRange`. The others have start <= offset < end."""
+    """The first records of a `KeyRange`. The remaining records have start <= offset < end."""
 
     partition: int
     records: Sequence[Fetched]
@@ -99,10 +100,15 @@ class KeyPage(NamedTuple):
     """Why the records between these and `start` cannot be read."""
 
     def latest(self) -> Fetched | None:
-        """Return the only record, unless it is a tombstone."""
+        """Return the record of a page that was read with `last=1`, or None if there is none or it is a tombstone."""
         if self.damage:
             raise CorruptRecordError(self.damage)
-        return self.records[0] if self.records and self.records[0].columns.values[0] is not None else None
+        if not self.records:
+            return None
+
+        record = self.records[0]
+        is_tombstone = record.columns.values[0] is None
+        return None if is_tombstone else record
 
 
 class Reader(Protocol):
@@ -147,7 +153,7 @@ class Commit(Operation):
     is_local_producer = True
     cancellations: Sequence[Cancellation] = ()
     schedule_ids: Sequence[bytes] = ()
-    """For the caller alone: the ids that it returns, also those of records that were due at once."""
+    """The ids that the API returns to the user, including those of records that were due at once. No writer uses it."""
     member_offsets: MemberOffsets | None = None
     group_offsets: Sequence[GroupOffsets] = ()
     is_atomic = True
@@ -159,13 +165,16 @@ class Commit(Operation):
         """Return the offset of each record of one append, after the commit."""
         if self.record_offsets is not None:
             return self.record_offsets[index]
-        return range(self.offsets[index], self.offsets[index] + self.appends[index].batch.count)
+        base_offset = self.offsets[index]
+        record_count = self.appends[index].batch.count
+        return range(base_offset, base_offset + record_count)
 
 
 class LetterCommit(Commit):
     """A dead letter with its group's offset. The limits on a user's records do not apply (`common.dead_letter`)."""
 
-    is_local_producer = is_limited = False
+    is_local_producer = False
+    is_limited = False
 
 
 class Writer(Protocol):
@@ -240,11 +249,15 @@ class Subscription(NamedTuple):
 
     def names(self, existing: Callable[[], Sequence[str]]) -> tuple[str, ...]:
         """Return the subscribed topics, sorted. `existing` lists all topics, and is called only for patterns."""
-        return tuple(sorted({*self.serdes, *(matching(existing(), self.patterns) if self.patterns else ())}))
+        names = set(self.serdes)
+        if self.patterns:
+            names.update(matching(existing(), self.patterns))
+        return tuple(sorted(names))
 
     def source(self, topic: TopicState) -> Source:
         """Return a subscribed topic with its serdes."""
-        return Source(topic, *self.serdes.get(topic.name, (self.key, self.value)))
+        key_serde, value_serde = self.serdes.get(topic.name, (self.key, self.value))
+        return Source(topic, key_serde, value_serde)
 
 
 class Listener(Protocol):
@@ -254,7 +267,7 @@ class Listener(Protocol):
     has_on_revoked: bool
 
     def on_assigned(self, partitions: list[TopicPartition]) -> None:
-        """Report new partitions."""
+        """Report partitions that the member has just been assigned."""
 
     def on_revoked(self, partitions: list[TopicPartition]) -> None:
         """Report partitions that the member is about to release."""
@@ -266,7 +279,7 @@ class Listener(Protocol):
         """Deliver no more of the records that were taken last. Any thread may call this."""
 
     def is_stopping(self) -> bool:
-        """Return whether `stop` was called."""
+        """Return whether the application has called the group's `stop`."""
 
 
 class MemberConfig(NamedTuple):
@@ -294,10 +307,12 @@ class Backlog(NamedTuple):
 
 
 class Member(Protocol[P]):
-    """One member of a consumer group: its partitions, their positions, and their records. For one thread.
+    """One member of a consumer group: its partitions, their positions, and their records. It is not thread-safe.
 
-    The API decides when records count as processed. The member stores that position, and commits it if auto-commit is
-    on. `ends` limits reading, and comes from `end_offsets`.
+    The API *takes* records from a partition that is *ready*, delivers them, and *confirms* them once they count as
+    processed. The member stores the confirmed position, and commits it if auto-commit is on.
+
+    `ends` has the offset at which reading stops in each partition, from `end_offsets`. With None, it never stops.
     """
 
     group_id: str
@@ -334,13 +349,13 @@ class Member(Protocol[P]):
         """Leave the group. Unless that is final, a static member's partitions wait for it."""
 
     def sync(self) -> None:
-        """Apply the group's latest assignment."""
+        """Apply the group's latest assignment, and report the changes to the listener."""
 
     def end_offsets(self) -> dict[P, int]:
         """Return the current end of every subscribed partition."""
 
     def ready(self, ends: Mapping[P, int] | None) -> P | None:
-        """Return the next partition that has records, without waiting."""
+        """Return the next partition that has records, or None if none has any. Does not wait."""
 
     def wait(self, ends: Mapping[P, int] | None, deadline: Deadline) -> bool:
         """Wait for records or a new assignment. At the ends or the deadline, auto-commit and return False instead."""
@@ -358,13 +373,16 @@ class Member(Protocol[P]):
         """Like `take`, but return as many records as possible, regardless of the batches in which they are stored."""
 
     def shorten(self, partition: P, fetched: Fetched, count: int) -> Fetched:
-        """Keep only the first `count` of the records just taken. The others come next."""
+        """Return the first `count` of the records just taken, and put back the others, to be taken next."""
 
     def tracker(self, partition: P) -> Callable[[int], None]:
         """Return a function to call with each offset before its record is delivered. That confirms earlier records."""
 
     def confirm_up_to(self, partition: P, position: int, *, is_consumed: bool) -> None:
-        """Confirm the records before `position`. Unless all that were taken are consumed, continue there."""
+        """Confirm the records before `position`.
+
+        `is_consumed` says that all records that were taken have been delivered. If not, reading resumes at `position`.
+        """
 
     def seek(self, partition: P, offset: int) -> None:
         """Continue at another offset. With auto-commit, also commit it."""
@@ -388,7 +406,7 @@ class Member(Protocol[P]):
         """Return to the committed offsets, or to those in `seek_offsets`. After an error, it may be called again."""
 
     def committed(self, partition: P) -> int | None:
-        """Return the group's committed offset."""
+        """Return the group's committed offset, or None if it has none."""
 
     def committed_metadata(self, partition: P) -> tuple[int, str]:
         """Return the group's committed offset, which is negative if it has none, and that offset's metadata."""
@@ -397,7 +415,7 @@ class Member(Protocol[P]):
         """Return the log start offset and the high watermark."""
 
     def members(self) -> dict[str, list[TopicPartition]]:
-        """Return all members of the group with their partitions."""
+        """Return the partitions of every member of the group, by member id."""
 
 
 # Share groups
@@ -432,7 +450,7 @@ class Acknowledgement(NamedTuple):
 
 
 class ShareConfig(NamedTuple):
-    """What a member of a share group joins with."""
+    """The parameters for joining a share group."""
 
     group_id: str
     sources: Sequence[Source]
@@ -443,16 +461,20 @@ class ShareConfig(NamedTuple):
     """Whether a record is acquired only if no earlier source has one available."""
 
     def retention_ms(self, topic: str) -> float:
-        """Return the retention of one of the member's topics."""
-        return next((one.topic.retention_ms for one in self.sources if one.topic.name == topic), float("inf"))
+        """Return the retention of one of the member's topics, or infinity for any other topic."""
+        for source in self.sources:
+            if source.topic.name == topic:
+                return source.topic.retention_ms
+        return float("inf")
 
 
 class AcquiredBatch(NamedTuple):
-    """Records that are locked for a member until `until_ms`: by `clock.awake_ms`, or if remote `clock.boot_ms`."""
+    """Records that are locked for a member of a share group."""
 
     fetched: Fetched
     delivery_count: int
     until_ms: int
+    """When the locks expire: by `clock.awake_ms` for a local member, and by `clock.boot_ms` for a remote one."""
     record_bytes: int
     """The approximate size of one record."""
 
@@ -510,7 +532,7 @@ class ShareMember(Protocol):
     def wait(self, ends: ShareEnds, deadline: Deadline, is_stopping: Callable[[], bool], sleep: Wait | None) -> bool:
         """Wait until records may be available. Return False at the deadline, or if all before `ends` are finished.
 
-        `sleep` is `MemberConfig.wait`.
+        `sleep` replaces the backend's own way to sleep, as `MemberConfig.wait` does.
         """
 
     def wake(self) -> None:
@@ -520,7 +542,7 @@ class ShareMember(Protocol):
         """Restart the unexpired locks of other members. This member does not need to have joined."""
 
     def acknowledge_for(self, member_id: str, exchange: Exchange, timeout: float) -> None:
-        """Write acknowledgements for another member, which cannot run. This one does not need to have joined."""
+        """Write acknowledgements for another member, which cannot do so. This member does not need to have joined."""
 
     def end_offsets(self) -> dict[TopicPartition, int]:
         """Return the current end of every subscribed partition."""
@@ -548,7 +570,8 @@ class Topics(Protocol):
     """The catalog of topics, and their offsets. Methods raise `UnknownTopicError` for a topic that was deleted.
 
     The client of a kafkalite server sends a method of this protocol, or of `Admin`, by its name and annotations, unless
-    it has an implementation of its own. The server needs a row for it in `server.apis.admin`.
+    it has an implementation of its own. The server needs a row for it in `network.server.apis.admin`. The arguments are
+    sent by name too, so renaming a method or a parameter breaks compatibility between releases.
     """
 
     @idempotent
@@ -586,14 +609,14 @@ class Topics(Protocol):
         """Set the number of partitions of an empty topic that was created without one, if the backend records that."""
 
     def alter(self, topic: TopicState, settings: Mapping[str, Any], partitions: int | None) -> None:
-        """Change settings, and increase the number of partitions."""
+        """Change settings, and increase the number of partitions to `partitions`, unless that is None."""
 
     def delete(self, name: str) -> None:
-        """Delete a topic."""
+        """Delete a topic with all its records."""
 
     @idempotent
     def delete_records(self, topic: TopicState, before: Mapping[int, int]) -> None:
-        """Advance the log start offset of partitions."""
+        """Advance the log start offset of each partition in `before` to the offset that it has there."""
 
     def delete_key(self, topic: TopicState, key: bytes) -> int:
         """Delete all records of a key, and return their number."""
@@ -616,7 +639,7 @@ class Topics(Protocol):
 
     @idempotent
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
-        """Return the next rows of scheduled records after a key, as `storage.delayed` defines them; none at the end."""
+        """Return the next rows of scheduled records (`common.scheduled`) after the row key `after`; none at the end."""
 
     @idempotent
     def scheduled_count(self, topic: TopicState) -> int:
@@ -634,7 +657,10 @@ class AccessPolicy(NamedTuple):
 
 
 class RemoteAccess(Protocol):
-    """The users and ACLs of a kafkalite server, for a service that applies them to its own clients."""
+    """The users and ACLs of a kafkalite server, for a service that applies them to its own clients.
+
+    As in `Topics`, the names of `policy` and its parameter are sent over the network.
+    """
 
     @idempotent
     def policy(self, known_epoch: int = -1) -> AccessPolicy:
@@ -645,7 +671,10 @@ class RemoteAccess(Protocol):
 
 
 class Admin(Protocol):
-    """Groups, users, ACLs and the store as a whole. Methods without a docstring are as in the public API."""
+    """Groups, users, ACLs and the store as a whole.
+
+    As in `Topics`, the names of methods and parameters are sent over the network.
+    """
 
     def cluster_id(self) -> str:
         """Return the cluster id, without blocking."""
@@ -661,33 +690,70 @@ class Admin(Protocol):
         """Remove members whose processes have exited, so that their partitions do not wait for a session timeout."""
 
     def remote_access(self) -> RemoteAccess | None:
-        """Return None for a local store, whose engine has the users and ACLs. Apache Kafka refuses this."""
+        """Return the server's users and ACLs, or None for a local store. Apache Kafka refuses this."""
 
-    def alter(self, settings: Mapping[str, Any]) -> None: ...
+    def alter(self, settings: Mapping[str, Any]) -> None:
+        """Change these settings of the store, for all processes."""
+
     @idempotent
-    def flush(self, timeout: float | None) -> None: ...
-    def ping(self) -> None: ...
+    def flush(self, timeout: float | None) -> None:
+        """Wait until everything that was committed so far is on disk."""
+
+    def ping(self) -> None:
+        """Raise `StoreGoneError` if the store has left its location, or `KafkaTimeoutError` if no broker responds."""
+
     @idempotent
-    def compact(self, purge: bool) -> "CompactReport": ...
+    def compact(self, purge: bool) -> "CompactReport":
+        """Clean the store now, and report what was removed. With `purge`, also erase removed records from its files."""
+
     @idempotent
-    def stats(self) -> "Stats": ...
+    def stats(self) -> "Stats":
+        """Return the store's statistics. Those that the backend cannot report are None."""
+
     @idempotent
-    def brokers(self) -> list[BrokerInfo]: ...
+    def brokers(self) -> list[BrokerInfo]:
+        """Return the brokers, including those that are offline, sorted by node id. A local store has none."""
+
     @idempotent
-    def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]": ...
+    def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]":
+        """Return the statistics of each partition of these topics, or of all topics if `names` is empty."""
+
     @idempotent
-    def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]: ...
-    def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None: ...
-    def group_settings(self, group_id: str) -> dict[str, Any]: ...
-    def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None: ...
-    def delete_group(self, group_id: str) -> None: ...
-    def users(self) -> list[str]: ...
-    def add_user(self, name: str, password: str) -> None: ...
-    def delete_user(self, name: str) -> None: ...
-    def acls(self) -> list[Acl]: ...
-    def add_acls(self, acls: Sequence[Acl]) -> None: ...
-    def delete_acls(self, acls: Sequence[Acl]) -> None: ...
-    def clear_acls(self) -> None: ...
+    def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
+        """Describe these groups, or all groups, sorted by id, if `group_ids` is empty. Raises `GroupNotFoundError`."""
+
+    def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+        """Set a group's offsets in one commit, and create the group if necessary. Raises `GroupNotEmptyError`."""
+
+    def group_settings(self, group_id: str) -> dict[str, Any]:
+        """Return the settings that were set explicitly for a group, which does not need to exist."""
+
+    def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None:
+        """Change a group's settings, all or none. A value of None restores the default."""
+
+    def delete_group(self, group_id: str) -> None:
+        """Delete a group and its offsets, but not its settings. Raises `GroupNotFoundError` or `GroupNotEmptyError`."""
+
+    def users(self) -> list[str]:
+        """Return the names of all users, sorted."""
+
+    def add_user(self, name: str, password: str) -> None:
+        """Add a user, or change a user's password. Only the SCRAM credentials that are derived from it are stored."""
+
+    def delete_user(self, name: str) -> None:
+        """Delete a user. Raises `ConfigError` if there is none with this name."""
+
+    def acls(self) -> list[Acl]:
+        """Return all ACLs, sorted by resource."""
+
+    def add_acls(self, acls: Sequence[Acl]) -> None:
+        """Add ACLs, and ignore those that exist. A store's first ACL enables authorization."""
+
+    def delete_acls(self, acls: Sequence[Acl]) -> None:
+        """Delete ACLs, and ignore those that do not exist. Authorization stays enabled, even if none is left."""
+
+    def clear_acls(self) -> None:
+        """Delete all ACLs and disable authorization, so that every client may do everything."""
 
 
 @runtime_checkable
@@ -712,7 +778,7 @@ class Backend(Protocol):
 
     @property
     def topics(self) -> Topics:
-        """The catalog."""
+        """The operations on the catalog of topics, and on their offsets."""
 
     @property
     def admin(self) -> Admin:
@@ -734,7 +800,10 @@ class Backend(Protocol):
         """Return a writer with a producer's settings."""
 
     def reader(self, sources: Sequence[Source], *, follow: bool, wait: Wait | None) -> Reader:
-        """Return a reader of these sources. `wait` is as in `MemberConfig`."""
+        """Return a reader of these sources. With `follow`, it waits for new records.
+
+        `wait` replaces the backend's own way to sleep, as `MemberConfig.wait` does.
+        """
 
     def table_reader(self, source: Source) -> Reader:
         """Return a reader of the latest record of each key, without tombstones."""
@@ -744,7 +813,10 @@ class Backend(Protocol):
         """`Engine.try_lookup`, which handles the common case of `get`, if the backend has it."""
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
-        """Return the latest record of a key, unless it is a tombstone. Call `partition_of` with a current topic."""
+        """Return the latest record of a key, or None if there is none or it is a tombstone.
+
+        The backend's last call of `partition_of` sees an up-to-date topic, as for a `KeyRange`.
+        """
 
     def history(self, source: Source, wanted: KeyRange) -> KeyPage:
         """Return the first records of a key, from the key index. Raises `OffsetOutOfRangeError` for a removed start."""
