@@ -35,29 +35,38 @@ def has_name(acl: Acl, name: str) -> bool:
 
 def address_of(host: str) -> str | None:
     """Return an entry's host in canonical form; None if it is neither an IP address nor ANY."""
+    if host == ANY:
+        return host
     try:
-        return host if host == ANY else str(ip_address(host))
+        return str(ip_address(host))
     except ValueError:
         return None
 
 
 def check_acl(acl: Acl) -> None:
     """Raise `ConfigError` for an entry that is not valid."""
-    kind, name, principal = acl.resource_type, acl.resource_name, acl.principal
     choices = {
         "operation": (acl.operation, get_args(AclOperation)),
-        "resource_type": (kind, get_args(ResourceType)),
+        "resource_type": (acl.resource_type, get_args(ResourceType)),
         "pattern_type": (acl.pattern_type, get_args(PatternType)),
         "permission": (acl.permission, get_args(Permission)),
     }
-    for field, (value, allowed) in choices.items():
-        if value not in allowed:
-            raise ConfigError(f"{field}={value!r} of an ACL is not valid: use one of {', '.join(allowed)}")
+    for field, (value, valid_values) in choices.items():
+        if value not in valid_values:
+            raise ConfigError(f"{field}={value!r} of an ACL is not valid: use one of {', '.join(valid_values)}")
+
+    principal = acl.principal
     if not principal.startswith("User:") or principal == "User:":
         raise ConfigError(f"principal={principal!r} of an ACL is not valid: use 'User:' and a name, or 'User:*'")
-    if not name or not acl.host:
-        raise ConfigError(f"an ACL of {principal} has no {'host' if name else 'resource_name'}: '*' means any")
+
+    name = acl.resource_name
+    if not name:
+        raise ConfigError(f"an ACL of {principal} has no resource_name: '*' means any")
+    if not acl.host:
+        raise ConfigError(f"an ACL of {principal} has no host: '*' means any")
     if address_of(acl.host) is None:
         raise ConfigError(f"host={acl.host!r} of an ACL is not valid: use an IP address, or '*' for any")
-    if kind == "CLUSTER" and (name, acl.pattern_type) != (CLUSTER, "LITERAL"):
+
+    names_cluster = name == CLUSTER and acl.pattern_type == "LITERAL"
+    if acl.resource_type == "CLUSTER" and not names_cluster:
         raise ConfigError(f"resource_name={name!r} of an ACL is not valid: the only 'CLUSTER' is {CLUSTER!r}")

@@ -12,9 +12,10 @@ from kafkalite.scalars import plain
 MAX_SECONDS: Final = MAX_DELAY_MS // 1000
 
 
-def check_range(name: str, value: object, low: float, high: float, what: str = "seconds") -> None:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not low <= value <= high:
-        raise ConfigError(f"{name}={value!r} is not valid: pass {what}, {low} to {high}")
+def check_range(name: str, value: object, minimum: float, maximum: float, description: str = "seconds") -> None:
+    """Raise `ConfigError` unless the argument `name` is a number in this inclusive range. A bool is not a number."""
+    if isinstance(value, bool) or not isinstance(value, int | float) or not minimum <= value <= maximum:
+        raise ConfigError(f"{name}={value!r} is not valid: pass {description}, {minimum} to {maximum}")
 
 
 @dataclass(frozen=True)
@@ -40,7 +41,10 @@ class Backoff:
     jitter: float = 0.2
 
     def __post_init__(self) -> None:
-        vars(self).update({name: plain(value) for name, value in vars(self).items()})
+        # NumPy's scalars are converted through `vars`, because a frozen dataclass refuses assignments.
+        fields = vars(self)
+        fields.update({name: plain(value) for name, value in fields.items()})
+
         check_range("initial", self.initial, 0, MAX_SECONDS)
         check_range("factor", self.factor, 1, 1000, "a number")
         check_range("maximum", self.maximum, self.initial, MAX_SECONDS)
@@ -59,13 +63,18 @@ class Backoff:
             seconds = min(self.maximum, self.initial * math.pow(self.factor, attempt - 1))
         except OverflowError:
             seconds = self.maximum if self.initial else 0
-        shortest, longest = seconds * (1 - self.jitter), min(self.maximum, seconds * (1 + self.jitter))
+
+        shortest = seconds * (1 - self.jitter)
+        longest = min(self.maximum, seconds * (1 + self.jitter))
+        # Rounding could take the result of `uniform` slightly above its upper bound.
         return min(longest, random.uniform(shortest, longest))  # noqa: S311  (not a secret)
 
 
-def backoff_of(given: Backoff | float | None) -> Backoff:
-    """Convert the `backoff` argument of a pool. Raises `ConfigError`."""
-    if given is None or isinstance(given, Backoff):
-        return given or Backoff()
-    check_range("backoff", given, 0, MAX_SECONDS, "a kafkalite.Backoff, or seconds")
-    return Backoff(given, 1, given, 0)
+def backoff_of(backoff: Backoff | float | None) -> Backoff:
+    """Convert the `backoff` argument of a pool. A number is a constant delay. Raises `ConfigError`."""
+    if backoff is None:
+        return Backoff()
+    if isinstance(backoff, Backoff):
+        return backoff
+    check_range("backoff", backoff, 0, MAX_SECONDS, "a kafkalite.Backoff, or seconds")
+    return Backoff(initial=backoff, factor=1, maximum=backoff, jitter=0)

@@ -19,15 +19,18 @@ from kafkalite.system.clock import Deadline
 T = TypeVar("T")
 
 GRACE_SECONDS: Final = 1.0
-MIN_STEP_SECONDS: Final = 3.0
-"""The least time for a step that a later call cannot make up for. It covers a usual failover."""
+MIN_PATIENT_SECONDS: Final = 3.0
+"""The minimum time for work that a later call cannot make up for. It covers a usual failover."""
 
 
 class _Limit:
+    """The time limit of one call."""
+
     def __init__(self, deadline: Deadline) -> None:
-        self.deadline, self.grace = deadline, GRACE_SECONDS
+        self.deadline = deadline
+        self.grace = GRACE_SECONDS
         self.thread = threading.get_ident()
-        """A new thread may inherit the context, but is not part of the call."""
+        """The thread that makes the call. A new thread may inherit the context, but is not part of the call."""
 
 
 _limit: Final = ContextVar[_Limit | None]("kafkalite.limit", default=None)
@@ -35,12 +38,13 @@ _limit: Final = ContextVar[_Limit | None]("kafkalite.limit", default=None)
 
 def within(deadline: Deadline, work: Callable[..., T], *arguments: object) -> T:
     """Return `work(*arguments)`, whose requests raise `KafkaTimeoutError` soon after the deadline."""
-    outer = _limit.get()
+    outer_limit = _limit.get()
     try:
+        # The limit is set inside the `try`, so that an interrupt right after this line cannot leave it in place.
         _limit.set(_Limit(deadline))
         return work(*arguments)
     finally:
-        _limit.set(outer)
+        _limit.set(outer_limit)
 
 
 def unlimited(work: Callable[..., T], *arguments: object) -> T:
@@ -49,14 +53,17 @@ def unlimited(work: Callable[..., T], *arguments: object) -> T:
 
 
 def patiently(timeout: float | None, work: Callable[..., T], *arguments: object) -> T:
-    """Like `within`, with at least `MIN_STEP_SECONDS`."""
-    return within(Deadline(None if timeout is None else max(timeout, MIN_STEP_SECONDS)), work, *arguments)
+    """Like `within`, but allow at least `MIN_PATIENT_SECONDS`, for work that a later call cannot make up for."""
+    if timeout is not None:
+        timeout = max(timeout, MIN_PATIENT_SECONDS)
+    return within(Deadline(timeout), work, *arguments)
 
 
 def following(deadline: Deadline, work: Callable[..., T], *arguments: object) -> T:
     """Like `within`, but repeat the work while the server is down. Raises StopIteration at the deadline."""
     while True:
-        try:  # not `suppress`: Ctrl-C in its `__exit__` would drop the result
+        # This avoids `contextlib.suppress`, because Ctrl-C in its `__exit__` would drop the result.
+        try:
             return within(deadline, work, *arguments)
         except KafkaTimeoutError:
             if deadline.passed():
@@ -66,18 +73,21 @@ def following(deadline: Deadline, work: Callable[..., T], *arguments: object) ->
 def allowance() -> float:
     """Return the seconds that a request may take if it starts now. They are infinite without a deadline."""
     limit = _limit.get()
-    return max(limit.deadline.left(), limit.grace) if limit and limit.thread == threading.get_ident() else math.inf
+    if limit is None or limit.thread != threading.get_ident():
+        return math.inf
+    return max(limit.deadline.left(), limit.grace)
 
 
 def timed_out(message: str) -> KafkaTimeoutError:
-    """Return the error for a request that ran out of time. Later ones of the same call end at its deadline."""
-    if (limit := _limit.get()) and limit.thread == threading.get_ident():
+    """Return the error for a request that ran out of time, and deny the call's later requests their grace period."""
+    limit = _limit.get()
+    if limit is not None and limit.thread == threading.get_ident():
         limit.grace = 0
     return KafkaTimeoutError(message)
 
 
 class Resumable:
-    """A step that continues in a thread if its caller runs out of time. The next call gets its outcome.
+    """Work that continues in a thread if its caller runs out of time. The next call gets its outcome.
 
     So a server that is slower than every single call's timeout still makes progress.
     """
@@ -85,31 +95,47 @@ class Resumable:
     def __init__(self) -> None:
         self._thread = BackgroundThread("kafkalite-request")
         self._outcomes: list[Any] | None = None
-        """While a step is pending, the list to which it appends its result or its error."""
+        """While work is pending, the list to which the thread appends its result or its error. Otherwise None."""
 
     def run(self, work: Callable[[], T], *, is_repeatable: bool = False) -> T:
-        """Finish the pending step, or else `work`. Work that is repeatable is first tried in the calling thread."""
+        """Return the result of the work that an earlier call has left pending, or else that of `work`.
+
+        New work runs in the calling thread if the call has no deadline. If it `is_repeatable`, it is also tried there
+        first, and is repeated in the background thread only if the call runs out of time.
+        """
         is_resumed = self._outcomes is not None
         if not is_resumed and (is_repeatable or allowance() == math.inf):
             try:
                 return work()
             except KafkaTimeoutError:
-                if allowance():
+                if allowance() > 0:
+                    # The call still has time, so it was not the caller's deadline that stopped the work.
                     raise
-        if (outcomes := self._outcomes) is None:
-            self._thread.after(0, partial(_record, work, outcomes := []))
+
+        outcomes = self._outcomes
+        if outcomes is None:
+            # The work counts as pending only once it is scheduled. Otherwise an interrupt between these lines would
+            # make the next call expect an outcome that never comes.
+            outcomes = []
+            self._thread.after(0, partial(_record_outcome, work, outcomes))
             self._outcomes = outcomes
-        if not outcomes and not self._thread.finish(min(allowance(), threading.TIMEOUT_MAX)):
-            raise timed_out("the server has not responded yet")
+
+        if not outcomes:
+            timeout = min(allowance(), threading.TIMEOUT_MAX)
+            if not self._thread.finish(timeout):
+                raise timed_out("the server has not responded yet")
         self._outcomes = None
-        if is_resumed and isinstance(outcomes[0], KafkaTimeoutError):  # that was an earlier call's attempt
+
+        if is_resumed and isinstance(outcomes[0], KafkaTimeoutError):
+            # It was an earlier call's attempt that timed out, so this call makes its own.
             return self.run(work, is_repeatable=is_repeatable)
         if isinstance(outcomes[0], BaseException):
+            # If the list or a variable kept the error, it would form a reference cycle with its traceback.
             raise outcomes.pop()
         return cast("T", outcomes[0])
 
 
-def _record(work: Callable[[], object], outcomes: list[Any]) -> None:
+def _record_outcome(work: Callable[[], object], outcomes: list[Any]) -> None:
     try:
         outcomes.append(work())
     except BaseException as error:  # noqa: BLE001  (raised by `run`)

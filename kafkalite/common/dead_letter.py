@@ -16,18 +16,26 @@ def dead_letter(
     target: TopicEncoder[Any, Any],
     source: tuple[str, int],
     columns: Columns,
-    number: int,
+    index: int,
     group_id: str,
     delivery_count: int,
     message: str | None,
 ) -> Append:
-    """Return the append that copies a record of the partition `source` into a dead letter topic.
+    """Return the append that copies the record at `index` of `columns` into a dead letter topic.
 
-    The letter has the current time, so that the topic's retention starts now.
+    `source` is the record's topic and partition. The letter has the current time, so that its retention starts now.
     """
-    added = letter_headers(source, columns.offsets[number], group_id, delivery_count, message)
-    headers = (*columns.headers[number], *added)
-    key, value = columns.keys[number], columns.values[number]
-    partition = target.next_keyless_partition() if key is None else target.partition_of(key)
-    batch = target.seal(RawColumns([value], None if key is None else [key], [headers]))
+    origin_headers = letter_headers(source, columns.offsets[index], group_id, delivery_count, message)
+    headers = (*columns.headers[index], *origin_headers)
+    key = columns.keys[index]
+    value = columns.values[index]
+
+    if key is None:
+        partition = target.next_keyless_partition()
+        keys = None
+    else:
+        partition = target.partition_of(key)
+        keys = [key]
+
+    batch = target.seal(RawColumns([value], keys, [headers]))
     return Append(target.state.log_ids[partition], batch, target.state)

@@ -1,5 +1,8 @@
 """Turns users' records into sealed batches: serdes, partitions, sizes, timestamps, columns.
 
+A *raw* key or value is serialized. A *column* has one field of many records. To *seal* records is to encode them as a
+batch. An encoder's *plan* is what it has derived from the topic's settings.
+
 `Topic.append`, `Topic.append_many` and `Producer` share it, so one module decides which records are valid. One C call
 checks a whole column; only if that fails, a loop looks for the invalid record.
 
@@ -44,7 +47,11 @@ JOINED_VALUES: Final = 4096
 INT64_LIMIT: Final = 2**63
 
 _Plan = tuple[dict[str, Any] | None, int, int, int | None]
-"""The encoder's `accepting_settings`, `max_message_bytes`, a batch's attributes, and its codec if the topic has one."""
+"""(The encoder's `accepting_settings`, the maximum size of a record, a batch's attributes, the topic's codec).
+
+The codec is None if the topic leaves it to the producer. This is a plain tuple, because it is unpacked for each record,
+also by `accelerator/record.c`.
+"""
 
 
 def header_tuple(headers: Headers) -> HeaderTuple:
@@ -53,23 +60,24 @@ def header_tuple(headers: Headers) -> HeaderTuple:
         return NO_HEADERS
     pairs = headers.items() if isinstance(headers, Mapping) else headers
 
-    stored = []
+    stored_pairs = []
     try:
         for pair in pairs:
             name, value = pair
             if type(name) is not str or _has_lone_surrogate(name):
                 raise _invalid_header(pair)
             if value is None or type(value) is bytes:
-                stored.append((name, value))
+                stored_pairs.append((name, value))
             else:
-                stored.append((name, _encode_header_value(value, pair)))
+                stored_pairs.append((name, _encode_header_value(value, pair)))
     except SerializationError:
+        # This is a `TypeError` too, whose more precise message the next clause would replace.
         raise
     except (TypeError, ValueError) as error:
         raise SerializationError(
             f"headers={headers!r} are not pairs: pass (str, bytes | str | None) tuples, or a mapping"
         ) from error
-    return tuple(stored)
+    return tuple(stored_pairs)
 
 
 def _encode_header_value(value: object, pair: object) -> bytes:
@@ -141,8 +149,8 @@ def missing_key(state: TopicState) -> InvalidRecordError:
 class TopicEncoder(Generic[K, V]):
     """Turns keys and values of one topic into batches. Threads may share it.
 
-    `current` updates the topic's state: another process may have added partitions. `max_block` limits that, in seconds.
-    `is_remote` says that it takes a request.
+    `current` refreshes the topic's state, which another process may have changed, and `is_remote` says whether that
+    takes a request. The `max_block` of a method is the timeout of such a refresh, in seconds.
     """
 
     def __init__(
@@ -159,27 +167,40 @@ class TopicEncoder(Generic[K, V]):
         self._is_remote = is_remote
         self._past_ms = 0
         """A time that has passed. Timestamps up to it are accepted without reading the clock."""
+
         self.serialize_key = key.serialize
         self.serialize_value = value.serialize
         self.takes_bytes_as_key = key.is_identity
         self.takes_bytes = value.is_identity
         self.key_serde = key
         self.value_serde = value
+
         self._key_format = recorded.format_of(key)
         self._value_format = recorded.format_of(value)
         self.has_formats = self._key_format != recorded.RAW or self._value_format != recorded.RAW
         self.accepting_settings: dict[str, Any] | None = None
         """The topic's settings, if they accept both formats. While they are current, no record needs a check."""
+
         self.partitions = KeyPartitions(state.partition_count)
         self._keyless_partition = 0
+        """The partition of the last batch without keys."""
         self._is_unused = True
-        self._plan: _Plan = self._planned()
+        """Whether the number of partitions has yet to be refreshed for the first record."""
+        self._plan: _Plan = self._update_plan()
 
-    def _planned(self) -> _Plan:
-        """Derive the plan for batches from the topic's settings. It is valid until they change."""
+    def _update_plan(self) -> _Plan:
+        """Derive the plan for batches from the topic's settings, and return it. It is valid until they change."""
         settings = self.state.settings
-        attributes = LOG_APPEND_TIME if settings["message_timestamp_type"] == "LogAppendTime" else 0
-        codec = {"producer": None, "none": compression.NONE}.get(settings["compression_type"], compression.ZSTD)
+        is_log_append_time = settings["message_timestamp_type"] == "LogAppendTime"
+        attributes = LOG_APPEND_TIME if is_log_append_time else 0
+
+        if settings["compression_type"] == "producer":
+            codec = None
+        elif settings["compression_type"] == "none":
+            codec = compression.NONE
+        else:
+            # kafkalite's own producers use zstd in place of gzip, snappy and lz4.
+            codec = compression.ZSTD
 
         # A plan without settings is never current, so the C module leaves each record to `one`, which checks it.
         accepts_keys = recorded.accepts(settings["key_format"], self._key_format)
@@ -192,16 +213,21 @@ class TopicEncoder(Generic[K, V]):
     def check_formats(self, keys: Sequence[Raw], values: Sequence[Raw], max_block: float | None = None) -> None:
         """Raise `TopicSettingsError` unless the topic accepts the formats of these serialized keys and values now."""
         if self.accepting_settings is not self.state.settings:
-            self._planned()
+            self._update_plan()
             self._check_format("key", self._key_format, keys, max_block)
             self._check_format("value", self._value_format, values, max_block)
 
-    def _check_format(self, part: recorded.Part, written: str, column: Sequence[Raw], max_block: float | None) -> None:
+    def _check_format(
+        self, part: recorded.Part, serde_format: str, column: Sequence[Raw], max_block: float | None
+    ) -> None:
         setting = f"{part}_format"
-        if recorded.accepts(self.state.settings[setting], written):
+        if recorded.accepts(self.state.settings[setting], serde_format):
             return
-        if any(data is not None for data in column):  # a null is the same in every format
-            recorded.check_format(self.state.name, part, self._refreshed(max_block).settings[setting], written)
+
+        # A null is the same in every format, so a column of nulls is always accepted.
+        if any(data is not None for data in column):
+            topic_format = self._refreshed(max_block).settings[setting]
+            recorded.check_format(self.state.name, part, topic_format, serde_format)
 
     def check_partition(self, partition: int, max_block: float | None = None) -> None:
         """Raise `UnknownPartitionError` unless the topic has this partition now."""
@@ -224,13 +250,19 @@ class TopicEncoder(Generic[K, V]):
             return timestamp_ms
 
         valid_ms = _valid_timestamp(timestamp_ms)
-        self._past_ms = now_ms = clock.now_ms()
+        now_ms = clock.now_ms()
+        self._past_ms = now_ms
         ahead_ms = valid_ms - max(now_ms, due_ms or 0)
 
-        # Another process may have just set `retention_ms`. A broker checks that itself, but a local commit does not.
+        # Up to `safe_ahead_ms`, the timestamp is accepted without refreshing the topic's state.
         state = self.state
-        safe_ms = state.max_future_ms if self._is_remote else state.settings["message_timestamp_after_max_ms"]
-        if ahead_ms > safe_ms and ahead_ms > self._refreshed(max_block).max_future_ms:
+        safe_ahead_ms = state.max_future_ms
+        if not self._is_remote:
+            # Another process may have just set `retention_ms`, which activates this limit. A broker checks that itself,
+            # but a local commit does not.
+            safe_ahead_ms = state.settings["message_timestamp_after_max_ms"]
+
+        if ahead_ms > safe_ahead_ms and ahead_ms > self._refreshed(max_block).max_future_ms:
             raise too_far_ahead(state, valid_ms)
         return valid_ms
 
@@ -240,7 +272,7 @@ class TopicEncoder(Generic[K, V]):
             raise missing_key(self.state)
 
     def _refresh_partitions(self) -> None:
-        """Before the first record: while the topic is empty, another process may choose the number of partitions."""
+        """Refresh the state for the first record. Another process may have chosen an empty topic's partition count."""
         self._refreshed()
         self._is_unused = False
 
@@ -258,6 +290,7 @@ class TopicEncoder(Generic[K, V]):
 
     def key_partitions(self) -> KeyPartitions:
         """Return the partitions of keys, for the current number of partitions."""
+        # Looking up any key replaces `self.partitions` if the number of partitions has changed.
         self.partition_of(b"")
         return self.partitions
 
@@ -266,35 +299,42 @@ class TopicEncoder(Generic[K, V]):
         count = self.state.partition_count
         if count == 1:
             return 0
-        self._keyless_partition = turn = (self._keyless_partition + 1) % count
-        return turn
+        partition = (self._keyless_partition + 1) % count
+        self._keyless_partition = partition
+        return partition
 
     def one(
         self,
-        raw: Raw,
+        raw_value: Raw,
         raw_key: Raw,
         partition: int | None,
         headers: Headers,
         timestamp_ms: int | None,
-        expected: int | None,
+        expected_end_offset: int | None,
         due_ms: int | None = None,
     ) -> tuple[int, SealedBatch]:
-        """Return a batch of one serialized record, and its partition."""
+        """Check one serialized record, and return its partition and its sealed batch.
+
+        This is the hot path of `Topic.append`, so each check is called only if a quick test shows that it is needed.
+        """
         state = self.state
         settings, max_bytes, attributes, codec = self._plan
         if settings is not state.settings:
-            self.check_formats((raw_key,), (raw,))
-            settings, max_bytes, attributes, codec = self._planned()
-        if expected is not None:
-            self.check_expected(expected, partition)
-        size, pairs = len(raw or b"") + len(raw_key or b""), None
+            self.check_formats((raw_key,), (raw_value,))
+            settings, max_bytes, attributes, codec = self._update_plan()
+        if expected_end_offset is not None:
+            self.check_expected(expected_end_offset, partition)
+
+        size = len(raw_value or b"") + len(raw_key or b"")
+        header_pairs = None
         if raw_key is None and state.is_compacted:
             self.refuse_missing_key()
         if headers:
-            pairs = header_tuple(headers)
-            size = record_size(raw_key, raw, pairs)
+            header_pairs = header_tuple(headers)
+            size = record_size(raw_key, raw_value, header_pairs)
         if size > max_bytes:
             self.check_size(size)
+
         if partition is not None:
             self.check_partition(partition)
         elif raw_key is not None:
@@ -303,34 +343,45 @@ class TopicEncoder(Generic[K, V]):
             partition = self.partition_of(raw_key)
         else:
             partition = self.next_keyless_partition()
+
         if timestamp_ms is None:
+            # This is `clock.now_ms`, inlined for speed.
             timestamp_ms = clock.wall_ns() // 1_000_000
         else:
             timestamp_ms = self.checked_timestamp(timestamp_ms, due_ms)
-            if attributes:
+            if attributes & LOG_APPEND_TIME:
                 timestamp_ms = clock.now_ms()
-        return partition, native.encode_one(raw, raw_key, timestamp_ms, pairs, attributes, codec or compression.NONE)
 
-    def check_expected(self, expected: Any, partition: int | None) -> None:
-        if type(expected) is not int or expected < 0:
-            raise ConfigError(f"expected_end_offset={expected!r} is not valid: pass an offset, 0 or more")
+        if codec is None:
+            codec = compression.NONE
+        return partition, native.encode_one(raw_value, raw_key, timestamp_ms, header_pairs, attributes, codec)
+
+    def check_expected(self, end_offset: Any, partition: int | None) -> None:
+        """Raise `ConfigError` unless the argument `expected_end_offset` is an offset, and applies to one partition."""
+        if type(end_offset) is not int or end_offset < 0:
+            raise ConfigError(f"expected_end_offset={end_offset!r} is not valid: pass an offset, 0 or more")
         if partition is None and self.state.partition_count > 1:
             raise ConfigError("expected_end_offset= applies to one partition: pass partition= as well")
 
     def raw_key(self, key: K | None) -> bytes:
         """Return a key as bytes; raises `SerializationError`, and `ConfigError` for null."""
-        raw = None if key is None else self.serialize_key(key)
-        if raw is None:
+        raw_key = None if key is None else self.serialize_key(key)
+        if raw_key is None:
             raise ConfigError(f"key={key!r} is null and cannot be looked up: pass a key, and skip records without one")
-        return raw
+        return raw_key
 
     def expectation(self, log_id: int, keys: Iterable[K | None] | None, offset: int) -> Expectation:
         """Return the commit's precondition on the single key of its records; raise `ConfigError` if it is invalid."""
-        raw = {None if key is None else self.serialize_key(key) for key in keys or (None,)}
-        return self.raw_expectation(log_id, raw.pop() if len(raw) == 1 else None, offset)
+        raw_keys = set()
+        for key in keys or ():
+            raw_key = None if key is None else self.serialize_key(key)
+            raw_keys.add(raw_key)
+
+        single_key = raw_keys.pop() if len(raw_keys) == 1 else None
+        return self.raw_expectation(log_id, single_key, offset)
 
     def raw_expectation(self, log_id: int, key: Raw, offset: int) -> Expectation:
-        """`expectation` for a serialized key."""
+        """Like `expectation`, for a serialized key. None means that the records have no single key, and is refused."""
         if type(offset) is not int or offset < NO_RECORD:
             raise ConfigError(
                 f"expected_key_offset={offset!r} is not valid: pass the offset of the key's last record, -1 for none"
@@ -348,33 +399,54 @@ class TopicEncoder(Generic[K, V]):
                 "expected_key_offset= takes its key from the records, and there are none: omit it, or read the key "
                 "with get() in a transaction, whose commit checks it"
             )
-        return (
-            [] if end_offset is None else [Expectation(self.state, self.state.log_id(partition or 0), None, end_offset)]
-        )
+        if end_offset is None:
+            return []
+
+        log_id = self.state.log_id(partition or 0)
+        return [Expectation(self.state, log_id, None, end_offset)]
 
     def seal(self, columns: "RawColumns", codec: int = compression.NONE) -> SealedBatch:
-        """Seal columns with the compression and timestamp type configured for the topic."""
-        settings, _, attributes, forced = self._plan
+        """Seal columns with the topic's timestamp type and compression. `codec` applies if the topic specifies none."""
+        settings, _, attributes, topic_codec = self._plan
         if settings is not self.state.settings:
-            _, _, attributes, forced = self._planned()
-        stamps = () if attributes else columns.stamps or ()
-        base = stamps[0] if stamps else clock.now_ms()
+            _, _, attributes, topic_codec = self._update_plan()
+        if topic_codec is not None:
+            codec = topic_codec
+
+        # Without deltas, all records have the base timestamp.
+        timestamps_ms = columns.stamps
+        deltas = None
+        if not timestamps_ms or attributes & LOG_APPEND_TIME:
+            base_ms = clock.now_ms()
+        else:
+            base_ms = timestamps_ms[0]
+            if timestamps_ms.count(base_ms) != len(timestamps_ms):
+                deltas = [timestamp_ms - base_ms for timestamp_ms in timestamps_ms]
+
+        # A negative timestamp means that a record has none. If no record has one, retention counts from the append.
+        append_time_ms = clock.now_ms() if base_ms < 0 else None
         return native.encode(
             columns.values,
             keys=columns.keys,
-            base_timestamp=base,
-            timestamp_deltas=None if stamps.count(base) == len(stamps) else [stamp - base for stamp in stamps],
+            base_timestamp=base_ms,
+            timestamp_deltas=deltas,
             headers=columns.headers,
-            codec=codec if forced is None else forced,
+            codec=codec,
             attributes=attributes,
-            append_time_ms=clock.now_ms() if base < 0 else None,
+            append_time_ms=append_time_ms,
         )
 
     def seal_one(self, value: Raw, key: Raw, timestamp_ms: int, headers: HeaderTuple | None, codec: int) -> SealedBatch:
-        """`seal` for one record with a valid timestamp."""
-        _, _, attributes, forced = plan if (plan := self._plan)[0] is self.state.settings else self._planned()
-        stamp = clock.now_ms() if attributes else timestamp_ms
-        return native.encode_one(value, key, stamp, headers or None, attributes, codec if forced is None else forced)
+        """Like `seal`, for one record with a valid timestamp."""
+        settings, _, attributes, topic_codec = self._plan
+        if settings is not self.state.settings:
+            _, _, attributes, topic_codec = self._update_plan()
+        if topic_codec is not None:
+            codec = topic_codec
+
+        if attributes & LOG_APPEND_TIME:
+            timestamp_ms = clock.now_ms()
+        return native.encode_one(value, key, timestamp_ms, headers or None, attributes, codec)
 
     def many(
         self,
@@ -383,35 +455,44 @@ class TopicEncoder(Generic[K, V]):
         partition: int | None,
         headers: Iterable[Headers] | None,
         timestamps_ms: Iterable[int] | None,
-        expected: int | None,
+        expected_end_offset: int | None,
         due_ms: int | None = None,
     ) -> list[tuple[int, SealedBatch, Sequence[bytes]]]:
-        """Return batches of at most about 1 MiB, with their partitions and schedule ids, in the records' order."""
-        if expected is not None:
-            self.check_expected(expected, partition)
+        """Serialize, check and seal records, in batches of at most about 1 MiB.
+
+        Returns (partition, batch, schedule ids) for each batch. The records of a partition keep their order.
+        """
+        if expected_end_offset is not None:
+            self.check_expected(expected_end_offset, partition)
         if self._is_unused:
             self._refresh_partitions()
         if partition is not None:
             self.check_partition(partition)
         elif self.state.partition_count == 1:
             partition = 0
-        is_plain = keys is None and headers is None and timestamps_ms is None and due_ms is None
-        if is_plain and partition is not None and not self.state.is_compacted:
-            values = values if isinstance(values, list | tuple) else list(checked_column(values))
-            batch = self._plain_bytes(values)
+
+        # The fast path is for values that are bytes already, and all go to one partition.
+        has_only_values = keys is None and headers is None and timestamps_ms is None and due_ms is None
+        if has_only_values and partition is not None and not self.state.is_compacted:
+            if not isinstance(values, list | tuple):
+                values = list(checked_column(values))
+            batch = self._try_seal_bytes(values)
             if batch is not None:
                 return [(partition, batch, ())]
+
         columns = self.columns(values, keys, headers, timestamps_ms, due_ms)
         if not columns.values:
             return []
-        return [
-            (number, self.seal(some), some.schedule_ids)
-            for number, part in self.by_partition(columns, partition)
-            for some in part.split(BATCH_BYTES)
-        ]
 
-    def _plain_bytes(self, values: Sequence[Any]) -> SealedBatch | None:
-        """Seal values if all of them are bytes and fit into one batch; None for any others.
+        batches = []
+        for number, partition_columns in self.by_partition(columns, partition):
+            for batch_columns in partition_columns.split(BATCH_BYTES):
+                batch = self.seal(batch_columns)
+                batches.append((number, batch, batch_columns.schedule_ids))
+        return batches
+
+    def _try_seal_bytes(self, values: Sequence[Any]) -> SealedBatch | None:
+        """Seal values if all of them are bytes and fit into one batch. Otherwise return None.
 
         The calls that copy the column also check it, without inspecting each type: `join` takes only buffers, and of
         these msgpack takes only bytes, bytearray and memoryview.
@@ -419,11 +500,17 @@ class TopicEncoder(Generic[K, V]):
         count = len(values)
         if not (self.takes_bytes and 0 < count <= JOINED_VALUES and type(values[0]) is bytes):
             return None
+
         max_bytes = min(self.state.max_record_bytes, BATCH_BYTES)
-        if len(values[0]) * count > max_bytes:  # probably too many; copying them to find out would be slow
+        estimated_bytes = len(values[0]) * count
+        if estimated_bytes > max_bytes:
+            # The values probably do not fit, and copying them to find out would be slow.
             return None
+
         try:
-            return self.seal(RawColumns(values)) if len(b"".join(values)) <= max_bytes else None
+            if len(b"".join(values)) > max_bytes:
+                return None
+            return self.seal(RawColumns(values))
         except TypeError:
             return None
 
@@ -442,26 +529,45 @@ class TopicEncoder(Generic[K, V]):
         """Serialize and check whole columns; raises the error of the first invalid record, counting from `first`.
 
         With `due_ms`, the records get schedule ids. Unless it is 0, their timestamp defaults to it.
+
+        Without `validate`, the topic's rules for keys, timestamps and sizes are skipped, as a mirror needs. A timestamp
+        may then be negative, but must still be a 64-bit int.
         """
-        given = values if isinstance(values, list | tuple) else list(checked_column(values))
-        count = len(given)
-        raw = serialize_column(self.value_serde, given, "values", first)
+        if not isinstance(values, list | tuple):
+            values = list(checked_column(values))
+        count = len(values)
+        raw_values = serialize_column(self.value_serde, values, "values", first)
         raw_keys = None
         if keys is not None:
             raw_keys = serialize_column(self.key_serde, _column_of_length(keys, count, "keys"), "keys", first)
-        self.check_formats(raw_keys or (), raw, max_block)
-        if validate and count and self.state.is_compacted and (raw_keys is None or None in raw_keys):
+
+        self.check_formats(raw_keys or (), raw_values, max_block)
+        needs_keys = validate and count > 0 and self.state.is_compacted
+        if needs_keys and (raw_keys is None or None in raw_keys):
             self.refuse_missing_key(max_block)
-        pairs = None if headers is None else [header_tuple(one) for one in _column_of_length(headers, count, "headers")]
-        stamps = None if timestamps_ms is None else _column_of_length(timestamps_ms, count, "timestamps_ms")
-        if stamps is None and due_ms and count:
-            stamps = [due_ms] * count
-        ids = () if due_ms is None else sorted(new_id(due_ms) for _ in raw)  # see `in_sent_order`
-        columns = RawColumns(raw, raw_keys, pairs, stamps, ids)
-        if not validate and (stamps is None or _are_timestamps(stamps, -INT64_LIMIT)):
+
+        header_column = None
+        if headers is not None:
+            header_column = [header_tuple(pairs) for pairs in _column_of_length(headers, count, "headers")]
+
+        timestamp_column = None
+        if timestamps_ms is not None:
+            timestamp_column = _column_of_length(timestamps_ms, count, "timestamps_ms")
+        elif due_ms and count:
+            timestamp_column = [due_ms] * count
+
+        schedule_ids: Sequence[bytes] = ()
+        if due_ms is not None:
+            # The ids ascend, so that sorting restores the records' order after they were split by partition.
+            schedule_ids = sorted(new_id(due_ms) for _ in raw_values)
+
+        columns = RawColumns(raw_values, raw_keys, header_column, timestamp_column, schedule_ids)
+        if not validate and (timestamp_column is None or _are_timestamps(timestamp_column, -INT64_LIMIT)):
             return columns
-        if stamps and not _are_timestamps(stamps, 0):
-            columns.stamps = list(map(_valid_timestamp, stamps))
+
+        if timestamp_column and not _are_timestamps(timestamp_column, 0):
+            # This slower pass converts NumPy's integers, and raises for the first timestamp that is invalid.
+            columns.stamps = list(map(_valid_timestamp, timestamp_column))
         if columns.stamps:
             self.checked_timestamp(max(columns.stamps), due_ms, max_block)
         for size in columns.sizes_over(self.state.max_record_bytes):
@@ -469,27 +575,33 @@ class TopicEncoder(Generic[K, V]):
         return columns
 
     def by_partition(self, columns: "RawColumns", partition: int | None) -> "list[tuple[int, RawColumns]]":
-        """Split columns by partition; records keep their order."""
-        count = self.state.partition_count
+        """Split columns into (partition, its records). Records keep their order, and a partition may occur again."""
+        partition_count = self.state.partition_count
         if partition is not None:
             return [(partition, columns)]
-        if count == 1:
+        if partition_count == 1:
             return [(0, columns)]
+
         if columns.keys is None:
-            return [
-                (self.next_keyless_partition(), part)
-                for part in columns.split(max(1, min(BATCH_BYTES, columns.size // count)))
-            ]
-        keyless = self.next_keyless_partition()
-        partitions = self.key_partitions()
-        places: dict[int, list[int]] = {}
-        for number, key in enumerate(columns.keys):
-            places.setdefault(keyless if key is None else partitions[key], []).append(number)
-        return [(number, columns.pick(chosen)) for number, chosen in places.items()]
+            # The partitions take turns, and each gets about the same number of bytes.
+            batch_bytes = min(BATCH_BYTES, columns.size // partition_count)
+            parts = []
+            for part in columns.split(max(1, batch_bytes)):
+                number = self.next_keyless_partition()
+                parts.append((number, part))
+            return parts
+
+        keyless_partition = self.next_keyless_partition()
+        key_partitions = self.key_partitions()
+        indexes_by_partition: dict[int, list[int]] = {}
+        for index, key in enumerate(columns.keys):
+            number = keyless_partition if key is None else key_partitions[key]
+            indexes_by_partition.setdefault(number, []).append(index)
+        return [(number, columns.pick(indexes)) for number, indexes in indexes_by_partition.items()]
 
 
 class RawColumns:
-    """Records as columns of bytes, not yet batched."""
+    """Records as columns of bytes, not yet batched. A column may be None if no record has that field."""
 
     __slots__ = ("_size", "headers", "keys", "schedule_ids", "stamps", "values")
 
@@ -512,56 +624,62 @@ class RawColumns:
     def size(self) -> int:
         """The size of all records, counted on first use."""
         if self._size < 0:
-            self._size = _bytes_of(self.values) + (_bytes_of(self.keys) if self.keys else 0)
+            key_bytes = _bytes_of(self.keys) if self.keys else 0
+            self._size = _bytes_of(self.values) + key_bytes
             if self.headers:
                 self._size += record_size(None, None, chain.from_iterable(self.headers))
         return self._size
 
     def sizes_over(self, max_bytes: int) -> Iterator[int]:
         """Yield the sizes of the records that have more than `max_bytes` bytes."""
-        for _, key, value, headers in self.rows() if self.size > max_bytes else ():
-            if (size := record_size(key, value, headers)) > max_bytes:
+        if self.size <= max_bytes:
+            return
+        for _, key, value, headers in self.rows():
+            size = record_size(key, value, headers)
+            if size > max_bytes:
                 yield size
 
     def rows(self) -> Iterator[tuple[int, bytes | None, bytes | None, HeaderTuple]]:
-        """Yield timestamp (0 if the batch is to get one), key, value and headers of each record."""
-        return zip(
-            self.stamps or repeat(0), self.keys or repeat(None), self.values, self.headers or repeat(NO_HEADERS),
-            strict=False,
-        )  # fmt: skip
+        """Yield (timestamp, key, value, headers) of each record. The timestamp is 0 if sealing is to set it."""
+        timestamps_ms = self.stamps or repeat(0)
+        keys = self.keys or repeat(None)
+        headers = self.headers or repeat(NO_HEADERS)
+        return zip(timestamps_ms, keys, self.values, headers, strict=False)
 
-    def pick(self, chosen: Sequence[int]) -> "RawColumns":
+    def pick(self, indexes: Sequence[int]) -> "RawColumns":
         """Return the records at these indexes."""
-        return RawColumns(
-            [self.values[number] for number in chosen],
-            [self.keys[number] for number in chosen] if self.keys else None,
-            [self.headers[number] for number in chosen] if self.headers else None,
-            [self.stamps[number] for number in chosen] if self.stamps else None,
-            [self.schedule_ids[number] for number in chosen] if self.schedule_ids else (),
-        )
+        values = [self.values[index] for index in indexes]
+        keys = [self.keys[index] for index in indexes] if self.keys else None
+        headers = [self.headers[index] for index in indexes] if self.headers else None
+        timestamps_ms = [self.stamps[index] for index in indexes] if self.stamps else None
+        schedule_ids = [self.schedule_ids[index] for index in indexes] if self.schedule_ids else ()
+        return RawColumns(values, keys, headers, timestamps_ms, schedule_ids)
 
     def split(self, batch_bytes: int) -> "list[RawColumns]":
-        """Split the columns into runs of about `batch_bytes` each, with at most `MAX_BATCH_RECORDS` records."""
+        """Split the columns into parts of about `batch_bytes` each, with at most `MAX_BATCH_RECORDS` records."""
         count = len(self.values)
-        runs = max(1, -(-self.size // max(batch_bytes, 1)), -(-count // MAX_BATCH_RECORDS))
-        length = max(1, -(-count // runs))
-        if length >= count:
+        # `-(-a // b)` divides and rounds up.
+        parts_by_size = -(-self.size // max(batch_bytes, 1))
+        parts_by_count = -(-count // MAX_BATCH_RECORDS)
+        part_count = max(1, parts_by_size, parts_by_count)
+        records_per_part = max(1, -(-count // part_count))
+
+        if records_per_part >= count:
             return [self]
-        return [self.slice(at, at + length) for at in range(0, count, length)]
+        return [self.slice(start, start + records_per_part) for start in range(0, count, records_per_part)]
 
     def slice(self, start: int, end: int) -> "RawColumns":
         """Return the records in the index range [start, end)."""
-        return RawColumns(
-            self.values[start:end],
-            self.keys[start:end] if self.keys else None,
-            self.headers[start:end] if self.headers else None,
-            self.stamps[start:end] if self.stamps else None,
-            self.schedule_ids[start:end],
-        )
+        keys = self.keys[start:end] if self.keys else None
+        headers = self.headers[start:end] if self.headers else None
+        timestamps_ms = self.stamps[start:end] if self.stamps else None
+        return RawColumns(self.values[start:end], keys, headers, timestamps_ms, self.schedule_ids[start:end])
 
 
 def _are_timestamps(numbers: Sequence[Any], minimum: int) -> bool:
-    return set(map(type, numbers)) == {int} and min(numbers) >= minimum and max(numbers) < INT64_LIMIT
+    """Return whether a column is not empty, and has only Python ints from `minimum` to the largest 64-bit one."""
+    has_only_ints = set(map(type, numbers)) == {int}
+    return has_only_ints and min(numbers) >= minimum and max(numbers) < INT64_LIMIT
 
 
 def _bytes_of(column: Sequence[bytes | None]) -> int:
@@ -569,15 +687,17 @@ def _bytes_of(column: Sequence[bytes | None]) -> int:
     try:
         if len(column) <= JOINED_VALUES:
             return len(b"".join(column))  # type: ignore[arg-type]
-        return sum(map(len, column))  # type: ignore[arg-type]  # a null raises, which is rare
+        return sum(map(len, column))  # type: ignore[arg-type]
     except TypeError:
+        # The column has a null. That is rare, so the first attempt does not pay for filtering.
         return sum(map(len, filter(None, column)))
 
 
 def _column_of_length(column: Iterable[Any], count: int, name: str) -> list[Any]:
     """Return a column as a list, which must have one entry for each value."""
-    found = list(islice(checked_column(column), count + 1))
-    if len(found) != count:
-        more = "more" if len(found) > count else len(found)
-        raise ConfigError(f"{name}= has {more} entries for {count} values: pass one per value, which may be None")
-    return found
+    # One extra entry is enough to show that the column is too long, even if it is infinite.
+    entries = list(islice(checked_column(column), count + 1))
+    if len(entries) != count:
+        amount = "more" if len(entries) > count else len(entries)
+        raise ConfigError(f"{name}= has {amount} entries for {count} values: pass one per value, which may be None")
+    return entries

@@ -2,16 +2,17 @@
 
 from collections.abc import Iterable, Mapping
 
+from kafkalite.config import INT64_MAX
 from kafkalite.errors import ConfigError, GroupNotFoundError, OffsetOutOfRangeError
 from kafkalite.model import TopicPartition
 
 
-def check_offset(place: TopicPartition, offset: int, first: int, end: int) -> None:
+def check_offset(partition: TopicPartition, offset: int, log_start: int, end: int) -> None:
     """Raise `OffsetOutOfRangeError` unless a group could continue at this offset of a partition."""
-    if type(offset) is not int or not first <= offset <= end:
+    if type(offset) is not int or not log_start <= offset <= end:
         raise OffsetOutOfRangeError(
-            f"offset {offset!r} is outside of {place.topic!r}, partition {place.partition}, which has offsets {first} "
-            f"to {end}"
+            f"offset {offset!r} is outside of {partition.topic!r}, partition {partition.partition}, which has offsets "
+            f"{log_start} to {end}"
         )
 
 
@@ -25,7 +26,7 @@ def check_partition(partition: object) -> TopicPartition:
 def check_offset_values(offsets: Iterable[int]) -> None:
     """Raise `ConfigError` unless these offsets can be committed."""
     for offset in offsets:
-        if type(offset) is not int or not 0 <= offset < 2**63:
+        if type(offset) is not int or not 0 <= offset <= INT64_MAX:
             raise ConfigError(f"the offset {offset!r} is not valid: commit that of the next record, 0 or more")
 
 
@@ -35,14 +36,19 @@ def check_offsets(
     """Return copies of offsets to commit and of their metadata. Raises `ConfigError` if they are not valid."""
     if not isinstance(offsets, Mapping) or not isinstance(metadata, Mapping | None):
         raise ConfigError(f"offsets={offsets!r}, metadata={metadata!r} are not valid: pass mappings by TopicPartition")
+    if metadata is None:
+        metadata = {}
+
     check_offset_values(offsets.values())
-    for text in (metadata or {}).values():
+    for text in metadata.values():
         if not isinstance(text, str):
             raise ConfigError(f"the metadata {text!r} of an offset is not valid: pass a str")
-    texts = {check_partition(partition): text for partition, text in (metadata or {}).items()}
-    return {check_partition(partition): offset for partition, offset in offsets.items()}, texts
+
+    checked_metadata = {check_partition(partition): text for partition, text in metadata.items()}
+    checked_offsets = {check_partition(partition): offset for partition, offset in offsets.items()}
+    return checked_offsets, checked_metadata
 
 
 def group_not_found(group_id: str) -> GroupNotFoundError:
-    """The error for a group that does not exist."""
+    """Return the error for a group that does not exist."""
     return GroupNotFoundError(f"there is no group {group_id!r}: it has neither members nor offsets")

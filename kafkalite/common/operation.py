@@ -1,4 +1,8 @@
-"""An atomic commit as a value: its batches, its preconditions, and then its outcome. `storage.commit` appends it."""
+"""An atomic commit as a value: its batches, its preconditions, and then its outcome. `storage.commit` appends it.
+
+A *log* holds the batches of one partition, or internal state. A *position* is a byte address in the journal, which all
+logs share. Readers see a commit once the position of its end is *published*.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
@@ -9,8 +13,7 @@ from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.system import disk
 
 FIRST_RECEIPT_ID: Final = 7 << 60
-"""Producer ids from here on are never issued: they mark the receipts of the Commit API (`server.logs.commits`)."""
-
+"""Producer ids from here on are never issued. They mark the Commit API's receipts (`network.server.logs.commits`)."""
 
 NO_RECORD: Final = -1
 """In place of an offset: the key has no record, or its last record is a tombstone."""
@@ -32,8 +35,13 @@ class Priority(IntEnum):
 
     @classmethod
     def of_transaction(cls, *, has_records: object, has_state: object) -> "Priority":
-        """Return the priority of a user's commit. Without records, offsets or a transactional id, it only cancels."""
-        return cls.APPEND if has_records else cls.BOOKKEEPING if has_state else cls.FREEING
+        """Return the priority of a user's commit. `has_state` says whether it has offsets or a transactional id."""
+        if has_records:
+            return cls.APPEND
+        if has_state:
+            return cls.BOOKKEEPING
+        # The commit only cancels scheduled records.
+        return cls.FREEING
 
 
 class Prepared(NamedTuple):
@@ -49,9 +57,10 @@ class Prepared(NamedTuple):
 
 
 class Append(NamedTuple):
-    """One batch for one log. With `expected_end`, only if the log ends there.
+    """One batch for one log. With `expected_end`, the commit fails unless the log ends at that offset.
 
-    With `schedule_ids`, one for each record (`common.scheduled`), it must pass through `delayed.schedule`.
+    A batch of scheduled records has `schedule_ids`, one for each record (`common.scheduled`). It must pass through
+    `storage.delayed.schedule`, which diverts it to the log of delayed records.
     """
 
     log_id: int
@@ -63,7 +72,7 @@ class Append(NamedTuple):
 
 
 class Cancellation(NamedTuple):
-    """Removes a scheduled record. Unless `missing_ok`, that it is still scheduled is a precondition of the commit."""
+    """The removal of a scheduled record. Unless `missing_ok`, the commit fails if the record is not scheduled."""
 
     topic: TopicState
     schedule_id: bytes
@@ -71,7 +80,7 @@ class Cancellation(NamedTuple):
 
 
 class Operation:
-    """One atomic commit: `offsets` are its base offsets, `end` is the position that must be published for it."""
+    """One atomic commit of batches for any number of logs, and then its outcome."""
 
     __slots__ = (
         "appends",
@@ -103,15 +112,20 @@ class Operation:
         self.decide = decide
         """Computes `appends` from a `WritableSnapshot`, under the write lock. Only a local store sets it."""
         self.expectations: Sequence[Expectation] = ()
-        """Its preconditions. With `decide`, that function checks them."""
-        self.min_free, self.has_reclaimed = 0.0, False
-        """The fraction of a bounded store that must remain free, and whether the cleaner has tried to free it."""
-        self.offsets: Sequence[int] = ()
-        self.end = 0
-        self.error: BaseException | None = None
-        self.is_done = False
+        """The commit's preconditions. If there is a `decide` function, it checks them."""
+        self.min_free = 0.0
+        """The fraction of a bounded store that must remain free."""
+        self.has_reclaimed = False
+        """Whether the cleaner has tried to free that fraction."""
         self.may_start_sequence = True
         """Whether a batch may be its producer's first in its log. False if an earlier batch may still be missing."""
+
+        self.offsets: Sequence[int] = ()
+        """After the commit, the base offset of each append."""
+        self.end = 0
+        """After the commit, the position that must be published for it to be visible."""
+        self.error: BaseException | None = None
+        self.is_done = False
 
 
 def new_producer_id() -> int:

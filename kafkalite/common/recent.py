@@ -14,12 +14,13 @@ class Recent(Generic[K, V]):
     def __init__(self, limit: int) -> None:
         self._values: weakref.WeakValueDictionary[K, V] = weakref.WeakValueDictionary()
         self._last: deque[V] = deque(maxlen=limit)
+        """Strong references, which keep the newest values alive."""
 
     def __getitem__(self, key: K) -> V:
         return self._values[key]
 
     def get(self, key: K) -> V | None:
-        """Return a key's value, or None if it has none, or has lost it."""
+        """Return a key's value, or None if it never had one, or if that was garbage collected."""
         return self._values.get(key)
 
     def add(self, key: K, value: V) -> V:

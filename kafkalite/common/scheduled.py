@@ -20,11 +20,22 @@ SUFFIX: Final = Struct(">QQ")
 MAX_DUE_MS: Final = 253_402_300_799_999
 """The end of the year 9999."""
 ID_SIZE: Final = 16
-_NUMBER_BITS: Final = 80
+_NUMBER_SIZE: Final = 10
+"""The size of the number in a schedule id."""
+_NUMBER_BITS: Final = 8 * _NUMBER_SIZE
+_HIGHEST_NUMBER_BIT: Final = 1 << (_NUMBER_BITS - 1)
+_DUE_SIZE: Final = ID_SIZE - _NUMBER_SIZE
+"""The size of the due time in a schedule id."""
+_KEY_NUMBER_SIZE: Final = 8
+"""The size of the number at the end of a key."""
+_TOPIC_ID_SIZE: Final = 16
 _ARRAY_WITH_ID: Final = b"\x96"
-"""How a value with six fields begins. Those of earlier releases lack the id."""
+"""MessagePack's first byte of an array of six: the fields of `Scheduled`, and the id. Earlier releases stored no id."""
 _SHAPE: Final = (int | None, INT64, bytes | None, bytes | None, [(str, bytes | None)])
+"""The fields of `Scheduled`, in the notation of `common.shapes`."""
+_FIELD_COUNT: Final = len(_SHAPE)
 Row = tuple[bytes, bytes]
+"""A key and its value."""
 
 
 class Scheduled(NamedTuple):
@@ -38,33 +49,52 @@ class Scheduled(NamedTuple):
 
     @classmethod
     def decode(cls, value: bytes) -> "Scheduled":
-        return cls(*msgpack.unpackb(value, use_list=False)[:5])
+        """Return the record in a row's value, without the schedule id."""
+        fields = msgpack.unpackb(value, use_list=False)
+        return cls(*fields[:_FIELD_COUNT])
 
     def partition_in(self, partitions: KeyPartitions) -> int:
-        return partitions[self.key or b""] if self.partition is None else self.partition
+        """Return the partition that the record goes to, given the topic's current mapping of keys."""
+        if self.partition is not None:
+            return self.partition
+        return partitions[self.key or b""]
 
 
 def check_row(key: bytes, value: bytes) -> None:
     """Raise `ValueError` unless a row from a file or a server is a scheduled record."""
-    name = key[1 : -SUFFIX.size - ID_SIZE]
-    require("key of a scheduled record", name.isascii() and name.endswith(b"\0") and due_of(key) <= MAX_DUE_MS)
-    require("scheduled record", fields := arrays_of(value, len(value)), tuple)
-    require("scheduled record", fields[:5], _SHAPE)
+    # A key has one byte for its kind, the topic's name with a final NUL, the topic's id, and the suffix.
+    topic_name = key[1 : -SUFFIX.size - _TOPIC_ID_SIZE]
+    has_valid_name = topic_name.isascii() and topic_name.endswith(b"\0")
+    require("key of a scheduled record", has_valid_name and due_of(key) <= MAX_DUE_MS)
+
+    fields = arrays_of(value, len(value))
+    require("scheduled record", fields, tuple)
+    require("scheduled record", fields[:_FIELD_COUNT], _SHAPE)
 
 
 def due_of(key: bytes) -> int:
-    return int.from_bytes(key[-SUFFIX.size : -SUFFIX.size // 2])
+    """Return the due time in a row's key, in milliseconds since the Unix epoch."""
+    return int.from_bytes(key[-SUFFIX.size : -_KEY_NUMBER_SIZE])
 
 
 def id_of(key: bytes, value: bytes) -> bytes:
-    """Return the schedule id of a row. If the value has none, its number is the one in the key."""
-    return value[-ID_SIZE:] if value[:1] == _ARRAY_WITH_ID else key[-14:-8] + b"\0\0" + key[-8:]
+    """Return the schedule id of a row. If the value has none, the id is made of the key's due time and number."""
+    if value[:1] == _ARRAY_WITH_ID:
+        return value[-ID_SIZE:]
+
+    due_time = key[-_KEY_NUMBER_SIZE - _DUE_SIZE : -_KEY_NUMBER_SIZE]
+    padding = bytes(_NUMBER_SIZE - _KEY_NUMBER_SIZE)
+    number = key[-_KEY_NUMBER_SIZE:]
+    return due_time + padding + number
 
 
 def due_of_id(schedule_id: bytes) -> int:
+    """Return the due time in a schedule id, in milliseconds since the Unix epoch."""
     return int.from_bytes(schedule_id) >> _NUMBER_BITS
 
 
 def new_id(due_ms: int) -> bytes:
-    """Return a schedule id with 79 random bits. The other bit puts it above the number of any key."""
-    return (due_ms << _NUMBER_BITS | 1 << _NUMBER_BITS - 1 | int.from_bytes(disk.random_bytes(10))).to_bytes(ID_SIZE)
+    """Return a schedule id with 79 random bits."""
+    # With its highest bit set, the number differs from any that `id_of` takes from a key.
+    number = _HIGHEST_NUMBER_BIT | int.from_bytes(disk.random_bytes(_NUMBER_SIZE))
+    return ((due_ms << _NUMBER_BITS) | number).to_bytes(ID_SIZE)

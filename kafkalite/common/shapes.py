@@ -21,14 +21,27 @@ def fits(value: Any, shape: Any) -> bool:
     """Return whether a value has a shape."""
     if type(shape) is range:
         return type(value) is int and value in shape
+
     if type(shape) is tuple:
-        return type(value) in (tuple, list) and len(value) == len(shape) and all(map(fits, value, shape))
+        if type(value) not in (tuple, list) or len(value) != len(shape):
+            return False
+        return all(map(fits, value, shape))
+
     if type(shape) is list:
-        return type(value) in (tuple, list) and all(fits(item, shape[0]) for item in value)
-    return isinstance(value, shape) if isinstance(shape, (type, UnionType)) else bool(shape(value))
+        if type(value) not in (tuple, list):
+            return False
+        element_shape = shape[0]
+        return all(fits(element, element_shape) for element in value)
+
+    if isinstance(shape, (type, UnionType)):
+        return isinstance(value, shape)
+    return bool(shape(value))
 
 
-def require(what: str, value: Any, shape: Any = truth) -> None:
-    """Raise `ValueError` unless a value has a shape, or is true. The message omits it: it may be huge or secret."""
+def require(description: str, value: Any, shape: Any = truth) -> None:
+    """Raise `ValueError` unless a value has a shape. Without a shape, the value is a condition that must be true.
+
+    The message has only the description, because the value may be huge or secret.
+    """
     if not fits(value, shape):
-        raise ValueError(f"invalid {what}")
+        raise ValueError(f"invalid {description}")

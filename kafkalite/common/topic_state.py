@@ -1,13 +1,16 @@
 """A topic's state, and the rules for its name and its number of partitions.
 
 `storage.catalog` describes the value from which a `TopicState` is built. A remote backend builds the same value.
+
+Each partition is a *log*, with an id that is unique in the store. An *extent* is a range of log ids, as
+[first log id, count]. A topic's partitions are numbered through its extents, in order.
 """
 
 import re
 import weakref
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import accumulate, chain, pairwise
+from itertools import accumulate, chain
 from typing import Any, Final
 
 from kafkalite import config
@@ -17,7 +20,7 @@ from kafkalite.model import INTERNAL_TOPICS
 
 MAX_PARTITIONS: Final = 1_000_000
 MAX_LISTED_PARTITIONS: Final = 2_000_000
-"""The partitions in one result with an entry for each. A few small records can create far more."""
+"""The limit for a result that has an entry for each partition. A few small records can create far more partitions."""
 MAX_CACHED_LOG_IDS: Final = 1024
 """The log ids of a topic with more partitions are computed, so that a small record cannot take much memory."""
 MAX_CACHED_TOPICS: Final = 4096
@@ -28,6 +31,9 @@ _COMPACTION_TUNING: Final = frozenset(
 )
 _DEFAULTS: Final = config.defaults("topic")
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
+_TOPIC_ID_SIZE: Final = 16
+_LOG_ID_END: Final = 2**32
+_MIN_STATES_TO_PRUNE: Final = 16
 
 
 def check_name(name: str) -> None:
@@ -42,8 +48,8 @@ def check_name(name: str) -> None:
 
 def matching(topics: Sequence[str], patterns: Sequence[str]) -> tuple[str, ...]:
     """Return the topics whose whole name matches one of the patterns."""
-    whole = re.compile("|".join(patterns))
-    return tuple(name for name in topics if whole.fullmatch(name))
+    any_pattern = re.compile("|".join(patterns))
+    return tuple(name for name in topics if any_pattern.fullmatch(name))
 
 
 def check_partitions(count: Any) -> int:
@@ -56,23 +62,49 @@ def check_partitions(count: Any) -> int:
 def check_description(name: str, value: Mapping[str, Any]) -> None:
     """Raise `ValueError` unless a topic from a file or a server is valid. This does not cover its settings."""
     check_name(name)
-    require("topic id", type(value["id"]) is bytes and len(value["id"]) == 16)
+    require("topic id", type(value["id"]) is bytes and len(value["id"]) == _TOPIC_ID_SIZE)
     require("creation time", value["created_ms"], INT64)
-    require("extents", value["logs"], [(NATURAL, NATURAL[1:])])
-    count = check_partitions(sum(size for _, size in value["logs"]))
-    require("log ids", all(sum(one) <= other[0] for one, other in pairwise([*sorted(value["logs"]), [2**32]])))
-    require("offsets", (value.get("grown", []), value.get("added_start", 0)), ([[NATURAL]], NATURAL))
-    require("earlier partition counts", all(0 < len(ends) <= count for ends in value.get("grown", [])))
+
+    extents = value["logs"]
+    positive_numbers = NATURAL[1:]
+    require("extents", extents, [(NATURAL, positive_numbers)])
+    partition_count = check_partitions(sum(count for _, count in extents))
+
+    # The extents must not overlap, and must end within the range of log ids.
+    previous_end = 0
+    for first, count in sorted(extents):
+        require("log ids", previous_end <= first)
+        previous_end = first + count
+    require("log ids", previous_end <= _LOG_ID_END)
+
+    earlier_end_offsets = value.get("grown", [])
+    require("offsets", earlier_end_offsets, [[NATURAL]])
+    require("offsets", value.get("added_start", 0), NATURAL)
+    require("earlier partition counts", all(0 < len(ends) <= partition_count for ends in earlier_end_offsets))
 
 
 class TopicState:
     """A topic's catalog state, one per process. `epoch` is the catalog version that it was validated against."""
 
     __slots__ = (
-        "__weakref__", "added_start_offset", "created_ms", "earlier_end_offsets", "epoch", "extents",
-        "has_append_rules", "is_compacted", "is_unchosen", "log_ids", "max_future_ms", "max_record_bytes", "name",
-        "overrides", "settings", "topic_id", "was_compacted",
-    )  # fmt: skip
+        "__weakref__",
+        "added_start_offset",
+        "created_ms",
+        "earlier_end_offsets",
+        "epoch",
+        "extents",
+        "has_append_rules",
+        "is_compacted",
+        "is_unchosen",
+        "log_ids",
+        "max_future_ms",
+        "max_record_bytes",
+        "name",
+        "overrides",
+        "settings",
+        "topic_id",
+        "was_compacted",
+    )
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
         self.name = name
@@ -91,11 +123,17 @@ class TopicState:
         self.added_start_offset: int = value.get("added_start", 0)
         """Where added partitions start: above 0 if a repartition has removed some, so that no offset is reused."""
         self.is_unchosen: bool = value.get("unchosen", False)
+        """Whether the topic was created without a number of partitions, and no caller has chosen one since."""
+
         self.overrides: dict[str, Any] = value["settings"]
+        """The settings that were set explicitly."""
         settings = _DEFAULTS | config.normalized(self.overrides)
         self.max_record_bytes: int = min(settings["max_message_bytes"], config.MAX_RECORD_BYTES)
         self.max_future_ms = config.max_future_ms(settings)
-        self.settings: dict[str, Any] = settings  # after the limits, which an encoder caches for these settings
+        # The settings are replaced after the limits, because an encoder in another thread that sees new settings
+        # caches the limits for them.
+        self.settings: dict[str, Any] = settings
+
         self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
         self.was_compacted |= self.is_compacted
@@ -103,7 +141,7 @@ class TopicState:
 
     @property
     def tunes_compaction(self) -> bool:
-        """Whether it is compacted, and has its own settings for when."""
+        """Whether the topic is compacted, and overrides a setting that decides when that happens."""
         return self.is_compacted and not _COMPACTION_TUNING.isdisjoint(self.overrides)
 
     @property
@@ -118,8 +156,10 @@ class TopicState:
     @property
     def retention_ms(self) -> float:
         """The age at which records are removed, which may be infinite."""
-        limit: int = self.settings["retention_ms"]
-        return limit if limit >= 0 and "delete" in self.settings["cleanup_policy"] else float("inf")
+        retention_ms: int = self.settings["retention_ms"]
+        if retention_ms >= 0 and "delete" in self.settings["cleanup_policy"]:
+            return retention_ms
+        return float("inf")
 
     def has_log(self, log_id: int) -> bool:
         """Return whether one of the partitions is in this log."""
@@ -127,13 +167,13 @@ class TopicState:
 
     def partitions_to_add(self, partitions: int) -> int:
         """Return how many partitions to add to reach this count; raise `InvalidPartitionsError` if none."""
-        has = len(self.log_ids)
-        if partitions <= has:
+        current_count = len(self.log_ids)
+        if partitions <= current_count:
             raise InvalidPartitionsError(
-                f"topic {self.name!r} has {has} partitions, and partitions can only be added: pass more than {has}, "
-                f"not {partitions}"
+                f"topic {self.name!r} has {current_count} partitions, and partitions can only be added: pass more than "
+                f"{current_count}, not {partitions}"
             )
-        return partitions - has
+        return partitions - current_count
 
     def log_id(self, partition: int) -> int:
         """Return the log of a partition; raises `UnknownPartitionError`."""
@@ -144,39 +184,47 @@ class TopicState:
         return self.log_ids[partition]
 
 
-_COPIED: Final = [name for name in TopicState.__slots__ if name not in ("__weakref__", "epoch")]
+_COPIED_ATTRIBUTES: Final = [name for name in TopicState.__slots__ if name not in ("__weakref__", "epoch")]
+"""What `TopicStates.keep` copies, in this order. As in `TopicState.update`, the limits must precede `settings`."""
 
 
 class TopicStates:
-    """The one state of each topic that is in use: a producer keeps the order of records by this object.
+    """The single `TopicState` of each topic that is in use. A producer keeps the order of records by that object.
 
-    The references have no callbacks, in which Python would ignore a Ctrl-C.
+    This is not a `WeakValueDictionary`, because Python would ignore a Ctrl-C in the callbacks of its references.
     """
 
     def __init__(self) -> None:
         self._states: dict[str, weakref.ref[TopicState]] = {}
         self._prune_at = 0
+        """The number of entries at which the dead references are next removed."""
 
     def get(self, name: str) -> TopicState | None:
         """Return the state that was last kept under this name, if it is still in use."""
         reference = self._states.get(name)
         return None if reference is None else reference()
 
-    def keep(self, found: TopicState) -> TopicState:
-        """Update the known state of a topic that was just looked up, and return that."""
-        known = self.get(found.name)
-        if known is not None and known.topic_id == found.topic_id:
-            for name in _COPIED:
-                setattr(known, name, getattr(found, name))
-            known.epoch = found.epoch  # last: other threads trust a state that has the current epoch
-            return known
+    def keep(self, new_state: TopicState) -> TopicState:
+        """Return the single state of a topic that was just looked up: the one in use, updated, or else `new_state`."""
+        state = self.get(new_state.name)
+        if state is not None and state.topic_id == new_state.topic_id:
+            for attribute in _COPIED_ATTRIBUTES:
+                setattr(state, attribute, getattr(new_state, attribute))
+            # The epoch is set last, because other threads trust a state that has the current epoch.
+            state.epoch = new_state.epoch
+            return state
+
         if len(self._states) >= self._prune_at:
-            for name in self._states.copy():
-                if self.get(name) is None:
-                    self._states.pop(name, None)
-            self._prune_at = 2 * len(self._states) + 16
-        self._states[found.name] = weakref.ref(found)
-        return found
+            self._prune()
+        self._states[new_state.name] = weakref.ref(new_state)
+        return new_state
+
+    def _prune(self) -> None:
+        """Remove the dead references. This recurs when the entries have doubled, so its average cost is constant."""
+        for name in self._states.copy():
+            if self.get(name) is None:
+                self._states.pop(name, None)
+        self._prune_at = 2 * len(self._states) + _MIN_STATES_TO_PRUNE
 
 
 def log_ids_of(extents: Sequence[Sequence[int]]) -> Sequence[int]:
@@ -184,14 +232,20 @@ def log_ids_of(extents: Sequence[Sequence[int]]) -> Sequence[int]:
     ranges = [range(first, first + count) for first, count in extents]
     if len(ranges) == 1:
         return ranges[0]
-    return joined if len(joined := _JoinedRanges(ranges)) > MAX_CACHED_LOG_IDS else list(joined)
+
+    log_ids = _JoinedRanges(ranges)
+    if len(log_ids) > MAX_CACHED_LOG_IDS:
+        return log_ids
+    return list(log_ids)
 
 
 class _JoinedRanges(Sequence[int]):
     """Several ranges as one sequence."""
 
     def __init__(self, ranges: list[range]) -> None:
-        self._ranges, self._starts = ranges, [0, *accumulate(map(len, ranges))]
+        self._ranges = ranges
+        self._starts = [0, *accumulate(map(len, ranges))]
+        """The index at which each range starts in the sequence, and finally the total length."""
 
     def __len__(self) -> int:
         return self._starts[-1]
@@ -199,16 +253,22 @@ class _JoinedRanges(Sequence[int]):
     def __iter__(self) -> Iterator[int]:
         return chain.from_iterable(self._ranges)
 
-    def __getitem__(self, place: Any) -> Any:
-        if isinstance(place := range(self._starts[-1])[place], range):
-            return [self[one] for one in place]
-        at = bisect_right(self._starts, place) - 1
-        return self._ranges[at][place - self._starts[at]]
+    def __getitem__(self, subscript: Any) -> Any:
+        # Indexing a range resolves a negative index or a slice, and raises `IndexError` as a list would.
+        length = self._starts[-1]
+        selection = range(length)[subscript]
+        if isinstance(selection, range):
+            return [self[index] for index in selection]
+
+        range_index = bisect_right(self._starts, selection) - 1
+        index_in_range = selection - self._starts[range_index]
+        return self._ranges[range_index][index_in_range]
 
     def index(self, value: int, *bounds: int) -> int:
         assert not bounds
-        at = [value in one for one in self._ranges].index(True)
-        return self._starts[at] + self._ranges[at].index(value)
+        is_in_range = [value in numbers for numbers in self._ranges]
+        range_index = is_in_range.index(True)
+        return self._starts[range_index] + self._ranges[range_index].index(value)
 
 
 def require_key_index(topic: TopicState) -> None:

@@ -1,7 +1,7 @@
 """The order in which a new member of a group first visits its partitions.
 
 A member takes turns between partitions, but the next member does not know whose turn it was. In a fixed order, a job
-that takes a few records in each run would read only the first partition, for as long as that has a backlog.
+that takes a few records and then exits would read only the first partition, for as long as that has a backlog.
 """
 
 from collections.abc import Mapping
@@ -14,8 +14,8 @@ P = TypeVar("P")
 def first_turns(progress: Mapping[P, int]) -> list[P]:
     """Shuffle partitions, given the offset that the group has reached in each.
 
-    The offsets are the seed. So each run that finishes a record changes the next run's order, no state is stored, and a
-    program behaves the same each time it is tested. A group that has read nothing keeps the order of `progress`.
+    The offsets are the seed. So each member that finishes a record changes its successor's order, no state is stored,
+    and a program behaves the same each time it is tested. A group that has read nothing keeps the order of `progress`.
     """
     partitions = list(progress)
     seed = sum(progress.values())

@@ -10,8 +10,9 @@ the same rule. Producers report their batches here, and each member of a group h
   had when the oldest unstored batch was opened are a limit in that file. Nothing is flushed for this.
 - Every other commit first calls `flush`, or `try_flush` if it is automatic and can be left to a later one.
 
-A failed send holds the member back until the program has taken the error and then continues (`check`). If the program
-does not take it, the member raises `DeliveryError` from then on, and its successor gets the input again.
+The program *takes* the error of a failed send by calling `result()` or `exception()` of its delivery. A failed send
+holds the member back until the program has taken the error and then continues (`check`). If the program does not take
+it, the member raises `DeliveryError` from then on, and its successor gets the input again.
 """
 
 import math
@@ -34,7 +35,7 @@ from kafkalite.system.member_file import NO_POSITIONS, MemberFile
 FLUSH_SECONDS: Final = 30.0
 """How long a commit without a timeout of its own waits for earlier sends."""
 AUTOMATIC_FLUSH_SECONDS: Final = 5.0
-"""The same for an automatic commit or a rebalance, which continues without committing after that."""
+"""How long an automatic commit or a rebalance waits for earlier sends. Then it continues without committing."""
 ERROR_GRACE_SECONDS: Final = 10.0
 """How long another thread or task has to take the error of its failed send, before a group raises it."""
 POLL_SECONDS: Final = 0.005
@@ -71,7 +72,7 @@ class FailedSend(Send, Protocol):
 
 
 class UnstoredSends:
-    """The process's sends that have no outcome yet, and the barriers to tell about them."""
+    """The process's sends that have no outcome yet, and the barriers to notify of them."""
 
     def __init__(self) -> None:
         self.last_number = 0
@@ -83,8 +84,9 @@ class UnstoredSends:
         self.lock = threading.RLock()
         """Guards this object and all barriers. Its holder takes no other lock, and never waits."""
         self.numbers: dict[Send, int] = {}
+        """The number of each send that has no outcome yet."""
         self.barriers: list[weakref.ref[SendBarrier]] = []
-        """Replaced, and never changed in place, so that a finalizer may close a barrier during a loop over them."""
+        """The open barriers. The list is never changed in place, so a finalizer may close one during a loop over it."""
 
     def add(self, send: Send) -> None:
         """Register a send. A batch must be registered before any thread can add a record to it."""
@@ -92,14 +94,16 @@ class UnstoredSends:
             self.last_number += 1
             self.numbers[send] = self.last_number
             for reference in self.barriers:
-                if (barrier := reference()) is not None:
+                barrier = reference()
+                if barrier is not None:
                     barrier.add(send, self.last_number)
 
     def remove(self, sends: Sequence[Send]) -> None:
         """Forget sends that are stored or empty. Repeating this is harmless."""
         with self.lock:
             for reference in self.barriers:
-                if (barrier := reference()) is not None:
+                barrier = reference()
+                if barrier is not None:
                     barrier.remove(sends)
             for send in sends:
                 self.numbers.pop(send, None)
@@ -108,18 +112,21 @@ class UnstoredSends:
         """Leave a failed send to the barriers that exist now. It does not concern members that join later."""
         with self.lock:
             for reference in self.barriers:
-                if (barrier := reference()) is not None:
+                barrier = reference()
+                if barrier is not None:
                     barrier.mark_failed(send)
             self.numbers.pop(send, None)
 
         if self.barriers:
             self.alert_members()
+            # A member that waits for records must also wake up when the time to take the error is over.
             background.after(ERROR_GRACE_SECONDS, self.alert_members)
 
     def alert_members(self) -> None:
         """Have the members with failed sends call `check` before their next record, even if they are waiting."""
         for reference in self.barriers:
-            if (barrier := reference()) is not None and barrier.failed:
+            barrier = reference()
+            if barrier is not None and barrier.failed:
                 barrier.alert()
 
 
@@ -129,7 +136,7 @@ unstored_sends: Final = UnstoredSends()
 class SendBarrier:
     """Keeps the progress of one member behind the sends of its process, from `open` to `close`.
 
-    Never flush under WRITE, in the heartbeat thread or in an event loop. `check` does not wait.
+    Never flush under a store's WRITE lock, in the heartbeat thread or in an event loop. `check` does not wait.
     """
 
     def __init__(self, owner: str) -> None:
@@ -143,12 +150,14 @@ class SendBarrier:
         self.is_leaving = False
         self.is_call_canceled: Callable[[], bool] = never
         """With asyncio: returns whether the task that made the running call has been canceled."""
+
         self._owner = owner
         self._sends: OrderedDict[Send, tuple[int, bytes]] = OrderedDict()
         """The unstored and failed sends, oldest first: each one's number, and the positions when it was opened."""
         self._file: MemberFile | None = None
         self._wake: weakref.WeakMethod[Callable[[], None]] | None = None
         self._error: DeliveryError | None = None
+        """The error for ignored failures, once it has been raised. It stays until the next `open`."""
 
     def open(self, wake: Callable[[], None] | None = None) -> None:
         """Start tracking sends. Any thread may call the bound method `wake`, to make the member call `check`."""
@@ -157,7 +166,8 @@ class SendBarrier:
         self.is_exit_clean = False
         self.is_leaving = False
         self._error = None
-        self._forget(list(self._sends))  # those of an earlier membership
+        # A barrier that is reopened may still have the sends of an earlier membership.
+        self._forget(list(self._sends))
 
         with unstored_sends.lock:
             unstored_sends.barriers = [*unstored_sends.barriers, weakref.ref(self)]
@@ -168,7 +178,10 @@ class SendBarrier:
     def close(self) -> None:
         """Stop tracking sends. A limit stays in the member's file."""
         with unstored_sends.lock:
-            unstored_sends.barriers = [other for other in unstored_sends.barriers if other() not in (self, None)]
+            # This also drops the references to barriers that were garbage collected.
+            unstored_sends.barriers = [
+                reference for reference in unstored_sends.barriers if reference() not in (self, None)
+            ]
             self._file = None
 
     def disable(self) -> None:
@@ -180,6 +193,7 @@ class SendBarrier:
     # Called by `UnstoredSends`. All but `alert` require its lock.
 
     def add(self, send: Send, number: int) -> None:
+        """Track a send. Until it is stored, commits from the member's file stop at the current positions."""
         positions = NO_POSITIONS if self._file is None else self._file.copy_positions()
         self._sends[send] = number, positions
         # The file's flag decides, rather than the number of sends, because Ctrl-C may have interrupted an earlier call.
@@ -187,18 +201,26 @@ class SendBarrier:
             self._write_limit()
 
     def remove(self, sends: Iterable[Send]) -> None:
+        """Stop tracking these sends, and advance the limit in the member's file accordingly."""
         for send in sends:
             self._sends.pop(send, None)
         self._write_limit()
 
     def mark_failed(self, send: FailedSend) -> None:
+        """Start the grace period in which the program may take a send's error, if this barrier tracks the send."""
         if send in self._sends:
             self.failed.setdefault(send, Deadline(ERROR_GRACE_SECONDS))
 
     def alert(self) -> None:
+        """Make the member call `check`, and wake it if it is waiting."""
         self.needs_check = True
-        if self._wake is not None and (wake := self._wake()) is not None:
-            with suppress(KafkaliteError, ValueError):  # another thread is closing the member's store and its maps
+        if self._wake is None:
+            return
+
+        wake = self._wake()
+        if wake is not None:
+            # Waking fails if another thread is closing the member's store and its memory maps.
+            with suppress(KafkaliteError, ValueError):
                 wake()
 
     # The limit in a local member's file
@@ -216,6 +238,7 @@ class SendBarrier:
             self._write_limit()
 
     def _write_limit(self) -> None:
+        """Set the file's limit to the positions of the oldest send, if any. The caller holds `unstored_sends.lock`."""
         if self._file is None:
             return
         if self._sends:
@@ -235,10 +258,11 @@ class SendBarrier:
         if not self.failed:
             return
 
-        # In this order: an error that cancels the member's task counts as taken only after the cancellation.
-        taken = [send for send in list(self.failed) if send.is_error_taken()]
+        # The taken errors are collected before asking whether the program continues. An error that cancels the member's
+        # task counts as taken only after the cancellation, so in this order that cancellation cannot be missed.
+        handled_sends = [send for send in list(self.failed) if send.is_error_taken()]
         if self._error is None and self._is_program_continuing():
-            self._forget(taken)
+            self._forget(handled_sends)
         self._raise_ignored_failures()
 
     def _is_program_continuing(self) -> bool:
@@ -249,37 +273,54 @@ class SendBarrier:
 
     def forget_failures_after(self, number: int) -> None:
         """Forget the failures of the sends after this one, because the work that made them has failed as a whole."""
-        if self._error is None and unstored_sends.last_number > number:
-            self.try_flush()
-            self._forget([send for send in list(self.failed) if self._sends[send][0] > number])
+        if self._error is not None or unstored_sends.last_number <= number:
+            return
+
+        # Sends without an outcome may still fail, so wait for them first.
+        self.try_flush()
+        later_sends = []
+        for send in list(self.failed):
+            send_number, _ = self._sends[send]
+            if send_number > number:
+                later_sends.append(send)
+        self._forget(later_sends)
 
     def _forget(self, sends: Sequence[Send]) -> None:
+        """Let the member's progress pass these sends, even if they have failed."""
         with unstored_sends.lock:
             self.remove(sends)
             self.failed = {send: grace_period for send, grace_period in self.failed.items() if send in self._sends}
 
     def _raise_ignored_failures(self) -> None:
-        self._error = self._error or self._error_for_ignored_failures()
+        if self._error is None:
+            self._error = self._error_for_ignored_failures()
         if self._error is not None:
             raise DeliveryError(str(self._error), self._error.failures)
 
     def _error_for_ignored_failures(self) -> DeliveryError | None:
-        ignored = [
-            send
-            for send, grace_period in self.failed.copy().items()
-            if not send.is_error_taken() and (send.is_error_ignored() or grace_period.passed())
-        ]
-        failures = tuple(failure for send in ignored for failure in send.untaken_failures())
+        """Return an error for the failed sends that the program has ignored, or None if there are none."""
+        ignored_sends = []
+        # The loop is over a copy, because other threads add failures.
+        for send, grace_period in self.failed.copy().items():
+            if send.is_error_taken():
+                continue
+            if send.is_error_ignored() or grace_period.passed():
+                ignored_sends.append(send)
+
+        failures = []
+        for send in ignored_sends:
+            failures.extend(send.untaken_failures())
         if not failures:
             return None
 
         _, cause = failures[0]
+        destination = ignored_sends[0].destination
         return DeliveryError(
-            f"{self._owner} cannot continue, because a send to {ignored[0].destination} has failed ({cause}). No "
+            f"{self._owner} cannot continue, because a send to {destination} has failed ({cause}). No "
             "progress was stored after that send: fix the cause and restart the consumer, which then gets those "
             "records again. To continue despite a failed send, first take its error with result() or exception() of "
             "its delivery, outside a callback",
-            failures,
+            tuple(failures),
         )
 
     # Flushing
@@ -291,21 +332,24 @@ class SendBarrier:
         """
         if not self._sends:
             return
+
         sends = self._sends_up_to(math.inf)
         allowance = calls.allowance()
-        deadline = Deadline(FLUSH_SECONDS if allowance == math.inf else allowance)
+        timeout = FLUSH_SECONDS if allowance == math.inf else allowance
+        deadline = Deadline(timeout)
         self.check()
         self._wait_for_outcomes(sends, deadline)
 
+        # Another thread may still take the error of a failed send. Wait until `check` forgets the send, or raises.
         self.check()
-        while untaken := [send for send in sends if send in self.failed]:
+        while failed_sends := [send for send in sends if send in self.failed]:
             if not self._is_program_continuing():
                 raise DeliveryError(
                     f"the progress of {self._owner} was not stored, because it is stopping after a failed send to "
-                    f"{untaken[0].destination}: restart the consumer, which then gets those records again"
+                    f"{failed_sends[0].destination}: restart the consumer, which then gets those records again"
                 )
             if deadline.passed():
-                raise self._timeout_error(untaken[0])
+                raise self._timeout_error(failed_sends[0])
             clock.sleep(POLL_SECONDS)
             self.check()
 
@@ -313,19 +357,28 @@ class SendBarrier:
         """Store the sends so far, or those up to a number, for an automatic commit. Return whether it may be made."""
         if not self._sends:
             return True
+
         sends = self._sends_up_to(last_number)
+        deadline = Deadline(min(timeout, calls.allowance()))
         try:
-            self._wait_for_outcomes(sends, Deadline(min(timeout, calls.allowance())))
+            self._wait_for_outcomes(sends, deadline)
         except KafkaTimeoutError as error:
-            if timeout >= calls.GRACE_SECONDS:  # a shorter wait is no sign of trouble
+            # A very short timeout can expire on a healthy store, which is not worth a warning.
+            if timeout >= calls.GRACE_SECONDS:
                 rarely.warning("an automatic commit is postponed: %s", error)
             return False
         return not any(send in self.failed for send in sends)
 
     def flush_before_leaving(self) -> None:
-        """Like `flush`. Unless the exit is known to be clean, the error that the program took may be what ends it."""
-        if self._error is not None:  # the program has been told
+        """Store the sends so far, for the member's last commit.
+
+        Unless the exit is known to be clean, a failed send holds the member back even if the program has taken its
+        error, because that error may be the reason for the exit.
+        """
+        if self._error is not None:
+            # The program has received this error already.
             return
+
         if self.is_exit_clean:
             self.flush()
         else:
@@ -343,7 +396,9 @@ class SendBarrier:
             return [send for send, (number, _) in self._sends.items() if number <= last_number]
 
     def _wait_for_outcomes(self, sends: Sequence[Send], deadline: Deadline) -> None:
-        for send in sends:  # all of them first, so that they share a commit
+        """Wait until each send is stored or has failed. Raises `KafkaTimeoutError` at the deadline."""
+        # All sends stop lingering before the first wait, so that they can share a commit.
+        for send in sends:
             send.stop_lingering()
 
         for send in sends:
