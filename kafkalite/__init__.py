@@ -149,20 +149,24 @@ _LAZY = {
 _LAZY_MODULES = ("aio", "reports", "stats")
 """Public modules that are imported on first use, so that `import kafkalite` is enough to reach them."""
 _ALIASES = {"check": "check_store"}
-"""The names in their own modules, where these differ."""
+"""The names that lazily imported objects have in their own modules, where these differ from the public names."""
 
 
 def _load(name: str) -> Any:
+    """Import a name on first use. This is the package's `__getattr__`."""
     if name in _LAZY_MODULES:
         return importlib.import_module(f"kafkalite.{name}")
     if name in _LAZY:
-        return getattr(importlib.import_module(_LAZY[name]), _ALIASES.get(name, name))
+        module = importlib.import_module(_LAZY[name])
+        return getattr(module, _ALIASES.get(name, name))
+
     if name in errors.__all__:
         raise AttributeError(f"module 'kafkalite' has no attribute {name!r}: it is kafkalite.errors.{name}")
     raise _habits.missing_from_package(__name__, name)
 
 
-if not TYPE_CHECKING:  # a type checker would accept any name, including typos
+# A type checker that saw `__getattr__` would accept any name, including typos.
+if not TYPE_CHECKING:
     __getattr__ = _load
 
 

@@ -17,16 +17,25 @@ def main() -> None:
         with Extra("the command line", "cli", "click", "rich-click", "rich"):
             from kafkalite.cli import cli  # noqa: PLC0415  (it needs the extra)
     except UnsupportedError as error:
-        if str(getattr(error.__cause__, "name", "")).startswith("kafkalite."):  # no extra would fix that
+        failed_module = str(getattr(error.__cause__, "name", ""))
+        if failed_module.startswith("kafkalite."):
+            # A part of kafkalite itself cannot be imported. Installing an extra would not fix that.
             raise
         sys.stderr.write(f"kafkalite: {error}\n")
         sys.exit(2)
     except KeyboardInterrupt:
         sys.exit(130)
+
     descriptors.fill_standard()
     streams.prepare()
-    sys.excepthook = lambda _, error, __: sys.stderr.write(traceback_text(error) + "\n")
-    cli(prog_name="kafkalite", windows_expand_args=False)  # `*` in a topic pattern is not a file name
+    sys.excepthook = _print_traceback
+    # On Windows, click would otherwise expand the `*` of a topic pattern to file names.
+    cli(prog_name="kafkalite", windows_expand_args=False)
+
+
+def _print_traceback(_kind: object, error: BaseException, _traceback: object) -> None:
+    """Print an uncaught exception with its control characters escaped, because its message may quote a record."""
+    sys.stderr.write(traceback_text(error) + "\n")
 
 
 if __name__ == "__main__":

@@ -34,18 +34,23 @@ P = TypeVar("P")
 """A reader's key for one of its partitions."""
 
 MAX_LAPS: Final = 20
-"""A reader that is faster than the writers needs only a few, because each lap is shorter than the one before."""
+"""A reader that is faster than the writers needs only a few laps, because each is shorter than the one before."""
 
 
 class MovingEnds(dict[P, int]):
-    """The offsets at which a read ends, by partition."""
+    """The offsets at which a read ends, by partition.
+
+    The methods take `positions`, which are offsets that the reader has read from, and `partitions`, which has the topic
+    and the number of each partition.
+    """
 
     def __init__(self, topics: Topics, ends: Mapping[P, int]) -> None:
         super().__init__(ends)
         self._topics = topics
         self._laps = Counter[P]()
         self._lap_starts: dict[P, int] = {}
-        self._unchecked: dict[P, int] = {}
+        """The offset at which each partition's newest lap starts: its end before that lap was added."""
+        self._unchecked_gaps: dict[P, int] = {}
         """The first gap of each partition whose topic did not seem to be compacted."""
 
     def extend(self, positions: Mapping[P, int], partitions: Mapping[P, tuple[TopicState, int]]) -> bool:
@@ -56,20 +61,20 @@ class MovingEnds(dict[P, int]):
         Raises:
             OffsetOutOfRangeError: A partition needs more than `MAX_LAPS`.
         """
-        compacted = {}
+        compacted_positions = {}
         for key, position in positions.items():
             topic, _ = partitions[key]
             if topic.was_compacted:
-                compacted[key] = position
+                compacted_positions[key] = position
             elif position < self.get(key, 0):
-                self._unchecked.setdefault(key, position)
-        return self._extend(compacted, partitions)
+                self._unchecked_gaps.setdefault(key, position)
+        return self._extend(compacted_positions, partitions)
 
     def extend_at_end(self, positions: Mapping[P, int], partitions: Mapping[P, tuple[TopicState, int]]) -> bool:
         """Like `extend`, for a reader that has reached its ends. This also checks for changed cleanup policies."""
-        gaps = {key: position for key, position in self._unchecked.items() if key in partitions}
+        gaps = {key: position for key, position in self._unchecked_gaps.items() if key in partitions}
         has_moved = self._extend({**positions, **gaps}, partitions)
-        self._unchecked.clear()
+        self._unchecked_gaps.clear()
         return has_moved
 
     def required_ends(self, positions: Mapping[P, int], partitions: Mapping[P, tuple[TopicState, int]]) -> dict[P, int]:
@@ -80,25 +85,29 @@ class MovingEnds(dict[P, int]):
                 topic, number = partitions[key]
                 keys_by_topic[topic][number] = key
 
-        required = {}
+        new_ends = {}
         for topic, keys in keys_by_topic.items():
             ranges = [Range(number, positions[key], self[key]) for number, key in keys.items()]
             for number, end in _later_ends(self._topics, topic, ranges).items():
-                required[keys[number]] = end
-        return required
+                new_ends[keys[number]] = end
+        return new_ends
 
     def _extend(self, positions: Mapping[P, int], partitions: Mapping[P, tuple[TopicState, int]]) -> bool:
-        required = self.required_ends(positions, partitions)
-        for key, end in required.items():
+        """Move the ends as these positions require, whatever the cleanup policy. Return whether an end has moved."""
+        new_ends = self.required_ends(positions, partitions)
+        for key, end in new_ends.items():
             topic, number = partitions[key]
             self._move(key, TopicPartition(topic.name, number), positions[key], end)
-        return bool(required)
+        return bool(new_ends)
 
     def _move(self, key: P, name: TopicPartition, position: int, end: int) -> None:
+        """Move one partition's end. That adds a lap if the reader has entered the newest one, and else extends it."""
         if position >= self._lap_starts.get(key, 0):
             self._laps[key] += 1
             self._lap_starts[key] = self[key]
-        self[key] = end  # before the error, so that a caller that continues misses nothing
+
+        # The end moves before the error is raised, so that a caller that continues misses nothing.
+        self[key] = end
 
         if self._laps[key] > MAX_LAPS:
             raise OffsetOutOfRangeError(
@@ -111,22 +120,30 @@ class MovingEnds(dict[P, int]):
 def _later_ends(topics: Topics, topic: TopicState, ranges: Sequence[Range]) -> dict[int, int]:
     """Return, by partition, where the replacements of a range's removed records end, if that is after the range."""
     try:
-        ends = topics.replacement_ends(topic, {number: start for number, start, _ in ranges})
-        later = {number: ends[number] for number, _, end in ranges if end is not None and ends.get(number, 0) > end}
-        if later and not topic.was_compacted and not topics.current(topic).was_compacted:
-            return {}  # a replica takes any batch that the cleaner has moved for a compacted one
-    except UnknownTopicError:  # nothing is left to read
+        replacement_ends = topics.replacement_ends(topic, {number: start for number, start, _ in ranges})
+        later_ends = {}
+        for number, _, end in ranges:
+            if end is not None and replacement_ends.get(number, 0) > end:
+                later_ends[number] = replacement_ends[number]
+
+        if later_ends and not topic.was_compacted and not topics.current(topic).was_compacted:
+            # Nothing was replaced. A replica mistakes any batch that the cleaner has moved for a compacted one.
+            return {}
+    except UnknownTopicError:
+        # The topic was deleted, so nothing is left to read.
         return {}
-    except UnsupportedError:  # an older server
+    except UnsupportedError:
+        # An older server does not report replacements. That matters only for a compacted topic.
         if topic.was_compacted:
             raise
         return {}
-    return later
+    return later_ends
 
 
 def has_gaps(position: int, offsets: Sequence[int]) -> bool:
     """Return whether an offset is missing between a position and the last of the records that were read from there."""
-    return position + len(offsets) <= offsets[-1]
+    end_without_gaps = position + len(offsets)
+    return end_without_gaps <= offsets[-1]
 
 
 class CatchUpReader:
@@ -145,6 +162,7 @@ class CatchUpReader:
         max_records: int = INT64_MAX,
     ) -> None:
         self._reader: Reader | None = reader
+        """The reader of the original ranges, then that of the overtaken partitions, and None at the end."""
         self._open_reader = open_reader
         self._sources = sources
         self._is_catching_up = False
@@ -162,6 +180,7 @@ class CatchUpReader:
                     self._partitions[key] = source.topic, number
                     self._positions[key] = start
                     self._ends[key] = end
+
         self._original_ends = dict(self._ends)
         self._records_left = dict.fromkeys(self._ends, max_records)
 
@@ -177,40 +196,50 @@ class CatchUpReader:
         try:
             decoded = decode(records)
         except KafkaliteError:
+            # The caller can continue after records that cannot be decoded. After an interrupt, it gets them again.
             self._advance(fetched)
             raise
         self._advance(fetched)
         return decoded
 
     def _fetch(self, timeout: float | None) -> Fetched:
+        """Return the records that were not returned yet, or else read the next ones. Raises `StopIteration`."""
         while self._fetched is None:
             if self._reader is None:
                 raise StopIteration
+
             try:
-                self._reader.take(self._keep, timeout)
+                # The callback stores the records, because an interrupt could drop a result after `take` has returned.
+                self._reader.take(self._store_fetched, timeout)
             except StopIteration:
                 self._reader = None if self._is_catching_up else self._open_overtaken()
                 self._is_catching_up = True
             except BaseException:
-                self._fetched = None  # the reader repeats them
+                # An interrupted reader repeats its records, so keeping them would deliver them twice.
+                self._fetched = None
                 raise
         return self._fetched
 
-    def _keep(self, fetched: Fetched) -> None:
+    def _store_fetched(self, fetched: Fetched) -> None:
         self._fetched = fetched
 
     def _open_overtaken(self) -> Reader | None:
-        """Return a reader of the overtaken partitions, if any. It has no end of its own, as theirs may move again."""
+        """Return a reader of the overtaken partitions, or None if there are none.
+
+        That reader has no ends of its own, because they may move again. `_before_end` applies the current ones.
+        """
         self._ends.extend(self._positions, self._partitions)
         self._positions = {
             key: position for key, position in self._positions.items() if self._ends[key] > self._original_ends[key]
         }
+        if not self._positions:
+            return None
 
         ranges = defaultdict[str, list[Range]](list)
         for (name, number), position in self._positions.items():
             ranges[name].append(Range(number, position, INT64_MAX))
         sources = [source._replace(ranges=ranges[source.topic.name]) for source in self._sources]
-        return self._open_reader(sources) if self._positions else None
+        return self._open_reader(sources)
 
     def _before_end(self, fetched: Fetched) -> Fetched:
         """Move the partition's end if necessary, and return the records before it."""
@@ -219,19 +248,23 @@ class CatchUpReader:
         if key in self._positions and has_gaps(self._positions[key], offsets):
             self._ends.extend({key: self._positions[key]}, self._partitions)
         if key in self._positions and len(offsets) >= self._records_left[key]:
-            last_allowed = offsets[self._records_left[key] - 1]
-            self._ends[key] = min(self._ends[key], last_allowed + 1)
+            last_allowed_offset = offsets[self._records_left[key] - 1]
+            self._ends[key] = min(self._ends[key], last_allowed_offset + 1)
 
         end = self._ends.get(key, INT64_MAX)
-        return fetched if offsets[-1] < end else fetched.part(0, bisect_left(offsets, end))
+        if offsets[-1] < end:
+            return fetched
+        return fetched.part(0, bisect_left(offsets, end))
 
     def _advance(self, fetched: Fetched) -> None:
+        """Move past these records, and finish their partition if they reach its end."""
         key = fetched.source.topic.name, fetched.partition
         if key in self._positions:
             self._positions[key] = fetched.columns.offsets[-1] + 1
             self._records_left[key] -= len(fetched.columns.offsets)
             if self._positions[key] >= self._ends[key]:
                 del self._positions[key]
+
         if self._is_catching_up and not self._positions:
             self._reader = None
         self._fetched = None
@@ -256,22 +289,30 @@ class PolicyChangeReader:
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         """Return the next records, passed through `decode`."""
         try:
-            return self._reader.take(partial(self._count, decode) if self._backend.is_remote else decode, timeout)
+            if self._backend.is_remote:
+                return self._reader.take(partial(self._decode_and_count, decode), timeout)
+            return self._reader.take(decode, timeout)
         except StopIteration:
             if not self._may_be_overtaken() or not self._open_overtaken():
                 raise
         return self._reader.take(decode, timeout)
 
-    def _count(self, decode: Callable[[Fetched], T], fetched: Fetched) -> T:
+    def _decode_and_count(self, decode: Callable[[Fetched], T], fetched: Fetched) -> T:
         decoded = decode(fetched)
         if any(source.topic is fetched.source.topic for source in self._sources):
             self._record_count += len(fetched.columns.offsets)
         return decoded
 
     def _may_be_overtaken(self) -> bool:
+        """Return False if the finished read cannot have been overtaken. This needs no request and no lookup."""
         if self._backend.is_remote:
-            sizes = (max(0, end - start) for source in self._sources for _, start, end in source.ranges if end)
-            return self._record_count < sum(sizes)
+            # The topic's state may be stale here. But if every offset had a record, nothing was removed.
+            offset_count = 0
+            for source in self._sources:
+                for _, start, end in source.ranges:
+                    if end:
+                        offset_count += max(0, end - start)
+            return self._record_count < offset_count
 
         # A local reader refreshes the topic's state with each lookup.
         for source in self._sources:  # noqa: SIM110  (faster than `any`)
@@ -282,18 +323,23 @@ class PolicyChangeReader:
     def _open_overtaken(self) -> bool:
         """Continue with the offsets between the ends and the replacements. Return whether there are any."""
         topics = self._backend.topics
-        overtaken = []
+        overtaken_sources = []
         for source in self._sources:
-            later = _later_ends(topics, source.topic, source.ranges)
-            ranges = [Range(number, end, later[number]) for number, _, end in source.ranges if end and number in later]
+            later_ends = _later_ends(topics, source.topic, source.ranges)
+            ranges = []
+            for number, _, end in source.ranges:
+                if end and number in later_ends:
+                    ranges.append(Range(number, end, later_ends[number]))
             if ranges:
-                overtaken.append(source._replace(ranges=ranges))
+                overtaken_sources.append(source._replace(ranges=ranges))
 
-        if overtaken:
+        if overtaken_sources:
             open_reader = partial(self._backend.reader, follow=False, wait=self._wait)
-            self._reader = CatchUpReader(topics, open_reader(overtaken), overtaken, open_reader)
+            self._reader = CatchUpReader(topics, open_reader(overtaken_sources), overtaken_sources, open_reader)
+
+        # The sources are checked only once, because a `CatchUpReader` handles any further laps.
         self._sources = ()
-        return bool(overtaken)
+        return bool(overtaken_sources)
 
 
 class GroupLaps:
@@ -321,8 +367,8 @@ class GroupLaps:
         starts = progress() if self.compacted_topics else {}
         self._positions = {name: starts.get(name, 0) for name in ends}
         """In each partition, the offset before which no record was missed."""
-        self._runs = defaultdict[TopicPartition, list[tuple[int, int]]](list)
-        """Heaps of the starts and ends of the runs after those positions."""
+        self._ranges = defaultdict[TopicPartition, list[tuple[int, int]]](list)
+        """For each partition, a heap of (start, end): later ranges without a missed record, which follow a gap."""
 
     def record_delivery(self, topic: str, partition: int, offset: int) -> None:
         """Record that a record was delivered, so that its removal does not cause another lap."""
@@ -332,29 +378,37 @@ class GroupLaps:
                 self._positions[name] = offset + 1
 
     def record_run(self, name: TopicPartition, start: int, end: int) -> None:
-        """Record that no record was missed between two offsets. Runs may be recorded in any order."""
+        """Record that no record was missed between two offsets. Ranges may be recorded in any order."""
         if name not in self._positions:
             return
-        runs = self._runs[name]
-        heappush(runs, (start, end))
-        while runs and runs[0][0] <= self._positions[name]:
-            _, run_end = heappop(runs)
-            self._positions[name] = max(self._positions[name], min(run_end, self.ends[name]))
+        ranges = self._ranges[name]
+        heappush(ranges, (start, end))
+
+        # Advance the position through the ranges that adjoin it.
+        while ranges:
+            range_start, range_end = ranges[0]
+            if range_start > self._positions[name]:
+                break
+            heappop(ranges)
+            range_end = min(range_end, self.ends[name])
+            self._positions[name] = max(self._positions[name], range_end)
 
     def pass_gaps(self) -> None:
         """Move past the gaps that the group has passed without being overtaken."""
-        if not any(self._runs.values()):
+        if not any(self._ranges.values()):
             return
-        progress = self._progress()  # first, so that the check covers every removal that the group has met
-        overtaken = self.ends.required_ends(self._positions, self._partitions)
+
+        # The progress is read first, so that the check covers every removal that the group has met.
+        progress = self._progress()
+        required_ends = self.ends.required_ends(self._positions, self._partitions)
         for name, offset in progress.items():
-            if name not in overtaken:
+            if name not in required_ends:
                 self.record_run(name, 0, offset)
 
     def begin_next(self) -> bool:
         """Move the ends if the group was overtaken, and return whether it was. Call this when it has reached them."""
-        reached = dict(self.ends)
+        reached_ends = dict(self.ends)
         is_overtaken = self.ends.extend_at_end(self._positions, self._partitions)
-        self._positions = reached
-        self._runs.clear()
+        self._positions = reached_ends
+        self._ranges.clear()
         return is_overtaken

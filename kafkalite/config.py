@@ -2,6 +2,10 @@
 
 Names are Kafka's with `_` instead of `.`, in Kafka's units; `config={"linger.ms": 5}` accepts the dotted form. The
 settings reference page is generated from `SETTINGS`.
+
+A *scope* is what a setting applies to: "group" is one member of a consumer group, "group_config" is what is stored for
+a whole group, and "cluster" is a `kafka://` connection. A *row* is one `Setting` of the table. *Overrides* are the
+settings that were set explicitly.
 """
 
 import re
@@ -28,8 +32,12 @@ MAX_RECORD_BYTES: Final = GIB // 2
 DURATION: Final = r"by_duration:(?i:P(?=.)(?:(\d+)D)?(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d{0,9})?)S)?)?)"
 """A start position in ISO 8601's days, hours, minutes and seconds (KIP-1106)."""
 _REPLICAS: Final = r"\*|(\d+:\d+(,\d+:\d+)*)?"
+"""Matches Kafka's lists of throttled replicas: `*`, or pairs of a partition and a broker."""
 MAX_AWAITED_GROUPS: Final = 100
+"""How many groups the topic setting `delete_finished` may list."""
+_MAX_GROUP_ID_BYTES: Final = 249
 _AWAITED_GROUP: Final = r"(?!\s|(?i:true|false|on|off|yes|no|0|1)\Z)[^,\0\ud800-\udfff]+(?<!\s)"
+"""Matches a group id that does not look like a bool, and has no comma, NUL, surrogate or surrounding space."""
 NO_EFFECT: Final = "Stored for compatibility with Kafka; it has no effect."
 
 
@@ -75,43 +83,70 @@ class Setting(NamedTuple):
         """The values of an enumeration or a boolean, as Kafka spells them."""
         if self.type in (int, float) or self.pattern:
             return ()
-        valid = self.valid or ((False, True) if self.type is bool else ())
-        return tuple(dict.fromkeys(kafka_text(self.name, value) for value in valid))
+        values = self.valid
+        if not values and self.type is bool:
+            values = (False, True)
+
+        # Two values can have the same spelling, as "none" and "uncompressed" do.
+        spellings = [kafka_text(self.name, value) for value in values]
+        return tuple(dict.fromkeys(spellings))
 
     def check(self, value: Any) -> Any:
         """Convert a value to the setting's type; raise `ConfigError` if it is invalid."""
         if self.name.endswith("_location"):
             refuse_pem(self.name, value)
         value = self._convert(plain(value))
+
         if self.type in (int, float):
             minimum, maximum = self.valid
-            if not minimum <= value <= maximum and not value == self.default == -1:
+            # A default of -1 means "no limit", and is valid even if the smallest limit is larger.
+            is_unlimited = value == -1 and self.default == -1
+            if not minimum <= value <= maximum and not is_unlimited:
                 raise ConfigError(f"{self.name}={value!r} is out of range: use {minimum} to {maximum}")
-        elif self.valid and value not in self.valid and not (self.pattern and re.fullmatch(self.pattern, value)):
-            choices = ", ".join(map(repr, self.valid))
-            raise ConfigError(f"{self.name}={value!r} is not valid: use one of {choices}")
+        elif self.valid and value not in self.valid:
+            matches_pattern = self.pattern and re.fullmatch(self.pattern, value)
+            if not matches_pattern:
+                choices = ", ".join(map(repr, self.valid))
+                raise ConfigError(f"{self.name}={value!r} is not valid: use one of {choices}")
         return value
 
     def _convert(self, value: Any) -> Any:
+        """Return a value in the setting's type. Text is parsed, because Kafka's clients send every value as text."""
         if self.name == "delete_finished" and isinstance(value, str | list | tuple):
             return _awaited_groups(value)
-        if isinstance(value, str) and self.scope in ("topic", "group_config"):
-            value = ",".join(items(value)) if self.is_list else value.strip()
-        if self.type is bool and isinstance(value, str) and value.lower() in ("true", "false"):
-            return value.lower() == "true"
-        if self.type is float and isinstance(value, int) and not isinstance(value, bool):
+        if isinstance(value, str):
+            value = self._parse(value)
+
+        # In Python a bool is an int, but it is not a valid number here.
+        if self.type in (int, float) and isinstance(value, bool):
+            raise self._type_error(value)
+        if self.type is float and isinstance(value, int):
             return float(value)
-        if self.type in (int, float) and isinstance(value, str) and "_" not in value:
+        if not isinstance(value, self.type):
+            raise self._type_error(value)
+        return value
+
+    def _parse(self, text: str) -> Any:
+        """Return the bool or number that a text spells, if the setting has that type. Otherwise return the text."""
+        if self.scope in ("topic", "group_config"):
+            text = ",".join(items(text)) if self.is_list else text.strip()
+
+        if self.type is bool and text.lower() in ("true", "false"):
+            return text.lower() == "true"
+
+        # Python would accept "1_000", which is not a number for Kafka.
+        if self.type in (int, float) and "_" not in text:
             try:
-                return int(value) if self.type is int else float(value)
+                return int(text) if self.type is int else float(text)
             except ValueError:
                 pass
-        if isinstance(value, self.type) and not (self.type is int and isinstance(value, bool)):
-            return value
-        shown = "…" if self.name.endswith("_password") else repr(value)
+        return text
+
+    def _type_error(self, value: Any) -> ConfigError:
+        value_text = "…" if self.name.endswith("_password") else repr(value)
         unit = "; the unit is milliseconds" if self.name.endswith("_ms") else ""
-        raise ConfigError(
-            f"{self.name}={shown} has the wrong type: pass {self.type_name}, not {type(value).__name__}{unit}"
+        return ConfigError(
+            f"{self.name}={value_text} has the wrong type: pass {self.type_name}, not {type(value).__name__}{unit}"
         )
 
 
@@ -123,16 +158,28 @@ _TYPE_NAMES: Final[Mapping[Any, str]] = {NoneType: "None", Callable: "function",
 
 def _awaited_groups(value: Sequence[Any]) -> bool | str:
     """Return `delete_finished` as it is stored: a bool, or sorted group ids with commas between them."""
-    names = value
-    if isinstance(value, str) and not (names := [one for one in items(value) if one.lower() not in ("true", "false")]):
-        return items(value.lower())[-1:] == ["true"]  # Kafka's APPEND adds to the text of a bool
-    valid = [one for one in names if isinstance(one, str) and re.fullmatch(_AWAITED_GROUP, one)]
-    if not 0 < len(valid) == len(names) <= MAX_AWAITED_GROUPS or any(len(one.encode()) > 249 for one in valid):
+    group_ids = value
+    if isinstance(value, str):
+        # Kafka's APPEND operation adds to the text of a bool, as in "false,billing". Group ids then replace the bool.
+        # If there are only bools, the last one counts.
+        group_ids = [entry for entry in items(value) if entry.lower() not in ("true", "false")]
+        if not group_ids:
+            booleans = items(value.lower())
+            return bool(booleans) and booleans[-1] == "true"
+
+    has_valid_count = 1 <= len(group_ids) <= MAX_AWAITED_GROUPS
+    if not has_valid_count or not all(map(_is_valid_awaited_group, group_ids)):
         raise ConfigError(
             f"delete_finished={value!r:.200} is not valid: pass a bool, or 1 to {MAX_AWAITED_GROUPS} group ids of at "
-            "most 249 bytes, without commas or surrounding spaces, that do not look like a bool"
+            f"most {_MAX_GROUP_ID_BYTES} bytes, without commas or surrounding spaces, that do not look like a bool"
         )
-    return ",".join(sorted(set(valid)))
+    return ",".join(sorted(set(group_ids)))
+
+
+def _is_valid_awaited_group(group_id: object) -> bool:
+    if not isinstance(group_id, str) or not re.fullmatch(_AWAITED_GROUP, group_id):
+        return False
+    return len(group_id.encode()) <= _MAX_GROUP_ID_BYTES
 
 
 def refuse_pem(name: str, path: object) -> None:
@@ -143,12 +190,11 @@ def refuse_pem(name: str, path: object) -> None:
 
 def _limits(protocol: str, name: str, minimum: int, maximum: int) -> list[Setting]:
     """Return the two server settings that limit a group's setting."""
-    dotted = f"{protocol}_{name}".replace("_", ".")
+    dotted_name = f"{protocol}_{name}".replace("_", ".")
+    meaning = f"`{dotted_name}` of a group."
     return [
-        Setting(
-            "server", f"group_{protocol}_{end}_{name}", int, limit, (1, INT32_MAX), f"{word} `{dotted}` of a group."
-        )
-        for end, word, limit in (("min", "Minimum", minimum), ("max", "Maximum", maximum))
+        Setting("server", f"group_{protocol}_min_{name}", int, minimum, (1, INT32_MAX), f"Minimum {meaning}"),
+        Setting("server", f"group_{protocol}_max_{name}", int, maximum, (1, INT32_MAX), f"Maximum {meaning}"),
     ]
 
 
@@ -171,7 +217,7 @@ _ROWS: Final = (
             "How long the store remembers an idle Kafka client producer, to deduplicate retries of its last batches."),
     Setting("store", "transactional_id_expiration_ms", int, 604_800_000, (1, INT64_MAX),
             "How long the store remembers an unused transactional id."),
-    Setting("store", "offsets_retention_minutes", int, -1, (-1, 2**31 - 1),
+    Setting("store", "offsets_retention_minutes", int, -1, (-1, INT32_MAX),
             "How long a consumer group without members and commits keeps its offsets; -1 is forever (Kafka's default: "
             "seven days)."),
     Setting("store", "cleaner_min_live_ratio", float, 0.5, (0.0, 0.9),
@@ -298,7 +344,7 @@ _ROWS: Final = (
             "The application's name, used as the prefix of member ids."),
     Setting("group", "session_timeout_ms", int, 45_000, (1, INT64_MAX >> 24),
             "How long a stopped process, or an absent static member, keeps its partitions."),
-    Setting("group", "max_poll_interval_ms", int, 300_000, (1, 2**31 - 1),
+    Setting("group", "max_poll_interval_ms", int, 300_000, (1, INT32_MAX),
             "How long a member may process in-flight records, or release partitions, before it is removed."),
     Setting("group", "max_poll_records", int, 500, (1, 1_000_000),
             "Maximum number of records that poll() returns."),
@@ -393,7 +439,7 @@ _ROWS: Final = (
             "Whether the server's host name is verified against its certificate."),
     Setting("cluster", "client_id", str, "kafkalite", (),
             "The application's name, in the cluster's logs and quotas."),
-    Setting("cluster", "socket_connection_setup_timeout_ms", int, 10_000, (1000, 2**31 - 1),
+    Setting("cluster", "socket_connection_setup_timeout_ms", int, 10_000, (1000, INT32_MAX),
             "How long `connect` waits for the first response."),
 )
 _WITHOUT_EFFECT: Final = (
@@ -428,12 +474,15 @@ _WITHOUT_EFFECT: Final = (
 """Kafka's settings that are only validated, stored and described. They are accepted in `config=`, not as keywords."""
 # fmt: on
 
+
+def _rows_of(scope: Scope) -> Mapping[str, Setting]:
+    return MappingProxyType({row.name: row for row in _ROWS + _WITHOUT_EFFECT if row.scope == scope})
+
+
 SETTINGS: Final[Mapping[Scope, Mapping[str, Setting]]] = MappingProxyType(
-    {
-        scope: MappingProxyType({row.name: row for row in _ROWS + _WITHOUT_EFFECT if row.scope == scope})
-        for scope in get_args(Scope)
-    }
+    {scope: _rows_of(scope) for scope in get_args(Scope)}
 )
+"""All settings, by scope and name."""
 TOPIC_EXTENSIONS: Final = frozenset(name for name, row in SETTINGS["topic"].items() if row.is_extension)
 """The topic settings that Kafka does not have."""
 FORMAT_SETTINGS: Final = ("key_format", "value_format")
@@ -578,27 +627,29 @@ def defaults(scope: Scope) -> dict[str, Any]:
 
 
 def given(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | None = None) -> dict[str, Any]:
-    """Check a caller's settings. An unknown one raises `ConfigError`, which suggests a similar name."""
-    rows = SETTINGS[scope]
-    checked = {name: _keyword_row(rows, name, scope).check(value) for name, value in settings.items()}
-    for dotted, value in _config_items(config):
-        name = dotted.replace(".", "_")
-        if name in checked:
-            raise ConfigError(f"{dotted!r} is given twice, as {name}= and in config=: remove one")
-        checked[name] = _row(rows, name, scope, shown=dotted).check(value)
-    return checked
+    """Return the settings that a caller has given, as keywords or in `config=`, checked and converted.
+
+    Defaults are not added. An unknown setting raises `ConfigError`, which suggests a similar name.
+    """
+    values = {name: _find_keyword_row(scope, name).check(value) for name, value in settings.items()}
+    for dotted_name, value in _config_items(config):
+        name = dotted_name.replace(".", "_")
+        if name in values:
+            raise ConfigError(f"{dotted_name!r} is given twice, as {name}= and in config=: remove one")
+        values[name] = _find_row(scope, name, dotted_name).check(value)
+    return values
 
 
 def group_changes(settings: Mapping[str, Any], config: Mapping[str, Any] | None) -> dict[str, Any]:
     """Check changes of a group's settings, as `given` does. None returns a setting to its default."""
-    rows = SETTINGS["group_config"]
-    changes: dict[str, Any] = {}
     for name in settings:
-        _keyword_row(rows, name, "group_config")
-    for shown, value in [*settings.items(), *_config_items(config)]:
-        row = _row(rows, shown.replace(".", "_"), "group_config", shown)
+        _find_keyword_row("group_config", name)  # raises ConfigError
+
+    changes: dict[str, Any] = {}
+    for spelling, value in [*settings.items(), *_config_items(config)]:
+        row = _find_row("group_config", spelling.replace(".", "_"), spelling)
         if row.name in changes:
-            raise ConfigError(f"{shown!r} is given twice: remove one")
+            raise ConfigError(f"{spelling!r} is given twice: remove one")
         changes[row.name] = None if value is None else row.check(value)
     return changes
 
@@ -610,18 +661,24 @@ def resolved(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | 
 
 def without_login(address: str) -> str:
     """Return an address for an error message: without its parameters, and without what precedes an "@"."""
-    scheme = found[0] if (found := re.match(r"\s*[\w+.-]+:[/\\]+", address)) else ""
+    scheme_match = re.match(r"\s*[\w+.-]+:[/\\]+", address)
+    scheme = scheme_match[0] if scheme_match else ""
     login, _, hosts = address.removeprefix(scheme).rpartition("@")
-    if "=" in login:  # the "@" may be in the value of a parameter
+    if "=" in login:
+        # The "@" may be in the value of a parameter, so the text after it may be part of a password.
         return f"{scheme}…"
-    return scheme + "…@" * bool(login) + re.sub(r"(?s)([?#;&=\s]).+", r"\1…", hosts)
+
+    hosts_without_parameters = re.sub(r"(?s)([?#;&=\s]).+", r"\1…", hosts)
+    login_placeholder = "…@" if login else ""
+    return scheme + login_placeholder + hosts_without_parameters
 
 
 def as_argument(scope: Scope, name: str, value: Any) -> str:
     """Return the Python argument that sets a setting, for an error message."""
     if SETTINGS[scope][name].has_effect:
         return f"{name}={value!r}"
-    return f"config={{{name.replace('_', '.')!r}: {value!r}}}"
+    dotted_name = name.replace("_", ".")
+    return f"config={{{dotted_name!r}: {value!r}}}"
 
 
 def as_text(value: Any) -> str:
@@ -633,13 +690,17 @@ def as_text(value: Any) -> str:
 
 def items(text: str) -> list[str]:
     """Split the value of a list setting into its distinct items."""
-    return list(dict.fromkeys(item.strip() for item in text.split(","))) if text.strip() else []
+    if not text.strip():
+        return []
+    entries = [entry.strip() for entry in text.split(",")]
+    return list(dict.fromkeys(entries))
 
 
 _SPELLINGS: Final = {
     ("compression_type", "uncompressed"): "none",
     ("cleanup_policy", "delete,compact"): "compact,delete",
 }
+"""The usual spelling of a value, by the setting's name and the other spelling."""
 
 
 def max_future_ms(settings: Mapping[str, Any]) -> int:
@@ -659,36 +720,51 @@ def max_future_ms(settings: Mapping[str, Any]) -> int:
 
 def normalized(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return topic settings with one spelling for each value. They are stored, and described, as written."""
-    return {
-        name: _SPELLINGS.get((name, value), value) if isinstance(value, str) else value
-        for name, value in settings.items()
-    }
+    normalized_settings = dict(settings)
+    for name, value in settings.items():
+        if isinstance(value, str):
+            normalized_settings[name] = _SPELLINGS.get((name, value), value)
+    return normalized_settings
 
 
 def kafka_text(name: str, value: Any) -> str:
     """Format the value of a topic setting as Apache Kafka spells it."""
-    if isinstance(value, float) and 0 < value < 0.001:  # Java's notation, which clients compare as text
-        from decimal import Decimal  # noqa: PLC0415  (slow to import, and rarely needed)
+    if isinstance(value, float) and 0 < value < 0.001:
+        # Java prints numbers below 0.001 with an exponent, and clients compare the values as text.
+        return _java_scientific_notation(value)
+    if name == "compression_type" and value == "none":
+        return "uncompressed"
+    return as_text(value)
 
-        digits, _, exponent = f"{Decimal(str(value)):E}".partition("E")
-        return f"{digits if '.' in digits else digits + '.0'}E{exponent}"
-    return "uncompressed" if (name, value) == ("compression_type", "none") else as_text(value)
+
+def _java_scientific_notation(number: float) -> str:
+    """Format a small number as Java does: 0.0001 is "1.0E-4"."""
+    from decimal import Decimal  # noqa: PLC0415  (slow to import, and rarely needed)
+
+    digits, _, exponent = f"{Decimal(str(number)):E}".partition("E")
+    if "." not in digits:
+        digits += ".0"
+    return f"{digits}E{exponent}"
 
 
 def describe_topic(overrides: Mapping[str, Any]) -> list[SettingInfo]:
     """Describe all settings of a store's topic, given those that were set explicitly."""
     return [
         SettingInfo(
-            name.replace("_", "."), kafka_text(name, overrides.get(name, row.default)), kafka_text(name, row.default),
-            row.meaning, row.choices,
+            name=name.replace("_", "."),
+            value=kafka_text(name, overrides.get(name, row.default)),
+            default=kafka_text(name, row.default),
+            description=row.meaning,
+            choices=row.choices,
         )
         for name, row in SETTINGS["topic"].items()
-    ]  # fmt: skip
+    ]
 
 
 def changed(overrides: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
     """Apply changes to the settings that were set explicitly. None returns a setting to its default."""
-    return {name: value for name, value in {**overrides, **changes}.items() if value is not None}
+    new_overrides = {**overrides, **changes}
+    return {name: value for name, value in new_overrides.items() if value is not None}
 
 
 def group_defaults(server: Mapping[str, Any]) -> dict[str, Any]:
@@ -698,19 +774,25 @@ def group_defaults(server: Mapping[str, Any]) -> dict[str, Any]:
 
 def check_topic(settings: Mapping[str, Any]) -> None:
     """Raise `ConfigError` when settings of a topic contradict each other."""
-    found = defaults("topic") | dict(settings)
-    _check_order(found, "min_compaction_lag_ms", "max_compaction_lag_ms")
-    if found["compression_gzip_level"] == 0:
+    effective_settings = defaults("topic") | dict(settings)
+    _check_order(effective_settings, "min_compaction_lag_ms", "max_compaction_lag_ms")
+    if effective_settings["compression_gzip_level"] == 0:
         raise ConfigError("compression_gzip_level=0 is not valid: use 1 to 9, or -1")
 
 
 def check_group(base: Mapping[str, Any], overrides: Mapping[str, Any], changes: Mapping[str, Any]) -> None:
     """Raise `ConfigError` when changes make a group's settings contradict each other. `base` has the defaults."""
-    found = {**base, **changed(overrides, changes)}
+    effective_settings = {**base, **changed(overrides, changes)}
     for protocol in ("consumer", "share"):
-        interval, timeout = f"{protocol}_heartbeat_interval_ms", f"{protocol}_session_timeout_ms"
-        if (interval in changes or timeout in changes) and found[interval] >= found[timeout]:
-            raise ConfigError(f"{interval}={found[interval]} is too long: use less than {timeout}={found[timeout]}")
+        interval_name = f"{protocol}_heartbeat_interval_ms"
+        timeout_name = f"{protocol}_session_timeout_ms"
+        if interval_name not in changes and timeout_name not in changes:
+            continue
+
+        interval_ms = effective_settings[interval_name]
+        timeout_ms = effective_settings[timeout_name]
+        if interval_ms >= timeout_ms:
+            raise ConfigError(f"{interval_name}={interval_ms} is too long: use less than {timeout_name}={timeout_ms}")
 
 
 def check_server(settings: Mapping[str, Any]) -> None:
@@ -720,49 +802,74 @@ def check_server(settings: Mapping[str, Any]) -> None:
             _check_order(settings, name, name.replace("_min_", "_max_"))
 
 
-def _check_order(settings: Mapping[str, Any], minimum: str, maximum: str) -> None:
-    if settings[minimum] > settings[maximum]:
+def _check_order(settings: Mapping[str, Any], minimum_name: str, maximum_name: str) -> None:
+    minimum = settings[minimum_name]
+    maximum = settings[maximum_name]
+    if minimum > maximum:
         raise ConfigError(
-            f"{minimum}={settings[minimum]} is more than {maximum}={settings[maximum]}: decrease the first, or "
+            f"{minimum_name}={minimum} is more than {maximum_name}={maximum}: decrease the first, or "
             "increase the second"
         )
 
 
 def check_assignor(strategy: object) -> None:
     """Raise `ConfigError` unless `partition_assignment_strategy` is a known name or a function."""
-    if isinstance(strategy, str) and strategy not in ASSIGNORS:
-        from difflib import get_close_matches  # noqa: PLC0415  (as below)
+    if not isinstance(strategy, str) or strategy in ASSIGNORS:
+        return
 
-        near = get_close_matches(strategy.lower().replace("_", "-"), ASSIGNORS, n=1)
-        hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(ASSIGNORS)}, or a function of your own"
-        raise ConfigError(f"unknown partition_assignment_strategy {strategy!r}: {hint}")
+    hint = _suggestion(strategy.lower().replace("_", "-"), ASSIGNORS)
+    if hint is None:
+        hint = f"there are {', '.join(ASSIGNORS)}, or a function of your own"
+    raise ConfigError(f"unknown partition_assignment_strategy {strategy!r}: {hint}")
+
+
+def _suggestion(name: str, valid_names: Sequence[str]) -> str | None:
+    """Return a hint with the valid name that is most similar to a wrong one, or None if none is similar."""
+    from difflib import get_close_matches  # noqa: PLC0415  (slow to import, and only an error needs it)
+
+    matches = get_close_matches(name, valid_names, n=1)
+    if not matches:
+        return None
+    return f"did you mean {matches[0]!r}?"
 
 
 def _config_items(config: Any) -> list[tuple[str, Any]]:
-    if config is not None and not (isinstance(config, Mapping) and all(isinstance(name, str) for name in config)):
+    """Return the names and values of a `config=` argument. Raises `ConfigError` if it has the wrong type."""
+    if config is None:
+        return []
+    if not isinstance(config, Mapping) or not all(isinstance(name, str) for name in config):
         raise ConfigError("config= is not valid: pass a mapping of names to values, such as {'linger.ms': 5}")
-    return list((config or {}).items())
+    return list(config.items())
 
 
-def _keyword_row(rows: Mapping[str, Setting], name: str, scope: Scope) -> Setting:
-    row = _row(rows, name, scope)
+def _find_keyword_row(scope: Scope, name: str) -> Setting:
+    """Return the setting that a keyword argument names. Raises `ConfigError` if it is unknown or has no effect."""
+    row = _find_row(scope, name)
     if not row.has_effect:
+        dotted_name = name.replace("_", ".")
         raise ConfigError(
             f"the {scope} setting {name}= has no effect in kafkalite: omit it, or pass it by its Kafka name, as "
-            f"config={{{name.replace('_', '.')!r}: …}}"
+            f"config={{{dotted_name!r}: …}}"
         )
     return row
 
 
-def _row(rows: Mapping[str, Setting], name: str, scope: Scope, shown: str | None = None) -> Setting:
-    row = rows.get(name)
-    if row is not None:
-        return row
-    from difflib import get_close_matches  # noqa: PLC0415  (slow to import, and only an error needs it)
+def _find_row(scope: Scope, name: str, spelling: str | None = None) -> Setting:
+    """Return a setting, or raise `ConfigError`. `spelling` is the name as written in `config=`; None for a keyword."""
+    rows = SETTINGS[scope]
+    if name in rows:
+        return rows[name]
 
-    arguments = ("partitions",) if scope == "topic" and shown is None else ()
-    names = [one.name for one in rows.values() if one.has_effect or shown is not None]
-    near = get_close_matches(name, [*names, *arguments], n=1)
-    hint = f"did you mean {near[0]!r}?" if near else f"valid settings: {', '.join(sorted(names))}"
-    shown = re.sub(r"(?s)([\s:=]).+", r"\1…", shown or name)  # a value may be a password
-    raise ConfigError(f"unknown {scope} setting {shown!r}: {hint}")
+    is_keyword = spelling is None
+    valid_names = [row.name for row in rows.values() if row.has_effect or not is_keyword]
+    candidates = list(valid_names)
+    if scope == "topic" and is_keyword:
+        # `partitions=` is not a setting, but a misspelling of it arrives here like one.
+        candidates.append("partitions")
+    hint = _suggestion(name, candidates)
+    if hint is None:
+        hint = f"valid settings: {', '.join(sorted(valid_names))}"
+
+    # A name such as "sasl.password=secret" includes its value by mistake. The message must not repeat that.
+    safe_name = re.sub(r"(?s)([\s:=]).+", r"\1…", spelling or name)
+    raise ConfigError(f"unknown {scope} setting {safe_name!r}: {hint}")

@@ -20,7 +20,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any, ClassVar
 
-__all__ = ["ERRORS"]  # extended below
+__all__ = ["ERRORS"]  # The names of the classes are added after their definitions.
 
 
 class KafkaliteError(Exception):
@@ -514,29 +514,34 @@ class AuthenticationError(OperationalError, PermissionError):
 
 
 ERRORS: tuple[type[KafkaliteError], ...] = tuple(
-    row for row in list(globals().values()) if isinstance(row, type) and issubclass(row, KafkaliteError)
+    value for value in list(globals().values()) if isinstance(value, type) and issubclass(value, KafkaliteError)
 )
-__all__ += [row.__name__ for row in ERRORS]
+__all__ += [error_class.__name__ for error_class in ERRORS]
 
 
-def text_of(what: object, max_length: int = 4096) -> str:
+def text_of(error: object, max_length: int = 4096) -> str:
     """Return the text of a user's exception so that it can be stored: shortened, and without lone surrogates."""
     try:
-        text = str(what)[: max_length + 1].encode(errors="backslashreplace").decode()
+        # One character more than the limit is enough to show that the text is too long.
+        text = str(error)[: max_length + 1]
+        text = text.encode(errors="backslashreplace").decode()
     except Exception:  # noqa: BLE001  (`__str__` is the user's code too)
         return ""
-    return text if len(text) <= max_length else text[: max_length - 1] + "…"
+
+    if len(text) <= max_length:
+        return text
+    return text[: max_length - 1] + "…"
 
 
 @contextlib.contextmanager
-def noted_on(error: BaseException | None, what: str) -> Iterator[None]:
+def noted_on(error: BaseException | None, action: str) -> Iterator[None]:
     """Run cleanup code for a block that may already have raised `error`.
 
-    A cleanup failure is added to `error` as a note, or raised if `error` is None.
+    A cleanup failure is added to `error` as a note that names the `action`, or raised if `error` is None.
     """
     try:
         yield
     except KafkaliteError as failure:
         if error is None:
             raise
-        error.add_note(f"{what} failed as well: {failure}")
+        error.add_note(f"{action} failed as well: {failure}")

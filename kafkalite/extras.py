@@ -14,7 +14,10 @@ MIN_VERSIONS: Final = {
     "kafka": {"confluent-kafka": "2.16"},
     "sql": {"duckdb": "2.0", "pyarrow": "20"},
     "registry": {
-        "fastavro": "1.9", "jsonschema-rs": "0.66", "protobuf": "6.33", "grpcio-tools": "1.76",
+        "fastavro": "1.9",
+        "jsonschema-rs": "0.66",
+        "protobuf": "6.33",
+        "grpcio-tools": "1.76",
         "googleapis-common-protos": "1.70",
     },
     "console": {"starlette": "1.0", "uvicorn": "0.40"},
@@ -23,11 +26,14 @@ MIN_VERSIONS: Final = {
     "django": {"django": "5.2", "django-tasks": "0.12"},
     "dlt": {"dlt": "1.31"},
     "eventsourcing": {"eventsourcing": "9.5.6"},
-}  # fmt: skip
-"""As in `pyproject.toml`, which a test compares. A checkout that is not installed has no metadata to read them from."""
+}
+"""The oldest supported version of each package, by extra.
 
-_accepted: Final[set[str]] = set()
-"""The packages whose versions were checked."""
+This repeats `pyproject.toml`, because a checkout that is not installed has no metadata. A test compares the two.
+"""
+
+_accepted_packages: Final[set[str]] = set()
+"""The packages whose versions have passed the check."""
 
 
 class Extra:
@@ -39,35 +45,46 @@ class Extra:
     def __init__(
         self, feature: str, extra: str, *packages: str, error: Callable[[str], Exception] = UnsupportedError
     ) -> None:
-        self._feature, self._extra, self._error = feature, extra, error
+        self._feature = feature
+        self._extra = extra
+        self._make_error = error
         self._packages = packages or tuple(MIN_VERSIONS[extra])
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if _accepted.issuperset(self._packages) if error is None else not isinstance(error, Exception):
+        if error is None and _accepted_packages.issuperset(self._packages):
             return
-        cause = self._too_old() or error  # an old package may fail in any way while it is imported
+        if error is not None and not isinstance(error, Exception):
+            # Ctrl-C or an exit says nothing about the packages.
+            return
+
+        # The versions are checked after any error, because an old package may fail in any way while it is imported.
+        cause = self._version_error() or error
         if not isinstance(cause, ImportError):
             return
-        failure = self._error(  # kafkalite is not on PyPI, so the command installs from a checkout
+
+        # kafkalite is not on PyPI, so the suggested command installs from a checkout.
+        failure = self._make_error(
             f"{self._feature} requires the '{self._extra}' extra ({cause}): run pip install '.[{self._extra}]' in your "
             "kafkalite checkout"
         )
         if isinstance(failure, ImportError):
             failure.name = cause.name
-        if self._extra == "wire" and current_thread() is not main_thread():  # the server's client gets only a code
+        if self._extra == "wire" and current_thread() is not main_thread():
+            # In a server's thread, the client gets only an error code, so the operator needs the message in the log.
             rarely.error("%s", failure)
         raise failure from error
 
-    def _too_old(self) -> ImportError | None:
+    def _version_error(self) -> ImportError | None:
+        """Return an error for the first package that is too old, or None if none is."""
         for package in self._packages:
             minimum = MIN_VERSIONS[self._extra][package]
             for version in _versions(package):
-                if (release := _release(version)) and (*release, 0, 0) < _release(minimum):
+                if _is_older(version, minimum):
                     return ImportError(f"{package} {version} is too old, {minimum} or later is needed", name=package)
-            _accepted.add(package)
+            _accepted_packages.add(package)
         return None
 
 
@@ -75,12 +92,25 @@ def _versions(package: str) -> list[str]:
     """Return the versions of the imported module and of the installed package, as far as they are known."""
     from importlib import metadata  # noqa: PLC0415  (slow to import)
 
-    module = getattr(sys.modules.get(package.replace("-", "_")), "__dict__", {})  # `__getattr__` may warn
-    installed = [one.version for one in metadata.distributions(name=package)]
-    return [str(version) for version in (module.get("__version__"), *installed[:1]) if version]
+    module = sys.modules.get(package.replace("-", "_"))
+    # Reading `__version__` as an attribute could call the module's `__getattr__`, which may warn.
+    namespace = getattr(module, "__dict__", {})
+    installed_versions = [distribution.version for distribution in metadata.distributions(name=package)]
+    versions = (namespace.get("__version__"), *installed_versions[:1])
+    return [str(version) for version in versions if version]
+
+
+def _is_older(version: str, minimum: str) -> bool:
+    """Return whether a version is older than the minimum. One that does not start with a number is not."""
+    release = _release(version)
+    if not release:
+        return False
+    # Without the zeros, "2" would be older than "2.0".
+    return (*release, 0, 0) < _release(minimum)
 
 
 def _release(version: str) -> tuple[int, ...]:
     """Return the leading numbers of a version: 2.0.0 for `2.0.0rc1`."""
-    numbers = version.removesuffix(version.lstrip("0123456789."))
-    return tuple(int(one) for one in numbers.split(".") if one)
+    suffix = version.lstrip("0123456789.")
+    numbers = version.removesuffix(suffix).split(".")
+    return tuple(int(number) for number in numbers if number)

@@ -23,18 +23,24 @@ from kafkalite.errors import KafkaliteError
 if TYPE_CHECKING:
     import logging
 
-DEBUG, INFO, WARNING, ERROR = 10, 20, 30, 40
+# The levels of `logging`, which is not imported before the first message.
+DEBUG: Final = 10
+INFO: Final = 20
+WARNING: Final = 30
+ERROR: Final = 40
+
 MIN_INTERVAL_SECONDS: Final = 60.0
-"""Also the time without an occurrence after which a repeated message has ended."""
+"""The first interval between lines, and the time without an occurrence after which a repeated message has ended."""
 MAX_INTERVAL_SECONDS: Final = 3600.0
 MAX_LINES: Final = 12
-"""Lines of one outage or message in an interval, however much their texts differ."""
+"""How many lines one outage or message may log in an interval, however much their texts differ."""
 MAX_SIMILAR: Final = 5
-"""Lines of a repeated message in its first interval that differ only in numbers."""
+"""How many lines that differ only in numbers a repeated message may log in its first interval."""
 _NO_DIGITS: Final = dict.fromkeys(b"0123456789")
+"""A table for `str.translate` that removes digits."""
 MAX_LINE_CHARACTERS: Final = 2000
 MAX_TEXT_CHARACTERS: Final = 20_000
-"""Of a message or a traceback with all its lines."""
+"""The maximum length of a message or a traceback, with all its lines."""
 UNPRINTABLE: Final = "[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 """Control characters, those that break a line or reorder its text, and surrogates, which may become raw bytes."""
 _MARGIN: Final = "  | "
@@ -42,13 +48,23 @@ _MARGIN: Final = "  | "
 
 def printable(text: str) -> str:
     """Replace control characters with escape sequences as in Python, so that data cannot control the terminal."""
-    return text if text.isprintable() else re.sub(UNPRINTABLE, lambda match: ascii(match[0])[1:-1], text)
+    if text.isprintable():
+        return text
+    return re.sub(UNPRINTABLE, _escape_sequence, text)
+
+
+def _escape_sequence(match: re.Match[str]) -> str:
+    quoted_character = ascii(match[0])
+    return quoted_character[1:-1]
 
 
 def log_text(text: str) -> str:
     """Return one printable line. A traceback keeps its lines, with a margin so that none looks like a log line."""
-    lines = text.split("\n") if "Traceback (most recent call last):" in text else [text]
-    return f"\n{_MARGIN}".join(printable(line.removeprefix(_MARGIN)) for line in lines)
+    is_traceback = "Traceback (most recent call last):" in text
+    lines = text.split("\n") if is_traceback else [text]
+    # A text that has passed through here before must not get a second margin.
+    printable_lines = [printable(line.removeprefix(_MARGIN)) for line in lines]
+    return f"\n{_MARGIN}".join(printable_lines)
 
 
 def traceback_text(error: BaseException) -> str:
@@ -59,20 +75,39 @@ def traceback_text(error: BaseException) -> str:
 
 
 def _shortened(text: str) -> str:
-    def cut(part: str, limit: int) -> str:
-        return part if len(part) <= limit else f"{part[: limit // 2]}…{part[-limit // 2 :]}"
+    """Limit the length of each line, and then that of the whole text."""
+    lines = [_cut_middle(line, MAX_LINE_CHARACTERS) for line in text.split("\n")]
+    return _cut_middle("\n".join(lines), MAX_TEXT_CHARACTERS)
 
-    return cut("\n".join(cut(line, MAX_LINE_CHARACTERS) for line in text.split("\n")), MAX_TEXT_CHARACTERS)
+
+def _cut_middle(text: str, max_length: int) -> str:
+    if len(text) <= max_length:
+        return text
+    head = text[: max_length // 2]
+    tail = text[-max_length // 2 :]
+    return f"{head}…{tail}"
 
 
 def sanitize(record: "logging.LogRecord") -> bool:
-    """Escape and shorten a record. This is a filter for a logger or a handler."""
-    with contextlib.suppress(Exception):  # the handler reports a bad logging call
-        if (safe := _shortened(log_text(message := record.getMessage()))) != message:
-            record.msg, record.args = safe, ()
-    if record.exc_info and record.exc_info[1] is not None:
-        record.exc_text = _shortened(traceback_text(record.exc_info[1]))
+    """Escape and shorten a record. This is a filter for a logger or a handler, and returns True to keep the record."""
+    # If the arguments do not fit the format string, the handler fails on them too, and reports that.
+    with contextlib.suppress(Exception):
+        message = record.getMessage()
+        safe_message = _shortened(log_text(message))
+        if safe_message != message:
+            record.msg = safe_message
+            record.args = ()
+
+    error = _exception_of(record)
+    if error is not None:
+        record.exc_text = _shortened(traceback_text(error))
     return True
+
+
+def _exception_of(record: "logging.LogRecord") -> BaseException | None:
+    if not record.exc_info:
+        return None
+    return record.exc_info[1]
 
 
 @cache
@@ -82,12 +117,15 @@ def log(name: str = "kafkalite") -> "logging.Logger":
     Later calls bypass `logging`: an exception from a signal handler can leave that module's lock held forever, and any
     thread that looked up the logger would then hang.
     """
-    import logging  # noqa: PLC0415  (see above)
+    import logging  # noqa: PLC0415  (slow to import)
 
-    if not (root := logging.getLogger("kafkalite")).handlers:
-        root.addHandler(logging.NullHandler())
-    logging.getLogger(name).addFilter(sanitize)
-    return logging.getLogger(name)
+    package_logger = logging.getLogger("kafkalite")
+    if not package_logger.handlers:
+        package_logger.addHandler(logging.NullHandler())
+
+    logger = logging.getLogger(name)
+    logger.addFilter(sanitize)
+    return logger
 
 
 class Outage:
@@ -95,72 +133,132 @@ class Outage:
 
     The block logs an exception instead of raising it. If it `is_shared` by several subjects, such as groups, one
     success proves nothing, and the outage ends after a minute without a failure.
+
+    With an empty `task`, it counts the occurrences of a repeated message instead, for `RepeatedLog`.
     """
 
     def __init__(self, task: str, logger: str = "kafkalite", *, is_shared: bool = False) -> None:
-        self._task, self._logger, self._is_shared = task, logger, is_shared
-        self._count = self._lines = 0
-        self._began_at = self._last_at = self._due_at = self._interval = 0.0
-        self._logged: list[str] = []
-        """The texts that this outage has logged in this interval, without their numbers."""
+        self._task = task
+        self._logger = logger
+        self._is_shared = is_shared
+
+        self._count = 0
+        """The number of occurrences in the current outage, or 0 if there is no outage."""
+        self._began_at = 0.0
+        self._last_at = 0.0
         self._ending: tuple[int, str] | None = None
-        """The level and the last text, once the end is worth a line."""
+        """The level and the last text for the line that reports the end. None if the end is not worth a line."""
         self._timer: threading.Timer | None = None
+
+        self._interval_seconds = 0.0
+        self._interval_ends_at = 0.0
+        self._line_count = 0
+        """The number of lines in this interval. `end` does not reset it, so many short outages are limited too."""
+        self._logged_causes: list[str] = []
+        """The texts that this outage has logged in this interval, without their numbers."""
 
     def fail(self, error: BaseException | str, level: int = WARNING) -> None:
         """Record a failed attempt. An unexpected exception is logged as an error, with its traceback."""
-        bug = None if isinstance(error, str | KafkaliteError | OSError) else error
-        text = f"{self._task} failed, and will be tried again: {error if bug is None else repr(error)}"
-        self.record(level if bug is None else ERROR, text, bug)
+        summary = f"{self._task} failed, and will be tried again"
+        if isinstance(error, str | KafkaliteError | OSError):
+            self.record(level, f"{summary}: {error}")
+        else:
+            self.record(ERROR, f"{summary}: {error!r}", error)
 
     def record(self, level: int, text: str, exc_info: BaseException | bool | None = None) -> None:
         """Record an occurrence, and log it if it is the first, has a new cause, or is the first of an interval."""
         now = monotonic()
         if self._is_shared and now - self._last_at >= MIN_INTERVAL_SECONDS:
             self.end()
-        if now >= self._due_at:
-            is_lasting = self._count or now - self._last_at < MIN_INTERVAL_SECONDS
-            self._interval = min(max(2 * self._interval * bool(is_lasting), MIN_INTERVAL_SECONDS), MAX_INTERVAL_SECONDS)
-            self._due_at, self._lines, self._logged = now + self._interval, 0, []
-        self._began_at = self._began_at if self._count else now
-        self._count, self._last_at = self._count + 1, now
-        first_line, is_recent = text.partition("\n")[0], now - self._began_at < MIN_INTERVAL_SECONDS
-        cause, allowed = first_line.translate(_NO_DIGITS), MAX_SIMILAR if is_recent and not self._task else 1
-        is_logged = self._lines < MAX_LINES and self._logged.count(cause) < allowed
-        if is_logged:
-            self._lines += 1
-            self._logged.append(cause)
-            text += "" if is_recent else f" ({self._totals(now)})"
-        if self._ending or is_logged == bool(self._task):  # a task's logged failure, or a message's omitted line
-            self._ending = min(level, WARNING), first_line
+        if now >= self._interval_ends_at:
+            self._begin_interval(now)
+
+        if not self._count:
+            self._began_at = now
+        self._count += 1
+        self._last_at = now
+
+        first_line, _, _ = text.partition("\n")
+        has_just_begun = now - self._began_at < MIN_INTERVAL_SECONDS
+        is_logged = self._admit_line(first_line, has_just_begun)
+        if is_logged and not has_just_begun:
+            text += f" ({self._totals(now)})"
+
+        # A task's recovery is worth a line if a failure was logged. A message's total is, if a line was omitted.
+        needs_ending = is_logged if self._task else not is_logged
+        if self._ending or needs_ending:
+            self._ending = (min(level, WARNING), first_line)
             if self._is_shared and not (self._timer and self._timer.is_alive()):
                 self._end_when_quiet()
-        log(self._logger).log(level if is_logged else DEBUG, "%s", text, exc_info=exc_info)
+
+        effective_level = level if is_logged else DEBUG
+        log(self._logger).log(effective_level, "%s", text, exc_info=exc_info)
+
+    def _begin_interval(self, now: float) -> None:
+        """Reset the limits on lines. While the failures continue, each interval is twice as long as the last."""
+        is_lasting = self._count > 0 or now - self._last_at < MIN_INTERVAL_SECONDS
+        seconds = MIN_INTERVAL_SECONDS
+        if is_lasting:
+            seconds = max(2 * self._interval_seconds, seconds)
+
+        self._interval_seconds = min(seconds, MAX_INTERVAL_SECONDS)
+        self._interval_ends_at = now + self._interval_seconds
+        self._line_count = 0
+        self._logged_causes = []
+
+    def _admit_line(self, line: str, has_just_begun: bool) -> bool:
+        """Return whether this interval's limits allow a line, and count it if they do."""
+        cause = line.translate(_NO_DIGITS)
+        is_new_message = has_just_begun and not self._task
+        max_similar = MAX_SIMILAR if is_new_message else 1
+        if self._line_count >= MAX_LINES or self._logged_causes.count(cause) >= max_similar:
+            return False
+
+        self._line_count += 1
+        self._logged_causes.append(cause)
+        return True
 
     def end(self) -> None:
         """Record a success, and log the end of the outage, if there was one."""
         if not self._count:
             return
-        ending, totals = self._ending, self._totals(self._last_at if self._is_shared else monotonic())
-        self._count, self._ending, self._logged = 0, None, []
+        ending = self._ending
+        ended_at = self._last_at if self._is_shared else monotonic()
+        totals = self._totals(ended_at)
+
+        self._count = 0
+        self._ending = None
+        self._logged_causes = []
         if self._timer:
             self._timer.cancel()
         self._timer = None
-        if ending and self._task:
-            log(self._logger).log(ending[0], "%s works again (it failed %s)", self._task, totals)
-        elif ending:
-            log(self._logger).log(ending[0], "no longer repeated (%s): %s", totals, ending[1])
+
+        if ending is None:
+            return
+        level, last_text = ending
+        if self._task:
+            log(self._logger).log(level, "%s works again (it failed %s)", self._task, totals)
+        else:
+            log(self._logger).log(level, "no longer repeated (%s): %s", totals, last_text)
 
     def _totals(self, now: float) -> str:
-        return "once" if self._count == 1 else f"{self._count} times in {now - self._began_at:.0f} s"
+        if self._count == 1:
+            return "once"
+        return f"{self._count} times in {now - self._began_at:.0f} s"
 
     def _end_when_quiet(self) -> None:
-        if (left := self._last_at + MIN_INTERVAL_SECONDS - monotonic()) <= 0:
+        """End a shared outage if it has had no occurrence for a minute. Otherwise set a timer to check again."""
+        seconds_left = self._last_at + MIN_INTERVAL_SECONDS - monotonic()
+        if seconds_left <= 0:
             self.end()
             return
-        self._timer = timer = threading.Timer(left, self._end_when_quiet)
-        timer.name, timer.daemon = "kafkalite-log", True
-        with contextlib.suppress(RuntimeError):  # without a thread, the next occurrence logs the end
+
+        timer = threading.Timer(seconds_left, self._end_when_quiet)
+        self._timer = timer
+        timer.name = "kafkalite-log"
+        timer.daemon = True
+        # If no thread can be started, the next occurrence logs the end instead.
+        with contextlib.suppress(RuntimeError):
             timer.start()
 
     def __enter__(self) -> None:
@@ -169,12 +267,14 @@ class Outage:
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         if isinstance(error, Exception):
             self.fail(error)
-        elif error is None and not self._is_shared:
+            return True
+        if error is None and not self._is_shared:
             self.end()
-        return isinstance(error, Exception)
+        return False
 
 
 _repeated: Final[dict[tuple[str, int, str], Outage]] = {}
+"""The occurrences of each repeated message, by logger, level and format string."""
 
 
 class RepeatedLog:
@@ -185,12 +285,16 @@ class RepeatedLog:
 
     def log(self, level: int, message: str, *arguments: object, exc_info: BaseException | bool | None = False) -> None:
         """Log as `logging.Logger.log` does, unless similar lines were logged recently."""
-        if log(self._logger).isEnabledFor(level):
-            if (key := (self._logger, level, message)) not in _repeated:
-                _repeated[key] = Outage("", self._logger, is_shared=True)
-            _repeated[key].record(level, message % arguments, exc_info)
+        if not log(self._logger).isEnabledFor(level):
+            return
+        key = (self._logger, level, message)
+        if key not in _repeated:
+            _repeated[key] = Outage("", self._logger, is_shared=True)
+        _repeated[key].record(level, message % arguments, exc_info)
 
-    info, warning, error = partialmethod(log, INFO), partialmethod(log, WARNING), partialmethod(log, ERROR)
+    info = partialmethod(log, INFO)
+    warning = partialmethod(log, WARNING)
+    error = partialmethod(log, ERROR)
     exception = partialmethod(log, ERROR, exc_info=True)
 
 
@@ -200,14 +304,18 @@ rarely: Final = RepeatedLog("kafkalite")
 @contextlib.contextmanager
 def limiting(name: str) -> Iterator[None]:
     """Pass what another library's logger gets from this thread to `rarely`. Other threads are the application's."""
-    import logging  # noqa: PLC0415  (see `log`)
+    import logging  # noqa: PLC0415  (slow to import)
+
+    own_thread = threading.get_ident()
 
     def divert(record: logging.LogRecord) -> bool:
-        if is_own := threading.get_ident() == thread:
-            rarely.log(record.levelno, name + ": %s", record.getMessage(), exc_info=(record.exc_info or (0, None))[1])
-        return not is_own
+        """Return whether the library's logger keeps the record."""
+        if threading.get_ident() != own_thread:
+            return True
+        rarely.log(record.levelno, name + ": %s", record.getMessage(), exc_info=_exception_of(record))
+        return False
 
-    thread, logger = threading.get_ident(), logging.getLogger(name)
+    logger = logging.getLogger(name)
     logger.addFilter(divert)
     try:
         yield
@@ -219,4 +327,5 @@ def limiting(name: str) -> Iterator[None]:
 def end_repeated() -> None:
     """Log the totals of the messages that are being repeated, and forget them."""
     while _repeated:
-        _repeated.popitem()[1].end()
+        _, outage = _repeated.popitem()
+        outage.end()

@@ -93,45 +93,74 @@ class StoreCollector(Collector):
         """
         admin = self._store.admin
         with self._lock:
-            partitions, groups, stats = admin.partition_stats(), admin.groups(), admin.stats()
-        families = {name: Metric(name.removesuffix("_total"), text, kind) for name, (kind, text) in FAMILIES.items()}
-        for name, labels, value in (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats)):
+            partitions = admin.partition_stats()
+            groups = admin.groups()
+            stats = admin.stats()
+
+        families = {}
+        for name, (kind, help_text) in FAMILIES.items():
+            # In prometheus-client, only a counter's samples have the suffix, and not its family.
+            families[name] = Metric(name.removesuffix("_total"), help_text, kind)
+
+        samples = (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats))
+        for name, labels, value in samples:
             if value is not None:
-                families[name if name in families else name.rpartition("_")[0]].add_sample(name, labels, value)
+                families[_family_of(name)].add_sample(name, labels, value)
         return families.values()
 
 
+def _family_of(sample_name: str) -> str:
+    """Return a sample's key in `FAMILIES`: its own name, without the `_count` or `_sum` of a summary."""
+    if sample_name in FAMILIES:
+        return sample_name
+    family_name, _, _ = sample_name.rpartition("_")
+    return family_name
+
+
 def _topic_samples(partitions: Sequence[PartitionStats]) -> Iterator[_Sample]:
-    counts, records, appended = Counter[str](), Counter[str](), Counter[str]()
-    for one in partitions:
-        labels = {"topic": one.topic, "partition": str(one.partition)}
-        yield "kafka_topic_partition_current_offset", labels, one.end_offset
-        yield "kafka_topic_partition_oldest_offset", labels, one.start_offset
-        yield "kafka_log_log_size", labels, one.size_bytes
-        counts[one.topic] += 1
-        if one.appended_records is not None and one.appended_bytes is not None:
-            records[one.topic] += one.appended_records
-            appended[one.topic] += one.appended_bytes
-    for topic, count in counts.items():
+    """Yield the samples of each partition, and then the totals of each topic."""
+    partition_counts = Counter[str]()
+    appended_records = Counter[str]()
+    appended_bytes = Counter[str]()
+    for stats in partitions:
+        labels = {"topic": stats.topic, "partition": str(stats.partition)}
+        yield "kafka_topic_partition_current_offset", labels, stats.end_offset
+        yield "kafka_topic_partition_oldest_offset", labels, stats.start_offset
+        yield "kafka_log_log_size", labels, stats.size_bytes
+
+        partition_counts[stats.topic] += 1
+        if stats.appended_records is not None and stats.appended_bytes is not None:
+            appended_records[stats.topic] += stats.appended_records
+            appended_bytes[stats.topic] += stats.appended_bytes
+
+    for topic, count in partition_counts.items():
         yield "kafka_topic_partitions", {"topic": topic}, count
-        yield "kafka_server_brokertopicmetrics_messagesin_total", {"topic": topic}, records.get(topic)
-        yield "kafka_server_brokertopicmetrics_bytesin_total", {"topic": topic}, appended.get(topic)
+        # For a total that the backend does not report, `get` returns None where indexing would return 0.
+        yield "kafka_server_brokertopicmetrics_messagesin_total", {"topic": topic}, appended_records.get(topic)
+        yield "kafka_server_brokertopicmetrics_bytesin_total", {"topic": topic}, appended_bytes.get(topic)
 
 
 def _group_samples(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
+    """Yield each group's number of members, its progress in each partition, and its totals for each topic."""
     for group in groups:
-        name = {"consumergroup": group.group_id}
-        yield "kafka_consumergroup_members", name, len(group.members)
-        offsets, lags = Counter[str](), Counter[str]()
-        for one in group.partitions:
-            labels = name | {"topic": one.topic, "partition": str(one.partition)}
-            yield "kafka_consumergroup_current_offset", labels, -1 if one.committed is None else one.committed
-            yield "kafka_consumergroup_lag", labels, -1 if one.lag is None else one.lag
-            offsets[one.topic] += one.committed or 0
-            lags[one.topic] += one.lag or 0
-        for topic, offset in offsets.items():
-            yield "kafka_consumergroup_current_offset_sum", name | {"topic": topic}, offset
-            yield "kafka_consumergroup_lag_sum", name | {"topic": topic}, lags[topic]
+        group_labels = {"consumergroup": group.group_id}
+        yield "kafka_consumergroup_members", group_labels, len(group.members)
+
+        offset_sums = Counter[str]()
+        lag_sums = Counter[str]()
+        for progress in group.partitions:
+            labels = group_labels | {"topic": progress.topic, "partition": str(progress.partition)}
+            offset = -1 if progress.committed is None else progress.committed
+            lag = -1 if progress.lag is None else progress.lag
+            yield "kafka_consumergroup_current_offset", labels, offset
+            yield "kafka_consumergroup_lag", labels, lag
+
+            offset_sums[progress.topic] += progress.committed or 0
+            lag_sums[progress.topic] += progress.lag or 0
+
+        for topic, offset_sum in offset_sums.items():
+            yield "kafka_consumergroup_current_offset_sum", group_labels | {"topic": topic}, offset_sum
+            yield "kafka_consumergroup_lag_sum", group_labels | {"topic": topic}, lag_sums[topic]
 
 
 def _store_samples(stats: Stats) -> Iterator[_Sample]:
@@ -140,6 +169,7 @@ def _store_samples(stats: Stats) -> Iterator[_Sample]:
     if stats.flush_seconds is not None:
         yield "kafka_log_logflushstats_logflushrateandtimems_count", {}, stats.flushes
         yield "kafka_log_logflushstats_logflushrateandtimems_sum", {}, stats.flush_seconds * 1000
+
     yield "kafkalite_commits_total", {}, stats.commits
     yield "kafkalite_segments", {}, stats.segments
     yield "kafkalite_journal_bytes", {}, stats.journal_bytes

@@ -30,8 +30,12 @@ Durability = Literal["commit", "interval", "none"]
 """What an acknowledgement guarantees; see `kafkalite.connect`."""
 
 INTERNAL_TOPICS: Final = (
-    "__cluster_metadata", "__consumer_offsets", "__transaction_state", "__share_group_state", "__delayed_records",
-)  # fmt: skip
+    "__cluster_metadata",
+    "__consumer_offsets",
+    "__transaction_state",
+    "__share_group_state",
+    "__delayed_records",
+)
 """The internal logs, by log id. Everything but users' records is a record in one of these."""
 Progress = Callable[[int, int], object]
 """A callback that a long operation calls with the work that is done, and the total."""
@@ -50,9 +54,21 @@ class TopicPartition(NamedTuple):
 
 
 AclOperation = Literal[
-    "ALL", "READ", "WRITE", "CREATE", "DELETE", "ALTER", "DESCRIBE", "CLUSTER_ACTION", "DESCRIBE_CONFIGS",
-    "ALTER_CONFIGS", "IDEMPOTENT_WRITE", "CREATE_TOKENS", "DESCRIBE_TOKENS", "TWO_PHASE_COMMIT",
-]  # fmt: skip
+    "ALL",
+    "READ",
+    "WRITE",
+    "CREATE",
+    "DELETE",
+    "ALTER",
+    "DESCRIBE",
+    "CLUSTER_ACTION",
+    "DESCRIBE_CONFIGS",
+    "ALTER_CONFIGS",
+    "IDEMPOTENT_WRITE",
+    "CREATE_TOKENS",
+    "DESCRIBE_TOKENS",
+    "TWO_PHASE_COMMIT",
+]
 """What Kafka's clients may do with a resource."""
 
 ResourceType = Literal["TOPIC", "GROUP", "CLUSTER", "TRANSACTIONAL_ID"]
@@ -177,7 +193,7 @@ class GroupInfo(NamedTuple):
     @property
     def lag(self) -> int:
         """The sum of the partitions' `lag`. As in Kafka's tools, a partition without a committed offset has none."""
-        return sum(one.lag or 0 for one in self.partitions)
+        return sum(partition.lag or 0 for partition in self.partitions)
 
 
 class BrokerInfo(NamedTuple):
@@ -219,14 +235,16 @@ class SettingInfo(NamedTuple):
     choices: tuple[str, ...]
 
 
-class _Stored(NamedTuple):
+class _RecordMetadataFields(NamedTuple):
+    """The tuple's part of `RecordMetadata`. Only a subclass of a named tuple can have further attributes."""
+
     topic: str
     partition: int
     offset: int
     timestamp_ms: int
 
 
-class RecordMetadata(_Stored):
+class RecordMetadata(_RecordMetadataFields):
     """The position and timestamp of a committed record: a named tuple of the first four attributes.
 
     Attributes:
@@ -241,7 +259,9 @@ class RecordMetadata(_Stored):
 
     def __repr__(self) -> str:
         text = super().__repr__()
-        return f"{text[:-1]}, schedule_id={self.schedule_id!r})" if self.schedule_id else text
+        if not self.schedule_id:
+            return text
+        return f"{text.removesuffix(')')}, schedule_id={self.schedule_id!r})"
 
 
 class OffsetRanges(dict[int, range]):
@@ -327,7 +347,8 @@ class ShareRecord(Record[K_co, V_co]):
     delivery_count: int
 
     def __repr__(self) -> str:
-        return f"{super().__repr__()[:-1]}, delivery_count={self.delivery_count})"
+        text = super().__repr__()
+        return f"{text.removesuffix(')')}, delivery_count={self.delivery_count})"
 
 
 RawRecord = Record[bytes, Raw]
@@ -345,7 +366,9 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def utc_time(timestamp_ms: int) -> datetime:
-    """Convert ms since 1970. `datetime.fromtimestamp` fails on Windows before 1970 and after the year 3000.
+    """Convert milliseconds since the Unix epoch to an aware `datetime` in UTC.
+
+    `datetime.fromtimestamp` is not used, because it fails on Windows before 1970 and after the year 3000.
 
     Raises:
         ValueError: The year is not between 1 and 9999.

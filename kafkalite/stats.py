@@ -60,14 +60,18 @@ class Stats:
         """Average time of a flush in milliseconds; 0 if there was none."""
         if self.flushes is None:
             return None
-        return self.flush_seconds / self.flushes * 1000 if self.flushes else 0.0
+        if self.flushes == 0:
+            return 0.0
+        return self.flush_seconds / self.flushes * 1000
 
     @property
     def commits_per_flush(self) -> float | MaybeNone:
         """Average number of commits that shared a flush; 0 if there was none."""
         if self.flushes is None:
             return None
-        return self.commits / self.flushes if self.flushes else 0.0
+        if self.flushes == 0:
+            return 0.0
+        return self.commits / self.flushes
 
     def as_dict(self) -> dict[str, Any]:
         """Convert the statistics to a dictionary.
