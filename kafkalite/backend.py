@@ -818,7 +818,7 @@ class Backend(Protocol):
         The backend's last call of `partition_of` sees an up-to-date topic, as for a `KeyRange`.
         """
 
-    def history(self, source: Source, wanted: KeyRange) -> KeyPage:
+    def history(self, source: Source, key_range: KeyRange) -> KeyPage:
         """Return the first records of a key, from the key index. Raises `OffsetOutOfRangeError` for a removed start."""
 
     def member(self, config: MemberConfig) -> Member[Any]:

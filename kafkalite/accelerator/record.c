@@ -1,4 +1,4 @@
-/* Topic.append after the serdes: TopicEncoder.one, and then Engine.commit_all, without the objects in between.
+/* Topic.append after the serdes: TopicEncoder.encode_one, then Engine.commit_all, without the objects in between.
  *
  * It *seals* the record into a batch that lacks only its offset, takes the WRITE lock, and commits the batch. The flush
  * and the wake-ups that follow are Python's: Engine._finish.
@@ -404,7 +404,7 @@ static bool seal_batch(Record *record, Slice payload, int64_t attributes, int64_
     return true;
 }
 
-/* Validate the record, choose its log, and seal it, as TopicEncoder.one does. The batch then points into `payload`.
+/* Validate the record, choose its log, and seal it, as TopicEncoder.encode_one does. The batch points into `payload`.
  * Declines a record that is invalid, or too large for a Payload. */
 static bool seal_record(Commit *commit, Record *record, Payload *payload)
 {

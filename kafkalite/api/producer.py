@@ -658,7 +658,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         columns = encoder.columns(
             values, keys, headers, timestamps_ms, due_ms, first=first_index, max_block=self._max_block
         )
-        self._writer.validate(columns.stamps or (), columns.headers or (), False)
+        self._writer.validate(columns.timestamps_ms or (), columns.headers or (), False)
 
         expires = clock.monotonic() + self._delivery_timeout
         deliver = partial(self._deliver, buffer)

@@ -318,7 +318,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             due_ms = due_time(delay, deliver_at, self._handle.writer)
         if due_ms and timestamp_ms is None:
             timestamp_ms = due_ms
-        partition, batch = self._encoder.one(value, key, partition, headers, timestamp_ms, expected_end_offset, due_ms)
+        partition, batch = self._encoder.encode_one(
+            value, key, partition, headers, timestamp_ms, expected_end_offset, due_ms
+        )
         log_id = state.log_ids[partition]
 
         # A record that is already due (`due_ms` is 0) bypasses the schedule, but its caller still gets a schedule id.
@@ -428,7 +430,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         # `due_ms` is None without a delay, and 0 for records that are already due, which bypass the schedule.
         due_ms = due_time(delay, deliver_at, self._handle.writer)
-        batches = self._encoder.many(values, keys, partition, headers, timestamps_ms, expected_end_offset, due_ms)
+        batches = self._encoder.encode_many(
+            values, keys, partition, headers, timestamps_ms, expected_end_offset, due_ms
+        )
 
         appends = []
         schedule_ids: list[bytes] = []

@@ -625,7 +625,7 @@ class Transaction:
             # Iterating over the arguments runs the user's code, which may have ended the transaction.
             self._check_open()
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
-            self._writer.validate(columns.stamps or (), columns.headers or (), is_conditional)
+            self._writer.validate(columns.timestamps_ms or (), columns.headers or (), is_conditional)
 
             size = columns.size + RECORD_OVERHEAD * len(columns.values)
             size += HEADER_OVERHEAD * header_count(columns.headers or ())

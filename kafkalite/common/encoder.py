@@ -202,7 +202,7 @@ class TopicEncoder(Generic[K, V]):
             # kafkalite's own producers use zstd in place of gzip, snappy and lz4.
             codec = compression.ZSTD
 
-        # A plan without settings is never current, so the C module leaves each record to `one`, which checks it.
+        # A plan without settings is never current, so the C module leaves the check of each record to `encode_one`.
         accepts_keys = recorded.accepts(settings["key_format"], self._key_format)
         accepts_values = recorded.accepts(settings["value_format"], self._value_format)
         accepting_settings = settings if accepts_keys and accepts_values else None
@@ -303,7 +303,7 @@ class TopicEncoder(Generic[K, V]):
         self._keyless_partition = partition
         return partition
 
-    def one(
+    def encode_one(
         self,
         raw_value: Raw,
         raw_key: Raw,
@@ -414,7 +414,7 @@ class TopicEncoder(Generic[K, V]):
             codec = topic_codec
 
         # Without deltas, all records have the base timestamp.
-        timestamps_ms = columns.stamps
+        timestamps_ms = columns.timestamps_ms
         deltas = None
         if not timestamps_ms or attributes & LOG_APPEND_TIME:
             base_ms = clock.now_ms()
@@ -448,7 +448,7 @@ class TopicEncoder(Generic[K, V]):
             timestamp_ms = clock.now_ms()
         return native.encode_one(value, key, timestamp_ms, headers or None, attributes, codec)
 
-    def many(
+    def encode_many(
         self,
         values: Iterable[V],
         keys: Iterable[K | None] | None,
@@ -567,9 +567,9 @@ class TopicEncoder(Generic[K, V]):
 
         if timestamp_column and not _are_timestamps(timestamp_column, 0):
             # This slower pass converts NumPy's integers, and raises for the first timestamp that is invalid.
-            columns.stamps = list(map(_valid_timestamp, timestamp_column))
-        if columns.stamps:
-            self.checked_timestamp(max(columns.stamps), due_ms, max_block)
+            columns.timestamps_ms = list(map(_valid_timestamp, timestamp_column))
+        if columns.timestamps_ms:
+            self.checked_timestamp(max(columns.timestamps_ms), due_ms, max_block)
         for size in columns.sizes_over(self.state.max_record_bytes):
             self.check_size(size, max_block)
         return columns
@@ -603,20 +603,20 @@ class TopicEncoder(Generic[K, V]):
 class RawColumns:
     """Records as columns of bytes, not yet batched. A column may be None if no record has that field."""
 
-    __slots__ = ("_size", "headers", "keys", "schedule_ids", "stamps", "values")
+    __slots__ = ("_size", "headers", "keys", "schedule_ids", "timestamps_ms", "values")
 
     def __init__(
         self,
         values: Sequence[bytes | None],
         keys: Sequence[bytes | None] | None = None,
         headers: Sequence[HeaderTuple] | None = None,
-        stamps: Sequence[int] | None = None,
+        timestamps_ms: Sequence[int] | None = None,
         schedule_ids: Sequence[bytes] = (),
     ) -> None:
         self.values = values
         self.keys = keys
         self.headers = headers if headers and any(headers) else None
-        self.stamps = stamps
+        self.timestamps_ms = timestamps_ms
         self.schedule_ids = schedule_ids
         self._size = -1
 
@@ -641,7 +641,7 @@ class RawColumns:
 
     def rows(self) -> Iterator[tuple[int, bytes | None, bytes | None, HeaderTuple]]:
         """Yield (timestamp, key, value, headers) of each record. The timestamp is 0 if sealing is to set it."""
-        timestamps_ms = self.stamps or repeat(0)
+        timestamps_ms = self.timestamps_ms or repeat(0)
         keys = self.keys or repeat(None)
         headers = self.headers or repeat(NO_HEADERS)
         return zip(timestamps_ms, keys, self.values, headers, strict=False)
@@ -651,7 +651,7 @@ class RawColumns:
         values = [self.values[index] for index in indexes]
         keys = [self.keys[index] for index in indexes] if self.keys else None
         headers = [self.headers[index] for index in indexes] if self.headers else None
-        timestamps_ms = [self.stamps[index] for index in indexes] if self.stamps else None
+        timestamps_ms = [self.timestamps_ms[index] for index in indexes] if self.timestamps_ms else None
         schedule_ids = [self.schedule_ids[index] for index in indexes] if self.schedule_ids else ()
         return RawColumns(values, keys, headers, timestamps_ms, schedule_ids)
 
@@ -672,7 +672,7 @@ class RawColumns:
         """Return the records in the index range [start, end)."""
         keys = self.keys[start:end] if self.keys else None
         headers = self.headers[start:end] if self.headers else None
-        timestamps_ms = self.stamps[start:end] if self.stamps else None
+        timestamps_ms = self.timestamps_ms[start:end] if self.timestamps_ms else None
         return RawColumns(self.values[start:end], keys, headers, timestamps_ms, self.schedule_ids[start:end])
 
 

@@ -146,8 +146,8 @@ class LocalBackend:
         last_record = KeyRange(key, partition_of, None, INT64_MAX, 1)
         return table.history(self._engine, source, last_record, flushes=True).latest()
 
-    def history(self, source: Source, wanted: KeyRange) -> KeyPage:
-        return table.history(self._engine, source, wanted)
+    def history(self, source: Source, key_range: KeyRange) -> KeyPage:
+        return table.history(self._engine, source, key_range)
 
     def member(self, config: MemberConfig) -> Member[Any]:
         from kafkalite.local.groups.consumer import LocalMember

@@ -61,7 +61,7 @@ class TopicView:
         if columns.keys is None:
             return
 
-        timestamps_ms = columns.stamps or repeat(clock.now_ms())
+        timestamps_ms = columns.timestamps_ms or repeat(clock.now_ms())
         headers = columns.headers or repeat(None)
         records = zip(columns.values, timestamps_ms, headers, strict=False)
         locations = zip(repeat(partition), columns.keys)

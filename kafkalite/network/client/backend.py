@@ -151,9 +151,9 @@ class RemoteBackend:
             "get()", "keep the topic in a kafkalite store or server, or outside a transaction use topic.items()"
         )
 
-    def history(self, source: Source, wanted: KeyRange) -> KeyPage:
+    def history(self, source: Source, key_range: KeyRange) -> KeyPage:
         assert self._server is not None, "no topic of Apache Kafka has a key index"
-        return extensions.history(self._server, source, wanted)
+        return extensions.history(self._server, source, key_range)
 
     def member(self, config: MemberConfig) -> Member[Any]:
         writer = None if self._server is None else CommitWriter(self._server, defaults("producer"))

@@ -378,14 +378,14 @@ def test_split_columns_keep_all_records_in_order(count: int, batch_bytes: int) -
     columns.keys = (columns.keys or [])[:count]
     parts = columns.split(batch_bytes)
     assert [value for part in parts for value in part.values] == values
-    assert [stamp for part in parts for stamp in part.stamps or ()] == list(range(count))
+    assert [stamp for part in parts for stamp in part.timestamps_ms or ()] == list(range(count))
     assert all(len(part.values) == len(part.keys or ()) == len(part.headers or ()) for part in parts)
 
 
 def test_picked_columns_are_the_chosen_ones_in_order() -> None:
     columns = RawColumns([b"a", b"b", b"c"], [b"1", None, b"3"], None, [1, 2, 3])
     part = columns.pick([2, 0])
-    assert (part.values, part.keys, part.headers, part.stamps) == ([b"c", b"a"], [b"3", b"1"], None, [3, 1])
+    assert (part.values, part.keys, part.headers, part.timestamps_ms) == ([b"c", b"a"], [b"3", b"1"], None, [3, 1])
 
 
 @each_way

@@ -37,9 +37,9 @@ def validating(connection: ClusterConnection) -> Iterator[None]:
 # Lookup
 
 
-def history(connection: ClusterConnection, source: Source, wanted: KeyRange) -> KeyPage:
+def history(connection: ClusterConnection, source: Source, key_range: KeyRange) -> KeyPage:
     """Return the first records of a key. The topic is refreshed if it has more partitions."""
-    topic, (key, partition_of, *bounds) = source.topic, wanted
+    topic, (key, partition_of, *bounds) = source.topic, key_range
     if len(key) > MAX_KEY_BYTES:
         raise RecordTooLargeError(f"a key of {len(key)} bytes cannot be looked up remotely: at most {MAX_KEY_BYTES}")
     start, end, last = (-1 if one is None else min(one, MAX_OFFSET) for one in bounds)
