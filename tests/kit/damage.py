@@ -1,16 +1,15 @@
 """Deliberate file corruption, as a disk, a copy or a stray program might cause it.
 
-    flip(file, at, bit)                          one bit of a byte turns
+    flip(file, position, bit)                    one bit of a byte is inverted
     cut(file, size)                              the file ends after `size` bytes
-    tear(file, at, size, sector)                 of a write of `size` bytes only every other sector arrived
-    zero_block(file, at, size)                   a block reads as zeros: its write was lost, or it was trimmed
-    duplicate_block(file, source, target, size)  a block lies in a second place too
-    misdirect_block(file, meant, hit, size)      a write went astray: where it was meant the old bytes (zeros) are, and
-                                                 what it hit is gone
+    tear(file, position, size, sector)           only every other sector of a write reached the disk
+    zero_block(file, position, size)             a block reads as zeros: its write was lost, or it was trimmed
+    duplicate_block(file, source, target, size)  a block also appears in a second place
+    misdirect_block(file, source, target, size)  a block was written to the wrong place, and its own place has zeros
 
-Every action changes the file in place, so that its inode stays and whoever has it mapped sees the damage at once, and
-gives back what undoes it: `Damage.undo()`, or the end of a `with` block. Sizes and places are in bytes from the start
-of the file; `SECTOR` and `PAGE` are the units in which disks and systems write.
+Every function changes the file in place, so that it keeps its inode, and its memory maps show the damage at once. Each
+returns a `Damage`, which restores the file in `undo()` or at the end of a `with` block. Sizes and positions are in
+bytes. `SECTOR` and `PAGE` are the units in which disks and operating systems write.
 """
 
 import os
@@ -26,7 +25,7 @@ PAGE: Final = 4096
 
 
 class Damage:
-    """Bytes of a file that were replaced, and its size before: enough to undo it."""
+    """What is needed to undo damage: the replaced bytes with their positions, and the file's original size."""
 
     def __init__(self, file: Path, replaced: Sequence[tuple[int, bytes]], size: int) -> None:
         self.file = file
@@ -42,74 +41,78 @@ class Damage:
         self.undo()
 
     def undo(self) -> None:
-        """Put back what was there."""
+        """Restore the file."""
         fd = native.open_file(self.file, os.O_RDWR, 0, None)
         try:
-            for at, data in reversed(self._replaced):
-                native.pwritev(fd, [data], at)
+            # The pieces may overlap, so the last change is undone first.
+            for position, data in reversed(self._replaced):
+                native.pwritev(fd, [data], position)
             os.ftruncate(fd, self._size)
         finally:
             os.close(fd)
 
 
-def flip(file: Path, at: int, bit: int = 0) -> Damage:
-    """Turn one bit, 0 to 7, of the byte at `at`."""
+def flip(file: Path, position: int, bit: int = 0) -> Damage:
+    """Invert one bit, 0 to 7, of the byte at `position`."""
     fd = native.open_file(file, os.O_RDWR, 0, None)
     try:
-        old = native.pread(fd, 1, at)
-        assert old, f"{file} has no byte {at}"
-        native.pwritev(fd, [bytes([old[0] ^ 1 << bit])], at)
-        return Damage(file, [(at, old)], os.lseek(fd, 0, os.SEEK_END))
+        original = native.pread(fd, 1, position)
+        assert original, f"{file} has no byte {position}"
+        flipped = bytes([original[0] ^ (1 << bit)])
+        native.pwritev(fd, [flipped], position)
+        return Damage(file, [(position, original)], size=os.lseek(fd, 0, os.SEEK_END))
     finally:
         os.close(fd)
 
 
 def cut(file: Path, size: int) -> Damage:
-    """Let the file end after `size` bytes, fewer than it has."""
-    whole = file.read_bytes()
-    assert size < len(whole), f"{file} has {len(whole)} bytes: {size} is no cut"
+    """Truncate the file to `size` bytes, which must be fewer than it has."""
+    original = file.read_bytes()
+    assert size < len(original), f"{file} has {len(original)} bytes: {size} is no cut"
     os.truncate(file, size)
-    return Damage(file, [(size, whole[size:])], len(whole))
+    return Damage(file, [(size, original[size:])], len(original))
 
 
-def tear(file: Path, at: int, size: int, sector: int = SECTOR) -> Damage:
-    """Zero every other `sector` of [at, at + size), the first one stays: a write of which a part arrived."""
-    return _over(
-        file, [(place, bytes(min(sector, at + size - place))) for place in range(at + sector, at + size, 2 * sector)]
-    )
+def tear(file: Path, position: int, size: int, sector: int = SECTOR) -> Damage:
+    """Zero every other sector of the `size` bytes at `position`, starting with the second."""
+    end = position + size
+    lost_sectors = range(position + sector, end, 2 * sector)
+    return _overwrite_pieces(file, [(start, bytes(min(sector, end - start))) for start in lost_sectors])
 
 
-def zero_block(file: Path, at: int, size: int = SECTOR) -> Damage:
-    """Let [at, at + size) read as zeros."""
-    return _over(file, [(at, bytes(size))])
+def zero_block(file: Path, position: int, size: int = SECTOR) -> Damage:
+    """Zero the `size` bytes at `position`."""
+    return _overwrite_pieces(file, [(position, bytes(size))])
 
 
 def duplicate_block(file: Path, source: int, target: int, size: int = SECTOR) -> Damage:
-    """Write the bytes of [source, source + size) over those at `target` too."""
-    return _over(file, [(target, file.read_bytes()[source : source + size])])
+    """Copy the `size` bytes at `source` to `target`."""
+    block = file.read_bytes()[source : source + size]
+    return _overwrite_pieces(file, [(target, block)])
 
 
-def misdirect_block(file: Path, meant: int, hit: int, size: int = SECTOR) -> Damage:
-    """Move the bytes of [meant, meant + size) to `hit`: zeros are left where they were meant to be."""
-    block = file.read_bytes()[meant : meant + size]
-    return _over(file, [(meant, bytes(len(block))), (hit, block)])
+def misdirect_block(file: Path, source: int, target: int, size: int = SECTOR) -> Damage:
+    """Move the `size` bytes at `source` to `target`, and leave zeros in their place."""
+    block = file.read_bytes()[source : source + size]
+    return _overwrite_pieces(file, [(source, bytes(len(block))), (target, block)])
 
 
-def overwrite(file: Path, at: int, data: bytes) -> Damage:
-    """Write any bytes over those at `at`."""
-    return _over(file, [(at, data)])
+def overwrite(file: Path, position: int, data: bytes) -> Damage:
+    """Replace the bytes at `position` with `data`."""
+    return _overwrite_pieces(file, [(position, data)])
 
 
-def _over(file: Path, pieces: Sequence[tuple[int, bytes]]) -> Damage:
-    """Write pieces within the file; what they replace is what undoes it."""
+def _overwrite_pieces(file: Path, pieces: Sequence[tuple[int, bytes]]) -> Damage:
+    """Write each (position, data), which must lie within the file."""
     replaced = []
     fd = native.open_file(file, os.O_RDWR, 0, None)
     try:
         size = os.lseek(fd, 0, os.SEEK_END)
-        for at, data in pieces:
-            assert at + len(data) <= size, f"{file} has {size} bytes, not {at + len(data)}"
-            replaced.append((at, native.pread(fd, len(data), at)))
-            native.pwritev(fd, [data], at)
+        for position, data in pieces:
+            end = position + len(data)
+            assert end <= size, f"{file} has {size} bytes, not {end}"
+            replaced.append((position, native.pread(fd, len(data), position)))
+            native.pwritev(fd, [data], position)
         return Damage(file, replaced, size)
     finally:
         os.close(fd)

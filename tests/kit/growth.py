@@ -18,7 +18,8 @@ class _Transaction:
     """A write transaction that is aborted if `before_commit` raises."""
 
     def __init__(self, transaction: lmdb.Transaction, before_commit: Callable[[], None]) -> None:
-        self._transaction, self._before_commit = transaction, before_commit
+        self._transaction = transaction
+        self._before_commit = before_commit
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._transaction, name)
@@ -26,32 +27,46 @@ class _Transaction:
     def __enter__(self) -> lmdb.Transaction:
         return self._transaction
 
-    def __exit__(self, kind: object, *_: object) -> None:
-        (self.abort if kind else self.commit)()
+    def __exit__(self, error_type: object, *_: object) -> None:
+        if error_type:
+            self.abort()
+        else:
+            self.commit()
 
     def commit(self) -> None:
+        # LMDB's context commits at its end, or aborts after an exception.
         with self._transaction:
             self._before_commit()
 
 
 def repeat_every_write(monkeypatch: pytest.MonkeyPatch) -> None:
     """In indexes that are opened from now on, every other write transaction finds the map full when it commits."""
-    opening, enlarge = Index.__init__, IndexMap.enlarge
-    injected: set[IndexMap] = set()
+    real_init = Index.__init__
+    real_enlarge = IndexMap.enlarge
+    seemingly_full_maps: set[IndexMap] = set()
 
     def open_index(self: Index, *arguments: Any, **options: Any) -> None:
-        opening(self, *arguments, **options)
+        real_init(self, *arguments, **options)
         is_full = itertools.cycle((True, False))
 
         def before_commit() -> None:
             if next(is_full):
-                injected.add(self.map)
+                seemingly_full_maps.add(self.map)
                 raise lmdb.MapFullError("injected")
 
         def begin(_db: None = None, _parent: None = None, write: bool = False) -> Any:
-            return _Transaction(self.env.begin(write=True), before_commit) if write else self.env.begin()
+            if write:
+                return _Transaction(self.env.begin(write=True), before_commit)
+            return self.env.begin()
 
         monkeypatch.setattr(self, "begin", begin)
 
+    def enlarge(self: IndexMap) -> None:
+        # An injected error does not enlarge the map, which would otherwise double with every write.
+        if self in seemingly_full_maps:
+            seemingly_full_maps.remove(self)
+        else:
+            real_enlarge(self)
+
     monkeypatch.setattr(Index, "__init__", open_index)
-    monkeypatch.setattr(IndexMap, "enlarge", lambda self: injected.remove(self) if self in injected else enlarge(self))
+    monkeypatch.setattr(IndexMap, "enlarge", enlarge)

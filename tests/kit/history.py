@@ -1,7 +1,7 @@
 """Histories: the requests of several processes and their results, recorded outside the store.
 
-Each process records what it does in a file of its own, a line before it asks and a line once it is answered, each with
-the time of the clock that all processes of the machine share:
+Each process records its operations in a file of its own: one line before a request, and one after the response. Each
+line has the time of a clock that all processes of the machine share:
 
     recorder = Recorder(path, client=7)
     number = recorder.writes(parts=3)                    three records, named (7, number, 0) to (7, number, 2)
@@ -9,9 +9,9 @@ the time of the clock that all processes of the machine share:
     number = recorder.reads()
     recorder.saw(number, {"t/0": (12, names)}, ends={"t/0": 15})
 
-A process may be killed at any moment: a line without its answer is an operation that may have happened or not, a torn
-last line was not written. `load` reads such a file; `serial.judge` says whether a serial store could have given all
-these answers.
+A process may be killed at any moment. A request without a response may or may not have taken effect, and a torn last
+line is ignored. `load` reads such a file, and `serial.judge` decides whether a store that executes one operation at a
+time could have given all these responses.
 """
 
 import json
@@ -25,38 +25,40 @@ from typing import Any, Final, Literal, NamedTuple, Self
 from kafkalite.system import clock
 
 NEVER: Final = 2**63 - 1
-"""When an operation ended that was not answered."""
+"""The end time of an operation whose outcome is unknown."""
 
 Log = str
 """One partition, as `log_name` writes it."""
 Name = tuple[int, int, int]
-"""A record: client, number of the write, part of it."""
+"""Identifies a record by its client, the number of its write, and its index (*part*) within that write."""
 Run = tuple[int, Sequence[Name]]
-"""Records seen one after another, from an offset on."""
+"""An offset, and the consecutive records that were read from there."""
 
 
 # Records that say who wrote them
 
 
 def log_name(topic: str, partition: int) -> Log:
-    """A partition as one word."""
+    """Return the name of a partition in a history."""
     return f"{topic}/{partition}"
 
 
 def value_of(client: int, number: int, part: int, parts: int, size: int) -> bytes:
-    """A value that names its record: `size` bytes, or as long as its own description."""
-    head = b"%d %d %d %d " % (client, number, part, parts)
-    return (head * (size // len(head) + 1))[: max(size, len(head))]
+    """Return a value that repeats its record's name. It has `size` bytes, or more if the name needs them."""
+    label = b"%d %d %d %d " % (client, number, part, parts)
+    repeated = label * (size // len(label) + 1)
+    return repeated[: max(size, len(label))]
 
 
 def name_of(value: bytes | None) -> Name:
-    """Whose value this is; raises `ValueError` when it is none of `value_of`, or was altered."""
+    """Return the name in a value. Raises `ValueError` if the value is not from `value_of`, or was altered."""
+    value = value or b""
     try:
-        client, number, part, parts = map(int, (value or b"").split(b" ", 4)[:4])
+        client, number, part, parts = map(int, value.split(b" ", 4)[:4])
     except ValueError:
-        raise ValueError(f"not a value of a history: {(value or b'')[:40]!r}") from None
-    if value != value_of(client, number, part, parts, len(value or b"")):
-        raise ValueError(f"an altered value: {(value or b'')[:40]!r}…")
+        raise ValueError(f"not a value of a history: {value[:40]!r}") from None
+    if value != value_of(client, number, part, parts, len(value)):
+        raise ValueError(f"an altered value: {value[:40]!r}…")
     return client, number, part
 
 
@@ -65,10 +67,10 @@ def name_of(value: bytes | None) -> Name:
 
 @dataclass(slots=True)
 class Write:
-    """`parts` records that a client set out to append, as one commit when `is_atomic`, and what became of it.
+    """A client's attempt to append `parts` records, in one commit if `is_atomic`, and its outcome.
 
-    `ranges` are the (log, first offset, end offset) that it was given: exactly these places when atomic. A conditional
-    one has the (log, end) that it `expected`; refused, `actual` is the end it was told of instead.
+    `ranges` are the acknowledged (log, first offset, end offset), which an atomic write fills exactly. A conditional
+    write has the (log, end offset) that it `expected`. If it was refused, `actual` is the end that the store reported.
     """
 
     client: int
@@ -83,7 +85,7 @@ class Write:
     actual: int | None = None
 
     def names(self) -> list[Name]:
-        """Its records."""
+        """Return the names of this write's records."""
         return [(self.client, self.number, part) for part in range(self.parts)]
 
     def __str__(self) -> str:
@@ -92,7 +94,7 @@ class Write:
 
 @dataclass(slots=True)
 class Read:
-    """What a client was shown: runs of records, and the ends of logs, all at one moment when there are several.
+    """What a client has read: consecutive records and end offsets, by log, all as of one moment.
 
     A read of a `reader` with a name continues where that reader's last one ended.
     """
@@ -125,45 +127,44 @@ class Recorder:
         self.close()
 
     def writes(self, parts: int, *, is_atomic: bool = True, expected: tuple[Log, int] | None = None) -> int:
-        """About to append so many records; returns the write's number."""
+        """Record that the client is about to append `parts` records, and return the write's number."""
         return self._begin("write", parts=parts, is_atomic=is_atomic, expected=expected)
 
     def acknowledged(self, number: int, ranges: Sequence[tuple[Log, int, int]]) -> None:
-        """They were appended, in these (log, first offset, end offset)."""
+        """Record that a write was stored in these ranges of (log, first offset, end offset)."""
         self._end(number, outcome="acknowledged", ranges=ranges)
 
     def refused(self, number: int, actual: int) -> None:
-        """They were not, since the log's end was another."""
+        """Record that a conditional write was refused, because its log ended at `actual`."""
         self._end(number, outcome="refused", actual=actual)
 
     def unknown(self, number: int, why: str) -> None:
-        """Something went wrong, before or after."""
+        """Record that a write raised an error, and may or may not have been stored."""
         self._end(number, outcome="unknown", why=why)
 
     def reads(self) -> int:
-        """About to read; returns the read's number."""
+        """Record that the client is about to read, and return the read's number."""
         return self._begin("read")
 
     def saw(
         self, number: int, seen: Mapping[Log, Run], *, ends: Mapping[Log, int] | None = None, reader: str = ""
     ) -> None:
-        """What was read, and where the logs end."""
-        runs = {log: [start, " ".join(f"{a}.{b}.{c}" for a, b, c in names)] for log, (start, names) in seen.items()}
-        self._end(number, seen=runs, ends=ends or {}, reader=reader)
+        """Record the result of a read: its records, and the end offsets of logs."""
+        encoded = {log: [start, _format_names(names)] for log, (start, names) in seen.items()}
+        self._end(number, seen=encoded, ends=ends or {}, reader=reader)
 
-    def annotate(self, what: str, **details: object) -> None:
-        """Anything else, such as a fault; `load` gives it back."""
-        self._write({"annotation": what, **details})
+    def annotate(self, event: str, **details: object) -> None:
+        """Record any other event, such as a fault. `load` returns it as an `Annotation`."""
+        self._write({"annotation": event, **details})
 
     def close(self) -> None:
-        """Let go of the file."""
         os.close(self._fd)
 
-    def _begin(self, what: str, **details: object) -> int:
+    def _begin(self, kind: str, **details: object) -> int:
         with self._lock:
             self._number += 1
             number = self._number
-        self._write({"begin": what, "client": self.client, "number": number, "began": clock.boot_ns(), **details})
+        self._write({"begin": kind, "client": self.client, "number": number, "began": clock.boot_ns(), **details})
         return number
 
     def _end(self, number: int, **answer: object) -> None:
@@ -178,46 +179,64 @@ class Recorder:
 class Annotation(NamedTuple):
     """What a client recorded besides its operations."""
 
-    what: str
+    event: str
     details: Mapping[str, Any]
 
 
 def load(path: Path) -> Iterator[Write | Read | Annotation]:
-    """The operations of one client's file in the order of their answers, then the writes that were not answered."""
-    under_way: dict[int, dict[str, Any]] = {}
+    """Yield the operations of one client in the order of their responses, and then the writes without a response."""
+    unanswered: dict[int, dict[str, Any]] = {}
     with path.open("rb") as lines:
         for line in lines:
-            if not line.endswith(b"\n"):  # killed in mid-sentence
-                break
+            if not line.endswith(b"\n"):
+                break  # The client was killed while it wrote this line.
             entry = json.loads(line)
             if "begin" in entry:
-                under_way[entry["number"]] = entry
+                unanswered[entry["number"]] = entry
             elif "end" in entry:
-                yield _operation(under_way.pop(entry["end"]), entry)
+                yield _operation(unanswered.pop(entry["end"]), entry)
             else:
                 yield Annotation(entry.pop("annotation"), entry)
-    yield from (_operation(begin, {}) for begin in under_way.values() if begin["begin"] == "write")
+
+    for request in unanswered.values():
+        if request["begin"] == "write":
+            yield _operation(request, {})
 
 
-def _operation(begin: Mapping[str, Any], end: Mapping[str, Any]) -> Write | Read:
-    if begin["begin"] == "read":
-        seen = {log: (start, _names(names)) for log, (start, names) in end["seen"].items()}
-        return Read(begin["client"], begin["number"], begin["began"], end["ended"], seen, end["ends"], end["reader"])
-    outcome = end.get("outcome", "unknown")
+def _operation(request: Mapping[str, Any], response: Mapping[str, Any]) -> Write | Read:
+    """Combine the two lines of an operation. `response` is empty for a write that has none."""
+    if request["begin"] == "read":
+        return Read(
+            client=request["client"],
+            number=request["number"],
+            began=request["began"],
+            ended=response["ended"],
+            seen={log: (start, _parse_names(names)) for log, (start, names) in response["seen"].items()},
+            ends=response["ends"],
+            reader=response["reader"],
+        )
+
+    outcome = response.get("outcome", "unknown")
+    ended = NEVER if outcome == "unknown" else response["ended"]
+    expected = tuple(request["expected"]) if request["expected"] else None
     return Write(
-        begin["client"],
-        begin["number"],
-        begin["parts"],
-        begin["began"],
-        NEVER if outcome == "unknown" else end["ended"],
-        begin["is_atomic"],
-        outcome,
-        [(log, start, stop) for log, start, stop in end.get("ranges", ())],
-        (begin["expected"][0], begin["expected"][1]) if begin["expected"] else None,
-        end.get("actual"),
+        client=request["client"],
+        number=request["number"],
+        parts=request["parts"],
+        began=request["began"],
+        ended=ended,
+        is_atomic=request["is_atomic"],
+        outcome=outcome,
+        ranges=[(log, start, end) for log, start, end in response.get("ranges", ())],
+        expected=expected,
+        actual=response.get("actual"),
     )
 
 
-def _names(text: str) -> list[Name]:
+def _format_names(names: Sequence[Name]) -> str:
+    return " ".join(f"{client}.{number}.{part}" for client, number, part in names)
+
+
+def _parse_names(text: str) -> list[Name]:
     triples = (word.split(".") for word in text.split())
     return [(int(client), int(number), int(part)) for client, number, part in triples]

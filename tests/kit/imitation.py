@@ -9,6 +9,8 @@ from kafkalite.storage.journal import frame, segment
 FORGED = b"forged record"
 VALUE_AT = frame.HEADER_SIZE + BATCH_HEADER_SIZE + 5
 """Where the only value of a batch begins in its frame, if it has 256 to 65,535 bytes."""
+PAYLOAD_OVERHEAD = 9
+"""The bytes that a payload has besides such a value: five before it, and four for the absent columns."""
 
 
 def imitation(store: kafkalite.Store, topic: str, size: int) -> bytes:
@@ -17,15 +19,33 @@ def imitation(store: kafkalite.Store, topic: str, size: int) -> bytes:
     That segment continues the journal from its present end, with the next record of `topic`.
     """
     engine = engine_of(store)
-    now, victim = engine.positions(), store.topic(topic, create=False)
-    has_room = segment.byte_of(now.tail) + size + frame.MAX_OVERHEAD + frame.HEADER_SIZE + 9 <= now.segment_size
-    at = (segment.byte_of(now.tail) if has_room else segment.HEADER_SIZE) + VALUE_AT
-    number = segment.number_of(now.tail) + 1000
-    header = segment.Header(engine.journal.store_id, number, segment.UNIT, now.era, 0, now.tail, now.chain)
-    batch = native.encode([FORGED], base_timestamp=1)
-    log_id, offset = engine.topic(topic).log_id(0), victim.end_offsets()[0]
-    head, _ = frame.encode_batch(
-        batch, log_id, offset, now.era, frame.COMMIT, header.start, header.checksum, header.start
+    positions = engine.positions()
+    victim = store.topic(topic, create=False)
+
+    # The value goes to the journal's tail if its frame and an END frame fit there, and otherwise to a new segment.
+    tail_byte = segment.byte_of(positions.tail)
+    max_frame_size = size + PAYLOAD_OVERHEAD + frame.MAX_OVERHEAD
+    has_room = tail_byte + max_frame_size + frame.HEADER_SIZE <= positions.segment_size
+    frame_start = tail_byte if has_room else segment.HEADER_SIZE
+    value_start = frame_start + VALUE_AT
+
+    number = segment.number_of(positions.tail) + 1000
+    header = segment.Header(
+        engine.journal.store_id, number, segment.UNIT, positions.era, 0, positions.tail, positions.chain
     )
-    block = (header.encode() + header.encode_link() + head + batch.payload).ljust(segment.UNIT, b"\0")
-    return (bytes(-at % segment.UNIT) + block * (size // segment.UNIT + 1))[:size]
+    batch = native.encode([FORGED], base_timestamp=1)
+    head, _ = frame.encode_batch(
+        batch,
+        log_id=engine.topic(topic).log_id(0),
+        base_offset=victim.end_offsets()[0],
+        leader_epoch=positions.era,
+        flags=frame.COMMIT,
+        durable=header.start,
+        previous=header.checksum,
+        position=header.start,
+    )
+    forged_segment = (header.encode() + header.encode_link() + head + batch.payload).ljust(segment.UNIT, b"\0")
+
+    padding = bytes(-value_start % segment.UNIT)
+    value = padding + forged_segment * (size // segment.UNIT + 1)
+    return value[:size]

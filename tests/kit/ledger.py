@@ -1,15 +1,15 @@
 """The ledger: how many faults the tests injected, and their outcomes.
 
-    LEDGER.fault("append", 3, "EIO")    one fault; the same (operation, step, kind) of a class counts once
-    LEDGER.acknowledged(n)              records that a store acknowledged and that were looked for afterwards
-    LEDGER.lost(n)                      of those, records that were not there
-    LEDGER.torn(n)                      commits of which a part was seen
-    LEDGER.wrong(n)                     answers other than the right one: values, offsets, a check that complains
-    LEDGER.dead(n)                      processes that a fault killed and that should have gone on
+    LEDGER.fault("append", 3, "EIO")    one fault; the same (operation, fault point, kind) of a class counts once
+    LEDGER.acknowledged(n)              records that a store acknowledged and that the test looked for afterward
+    LEDGER.lost(n)                      of those, the records that were missing
+    LEDGER.torn(n)                      commits of which only a part was visible
+    LEDGER.wrong(n)                     wrong answers: values, offsets, or a check that reports a problem
+    LEDGER.dead(n)                      processes that a fault killed, although they should have survived it
 
 The class of a fault is the test module's `FAULT_CLASS` (such as "power cuts"), or the module's name without `test_`.
-Only the process that runs the tests counts: what a child injects, its parent enters. `with LEDGER.isolated() as mine:`
-keeps what is counted in the block out of the run's totals, for canaries, whose breakages are meant to lose and to tear.
+Only the process that runs the tests has a ledger that counts, so a parent records the faults of its children.
+`LEDGER.isolated()` keeps counts out of the totals. It is for canaries: tests that break the store on purpose.
 
 `Reporter` is the plugin: it adds up what the workers of pytest-xdist counted, prints the line `faults injected: …`, and
 fails the run for a bad result, or, with CI=true, for too few faults in a whole run of `tests/integration/faults`.
@@ -21,35 +21,39 @@ import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import pytest
 
 FLOOR: Final = 10_000
-"""Fewer distinct faults than this in a whole run (`.ci/full faults`) mean that a part of the suite no longer
-does what it did.
-"""
+"""Fewer distinct faults than this in a whole run (`.ci/full faults`) mean that the suite has lost coverage."""
 
 FOLDER: Final = Path(__file__).parents[1] / "integration" / "faults"
-RESULTS: Final = ("acknowledged", "lost", "torn", "wrong", "dead")
-BAD_RESULTS: Final = RESULTS[1:]
+BAD_RESULTS: Final = ("lost", "torn", "wrong", "dead")
 OUTPUT: Final = "fault ledger"
+"""The key under which a worker of pytest-xdist sends its counts."""
 
-Key = tuple[str, str, str, str]
-"""Class, operation, step, kind."""
+
+class Fault(NamedTuple):
+    """What distinguishes one injected fault from another."""
+
+    fault_class: str
+    operation: str
+    fault_point: str
+    kind: str
 
 
 class Ledger:
     """Distinct faults and their results."""
 
     def __init__(self) -> None:
-        self.faults: set[Key] = set()
+        self.faults: set[Fault] = set()
         self.results: Counter[str] = Counter()
         self.fault_class = "other"
 
-    def fault(self, operation: str, step: str | int, kind: str) -> None:
-        """Count a fault that was injected, unless this one was."""
-        self.faults.add((self.fault_class, operation, str(step), kind))
+    def fault(self, operation: str, fault_point: str | int, kind: str) -> None:
+        """Count an injected fault, unless the same one has been counted before."""
+        self.faults.add(Fault(self.fault_class, operation, str(fault_point), kind))
 
     def acknowledged(self, count: int) -> None:
         """Count acknowledged records that were looked for."""
@@ -60,7 +64,7 @@ class Ledger:
         self.results["lost"] += count
 
     def torn(self, count: int) -> None:
-        """Count commits that are there in part."""
+        """Count commits of which only a part is visible."""
         self.results["torn"] += count
 
     def wrong(self, count: int) -> None:
@@ -73,111 +77,119 @@ class Ledger:
 
     @contextlib.contextmanager
     def isolated(self) -> Iterator["Ledger"]:
-        """Within the block all that is counted goes into the ledger given, and nowhere else."""
-        mine = Ledger()
-        mine.fault_class = self.fault_class
-        kept = self.faults, self.results
-        self.faults, self.results = mine.faults, mine.results
-        try:
-            yield mine
-        finally:
-            self.faults, self.results = kept
+        """Yield a new ledger, which receives everything that is counted in the block instead of this one."""
+        separate = Ledger()
+        separate.fault_class = self.fault_class
+        own_faults = self.faults
+        own_results = self.results
 
-    def add(self, written: str) -> None:
-        """Add what another process counted, as its `dump` says."""
-        other = json.loads(written)
-        self.faults.update((kind, operation, step, how) for kind, operation, step, how in other["faults"])
-        self.results.update(other["results"])
+        self.faults = separate.faults
+        self.results = separate.results
+        try:
+            yield separate
+        finally:
+            self.faults = own_faults
+            self.results = own_results
+
+    def add(self, dump: str) -> None:
+        """Add the counts of another process, given the result of its `dump()`."""
+        counts = json.loads(dump)
+        self.faults.update(Fault(*fields) for fields in counts["faults"])
+        self.results.update(counts["results"])
 
     def dump(self) -> str:
-        """All of it as text."""
+        """Return the faults and the results as JSON."""
         return json.dumps({"faults": sorted(self.faults), "results": self.results})
 
     def __str__(self) -> str:
-        classes = Counter(key[0] for key in self.faults)
-        of_each = ", ".join(f"{name} {count}" for name, count in sorted(classes.items(), key=natural))
-        results = ", ".join(
-            f"{'records ' if name == 'acknowledged' else ''}{name}: {self.results[name]}" for name in RESULTS
+        counts = Counter(fault.fault_class for fault in self.faults)
+        classes = ", ".join(f"{name} {counts[name]}" for name in sorted(counts, key=_natural_order))
+        bad_results = ", ".join(f"{name}: {self.results[name]}" for name in BAD_RESULTS)
+        return (
+            f"faults injected: {len(self.faults)} distinct ({classes or 'none'}), "
+            f"records acknowledged: {self.results['acknowledged']}, {bad_results}"
         )
-        return f"faults injected: {len(self.faults)} distinct ({of_each or 'none'}), {results}"
 
     def complaints(self, floor: int) -> list[str]:
-        """What is wrong with these counts."""
-        found = [f"{name}: {self.results[name]}, not 0" for name in BAD_RESULTS if self.results[name]]
+        """Return a message for each kind of bad result, and one if there are fewer than `floor` faults."""
+        messages = [f"{name}: {self.results[name]}, not 0" for name in BAD_RESULTS if self.results[name]]
         if len(self.faults) < floor:
-            found.append(
+            messages.append(
                 f"{len(self.faults)} distinct faults, where a whole run injects {floor} at least: find the class that "
                 "shrank in the line above"
             )
-        return found
+        return messages
 
 
-def natural(item: tuple[str, int]) -> tuple[bool, int, str]:
-    """F2 before F10, names after numbers."""
-    name = item[0]
-    number = name.removeprefix("F")
-    return (not number.isdecimal(), int(number) if number.isdecimal() else 0, name)
+def _natural_order(fault_class: str) -> tuple[bool, int, str]:
+    """Return a sort key that puts "F2" before "F10", and such numbered classes before the others."""
+    number = fault_class.removeprefix("F")
+    if number.isdecimal():
+        return False, int(number), fault_class
+    return True, 0, fault_class
 
 
 LEDGER: Final = Ledger()
-"""The one of this process."""
+"""The ledger of this process."""
 
 
 class Reporter:
-    """The plugin around a ledger; one in each worker, one in the process that started them."""
+    """The pytest plugin that reports a ledger. Each worker has one, and so has the process that started them."""
 
     def __init__(self, ledger: Ledger = LEDGER, folder: Path = FOLDER, floor: int = FLOOR) -> None:
         self._ledger = ledger
         self._folder = folder
         self._floor = floor
-        self._is_picked = False
+        self._has_deselected = False
         self._is_whole = False
         self._complaints: list[str] = []
 
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        """From here on faults are of this test's class."""
+        """Attribute the following faults to this test's class."""
         module = getattr(item, "module", None)
         self._ledger.fault_class = getattr(module, "FAULT_CLASS", item.path.stem.removeprefix("test_"))
 
     def pytest_deselected(self, items: Sequence[pytest.Item]) -> None:
-        """A run without a test of this folder is no whole run."""
-        self._is_picked |= any(self._is_ours(item.path) for item in items)
+        """Record whether a test of the folder is left out, in which case the floor does not apply."""
+        if any(test.path.is_relative_to(self._folder) for test in items):
+            self._has_deselected = True
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
-        """Whether every module of the folder takes part, with all its tests."""
+        """Determine whether this is a whole run: one of every module of the folder, with all its tests."""
         modules = set(self._folder.rglob("test_*.py"))
-        present = {item.path for item in session.items}
-        by_name = any("::" in str(argument) for argument in session.config.args)
-        self._is_whole = bool(modules) and modules <= present and not by_name and not self._is_picked
+        collected_modules = {test.path for test in session.items}
+        has_all_modules = bool(modules) and modules <= collected_modules
+        selects_by_name = any("::" in str(argument) for argument in session.config.args)
+        self._is_whole = has_all_modules and not selects_by_name and not self._has_deselected
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Hand the counts over, or judge them."""
+        """In a worker, send the counts to the main process. There, fail the test run if the counts are bad."""
         output = getattr(session.config, "workeroutput", None)
         if output is not None:
             output[OUTPUT] = json.dumps({"is_whole": self._is_whole, "ledger": self._ledger.dump()})
             return
         if session.config.option.collectonly:
             return
-        floor = self._floor if self._is_whole and os.environ.get("CI") == "true" else 0
+
+        enforces_floor = self._is_whole and os.environ.get("CI") == "true"
+        floor = self._floor if enforces_floor else 0
         self._complaints = self._ledger.complaints(floor)
         if self._complaints and session.exitstatus == pytest.ExitCode.OK:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any) -> None:
-        """Add what a worker counted; one that died sends nothing, and pytest-xdist reports it."""
+        """Add a worker's counts. A worker that died sends nothing, and pytest-xdist reports its death."""
         output = getattr(node, "workeroutput", {}).get(OUTPUT)
         if output is not None:
-            counted = json.loads(output)
-            self._is_whole |= counted["is_whole"]
-            self._ledger.add(counted["ledger"])
+            report = json.loads(output)
+            if report["is_whole"]:
+                self._is_whole = True
+            self._ledger.add(report["ledger"])
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
-        """The line, when there were faults, and what is wrong with it."""
+        """Print the totals, if there were faults, and the complaints about them."""
         if self._ledger.faults or self._complaints:
             terminalreporter.write_line(str(self._ledger))
         for complaint in self._complaints:
             terminalreporter.write_line(f"fault ledger: {complaint}", red=True)
-
-    def _is_ours(self, path: Path) -> bool:
-        return path.is_relative_to(self._folder)

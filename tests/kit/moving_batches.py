@@ -25,14 +25,21 @@ from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT
 from kafkalite.storage.snapshot import Snapshot
 
 LOCKED = tuple(f"kafkalite.storage.{name}" for name in ("cleaner", "commit", "copy", "repair"))
-"""Code that holds CLEANER or WRITE: nothing moves under it."""
+"""The modules whose code holds the CLEANER or the WRITE lock, under which no batch moves."""
 
 
 class _Thread(threading.local):
     failures = 0
+    """The number of reads that have failed since the last successful one."""
     former_segment = 0
+    """The negative segment number that the current lookup reports. Each lookup has a new one."""
     published = 0
-    """During a snapshot whose batches move, its published position."""
+    """During a lookup whose batches move, the position up to which the journal is visible to readers. Otherwise 0."""
+
+
+def _caller_holds_lock() -> bool:
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_stack(sys._getframe()))
+    return any(name.startswith(LOCKED) for name in modules)
 
 
 class MovingBatches:
@@ -44,54 +51,82 @@ class MovingBatches:
 
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
-        thread, segments = _Thread(), itertools.count(-1, -1)
-        read_index, batch_row, read_journal = Engine.read, index.batch_row, Journal.read
+        """Make batches appear to move for the duration of the block."""
+        thread = _Thread()
+        with pytest.MonkeyPatch.context() as patch:
+            self._patch_lookups(patch, thread)
+            self._patch_reads(patch, thread)
+            yield
+
+    def _patch_lookups(self, patch: pytest.MonkeyPatch, thread: _Thread) -> None:
+        """Make the index return former positions."""
+        former_segments = itertools.count(-1, -1)
+        real_read = Engine.read
+        real_batch_row = index.batch_row
 
         def look_up(snapshot: Snapshot, function: Callable[..., Any], *args: Any) -> Any:
-            modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_stack(sys._getframe()))
-            moves = thread.failures < self._moves and not any(name.startswith(LOCKED) for name in modules)
-            outer, thread.published = thread.published, snapshot.positions.published if moves else 0
-            thread.former_segment = next(segments)
+            should_move = thread.failures < self._moves and not _caller_holds_lock()
+            outer_published = thread.published
+            thread.published = snapshot.positions.published if should_move else 0
+            thread.former_segment = next(former_segments)
             try:
                 return function(snapshot, *args)
             finally:
-                thread.published = outer
+                thread.published = outer_published
 
         def former_row(row: index.BatchRow) -> index.BatchRow:
             if row.position >= thread.published:
                 return row
-            return row._replace(position=thread.former_segment << NUMBER_SHIFT | row.position & BYTE_MASK)
+            return row._replace(position=(thread.former_segment << NUMBER_SHIFT) | (row.position & BYTE_MASK))
+
+        patch.setattr(Engine, "read", lambda engine, *args: real_read(engine, look_up, *args))
+        patch.setattr(index, "batch_row", lambda *args: former_row(real_batch_row(*args)))
+
+        if accelerator.is_enabled:
+            real_find_batches = accelerator.c.find_batches
+
+            def find_batches(*args: Any) -> Any:
+                rows = real_find_batches(*args)
+                if not rows:
+                    return rows
+                return [former_row(row) for row in rows]
+
+            patch.setattr(accelerator.c, "find_batches", find_batches)
+
+    def _patch_reads(self, patch: pytest.MonkeyPatch, thread: _Thread) -> None:
+        """Make the journal fail at former positions."""
+        real_read = Journal.read
+        real_checked: Any = Journal._checked
 
         def read(journal: Journal, position: int, length: int) -> bytes:
             if position >= 0:
                 thread.failures = 0
-                return read_journal(journal, position, length)
+                return real_read(journal, position, length)
+
             thread.failures += 1
             self.failed_reads += 1
-            if not self.failed_reads % 3:
+            if self.failed_reads % 3 == 0:
                 raise CorruptRecordError("the segment is missing")
-            return bytes(length) if self.failed_reads % 3 == 1 else b"x" * length
+            if self.failed_reads % 3 == 1:
+                return bytes(length)
+            return b"x" * length
 
-        def map_for_key(journal: Journal, position: int, checked: Any = Journal._checked) -> Any:
-            found = checked(journal, position)
+        def map_for_key(journal: Journal, position: int) -> Any:
+            """Return the map of a segment, with wrong contents if the accelerator is reading a key."""
+            segment_map = real_checked(journal, position)
+            # C code has no frame, so the caller appears to be the function that called the accelerator.
             if sys._getframe(1).f_code.co_name not in ("try_lookup", "_history_in_c"):
-                return found
+                return segment_map
             if thread.failures >= self._moves:
                 thread.failures = 0
-                return found
-            return found._replace(data=read(journal, -1, min(len(found.data), (position & BYTE_MASK) + 65536)))
+                return segment_map
 
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(Engine, "read", lambda engine, *args: read_index(engine, look_up, *args))
-            patch.setattr(index, "batch_row", lambda *item: former_row(batch_row(*item)))
-            if accelerator.is_enabled:
-                find = accelerator.c.find_batches
-                patch.setattr(
-                    accelerator.c, "find_batches", lambda *args: (rows := find(*args)) and [*map(former_row, rows)]
-                )
-                patch.setattr(Journal, "_checked", map_for_key)
-            patch.setattr(Journal, "read", read)
-            yield
+            length = min(len(segment_map.data), (position & BYTE_MASK) + 65536)
+            return segment_map._replace(data=read(journal, -1, length))
+
+        if accelerator.is_enabled:
+            patch.setattr(Journal, "_checked", map_for_key)
+        patch.setattr(Journal, "read", read)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtestloop(self) -> Any:
@@ -99,5 +134,6 @@ class MovingBatches:
             return (yield)
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
-        if self.failed_reads:  # xdist's workers do not report theirs
+        # With pytest-xdist the count is 0, because the workers do not report theirs.
+        if self.failed_reads:
             terminalreporter.write_line(f"{self.failed_reads} reads found that their batch had moved")

@@ -35,7 +35,8 @@ class WholeLinks(Injector):
     """It tears no link: that is one write within one sector, and the format relies on it to replace an earlier link."""
 
     def _pwritev(self, fd: int, buffers: faults.Buffers, position: int) -> int:
-        self._cuts &= position % segment.UNIT != segment.LINK_AT or len(buffers[0]) != 24
+        if position % segment.UNIT == segment.LINK_AT and len(buffers[0]) == 24:
+            self._shortens_next_write = False
         return super()._pwritev(fd, buffers, position)
 
 

@@ -18,9 +18,9 @@ from tests.kit.power import (
     WITHOUT_SIZES,
     Change,
     Disk,
-    Fate,
     Image,
     Machine,
+    Outcome,
     mixed,
     scratch,
     torn,
@@ -41,8 +41,8 @@ def write(position: int, data: bytes) -> Change:
     return Change("write", FILE, position, len(data), data)
 
 
-def content(found: Disk, fate: Fate) -> bytes:
-    return found.cut(fate).files["file"][1]
+def content(found: Disk, outcome: Outcome) -> bytes:
+    return found.cut(outcome).files["file"][1]
 
 
 def outcomes(found: Disk, count: int = 300) -> set[bytes]:
@@ -52,7 +52,8 @@ def outcomes(found: Disk, count: int = 300) -> set[bytes]:
 def test_flushed_data_survives_every_power_cut() -> None:
     found = a_disk(write(0, b"a" * 5000), Change("flush", FILE))
     assert outcomes(found) == {b"a" * 5000}
-    assert {content(found, fate) for fate in (LOST, KEPT, WITHOUT_NAMES, WITHOUT_BYTES, WITHOUT_SIZES)} == {b"a" * 5000}
+    for outcome in (LOST, KEPT, WITHOUT_NAMES, WITHOUT_BYTES, WITHOUT_SIZES):
+        assert content(found, outcome) == b"a" * 5000
 
 
 def test_a_flush_covers_what_was_written_before_it_began() -> None:
@@ -72,14 +73,14 @@ def test_what_was_not_flushed_is_lost_or_kept() -> None:
 
 def test_a_write_is_torn_between_sectors_never_within() -> None:
     found = a_disk(write(0, b"n" * 3 * SECTOR), data=b"o" * 3 * SECTOR)
-    left = {content(found, Fate("torn", 0.5, seed=seed)) for seed in range(100)}
+    left = {content(found, Outcome("torn", 0.5, seed=seed)) for seed in range(100)}
     old, new = b"o" * SECTOR, b"n" * SECTOR
     assert left == {a + b + c for a in (old, new) for b in (old, new) for c in (old, new)}
 
 
 def test_sectors_of_four_kilobytes_are_whole() -> None:
     found = a_disk(write(100, b"n" * PAGE), data=b"o" * 2 * PAGE)
-    left = {content(found, Fate("torn", 0.5, unit=PAGE, seed=seed)) for seed in range(50)}
+    left = {content(found, Outcome("torn", 0.5, unit=PAGE, seed=seed)) for seed in range(50)}
     both = b"o" * 100 + b"n" * PAGE + b"o" * (PAGE - 100)
     assert left == {b"o" * 2 * PAGE, both[:PAGE] + b"o" * PAGE, b"o" * PAGE + both[PAGE:], both}
 

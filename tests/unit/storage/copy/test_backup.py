@@ -114,7 +114,7 @@ def test_backup_preallocates_space_like_its_source(path: Path, tmp_path: Path) -
     """A `none` store only reserves its segments: its backup does the same."""
     with filled(path, durability="none") as store, Injector(crash(), 0) as fault:
         store.backup(tmp_path / "copy.klite")
-    after_copying = fault.steps[len(fault.steps) - fault.steps[::-1].index("copy") :]
+    after_copying = fault.fault_points[len(fault.fault_points) - fault.fault_points[::-1].index("copy") :]
     assert after_copying[0] == "preallocate"
     with kafkalite.connect(tmp_path / "copy.klite") as made:
         assert made.check().ok
