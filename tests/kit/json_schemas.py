@@ -20,19 +20,25 @@ LIMITS = (
 
 
 def document(random: Random, depth: int = 2) -> Any:
-    kind = random.randrange(3) if depth else 0
-    if kind == 1:
+    """Return a random JSON value with at most `depth` levels of arrays and objects."""
+    kind = random.choice(("scalar", "array", "object")) if depth else "scalar"
+    if kind == "array":
         return [document(random, depth - 1) for _ in range(random.randrange(4))]
-    if kind == 2:
+    if kind == "object":
         return {name: document(random, depth - 1) for name in random.sample((*NAMES, "c"), random.randrange(3))}
     return random.choice(SCALARS)
 
 
 def _keyword(random: Random, depth: int) -> dict[str, Any]:
+    """Return a random keyword with its value, or two that belong together. At depth 0, they have no subschemas."""
+
     def part(*, may_recurse: bool = False) -> Any:
+        """Return a subschema, which with `may_recurse` can be a reference to the root."""
         if may_recurse and random.random() < 0.15:
             return {"$ref": "#"}
-        return random.random() < 0.5 if random.random() < 0.2 else schema(random, depth - 1)
+        if random.random() < 0.2:
+            return random.random() < 0.5  # True and False are schemas too.
+        return schema(random, depth - 1)
 
     def names() -> list[str]:
         return random.sample(NAMES, random.randint(1, 2))
@@ -58,40 +64,68 @@ def _keyword(random: Random, depth: int) -> dict[str, Any]:
         lambda: {"if": part(), random.choice(("then", "else")): part()},
         lambda: {"dependentSchemas": {random.choice(NAMES): part()}},
     ]
-    return random.choice(choices + nested if depth > 0 else choices)()
+
+    if depth > 0:
+        choices += nested
+    make_keyword = random.choice(choices)
+    return make_keyword()
 
 
 def schema(random: Random, depth: int = 2) -> dict[str, Any]:
-    return {name: value for _ in range(random.randint(1, 3)) for name, value in _keyword(random, depth).items()}
+    """Return a random schema with at most `depth` levels of subschemas."""
+    keywords: dict[str, Any] = {}
+    for _ in range(random.randint(1, 3)):
+        keywords.update(_keyword(random, depth))
+    return keywords
 
 
 def changed(random: Random, original: dict[str, Any]) -> dict[str, Any]:
     """Return a copy in which one subschema has gained, lost or changed a keyword, or has become a branch."""
     result = copy.deepcopy(original)
-    parts = [result]
-    for each in parts:
-        for keyword, value in each.items():
-            if keyword in ("properties", "patternProperties", "dependentSchemas"):
-                parts += [part for part in value.values() if isinstance(part, dict)]
-            elif keyword not in ("enum", "dependentRequired"):
-                parts += [part for part in (value if isinstance(value, list) else [value]) if isinstance(part, dict)]
-    target, action = random.choice(parts), random.randrange(4)
-    if action == 0:
+    target = random.choice(_subschemas(result))
+    action = random.choice(("remove", "branch", "replace", "add"))
+
+    if action == "remove":
         del target[random.choice(list(target))]
-    elif action == 1:
+    elif action == "branch":
         branches = [dict(target), schema(random, 0)]
         target.clear()
         target[random.choice(("anyOf", "oneOf"))] = branches
+    elif action == "replace":
+        candidates = [_keyword(random, 1) for _ in range(20)]
+        replacements = (candidate for candidate in candidates if candidate.keys() & target.keys())
+        target.update(next(replacements, candidates[0]))
     else:
-        candidates = [_keyword(random, 1) for _ in range(20 if action == 2 else 1)]
-        target.update(next((each for each in candidates if each.keys() & target.keys()), candidates[0]))
+        target.update(_keyword(random, 1))
     return result
 
 
-def valid_documents(random: Random, of: Any, attempts: int = 40) -> list[Any]:
-    return list(filter(Draft202012Validator(of).is_valid, (document(random) for _ in range(attempts))))
+def _subschemas(root: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return a schema and all its subschemas, except the boolean ones."""
+    subschemas = [root]
+    for parent in subschemas:  # The loop also visits the subschemas that it appends.
+        for keyword, value in parent.items():
+            if keyword in ("enum", "dependentRequired"):
+                continue  # Their objects are not schemas.
+
+            if keyword in ("properties", "patternProperties", "dependentSchemas"):
+                children = list(value.values())
+            elif isinstance(value, list):
+                children = value
+            else:
+                children = [value]
+            subschemas += [child for child in children if isinstance(child, dict)]
+    return subschemas
 
 
-def rejected(by: Any, documents: list[Any]) -> list[Any]:
-    validator = Draft202012Validator(by)
-    return [each for each in documents if not validator.is_valid(each)]
+def valid_documents(random: Random, json_schema: Any, attempts: int = 40) -> list[Any]:
+    """Generate `attempts` random documents, and return those that satisfy the schema."""
+    validator = Draft202012Validator(json_schema)
+    candidates = (document(random) for _ in range(attempts))
+    return [candidate for candidate in candidates if validator.is_valid(candidate)]
+
+
+def rejected(json_schema: Any, documents: list[Any]) -> list[Any]:
+    """Return the documents that do not satisfy the schema."""
+    validator = Draft202012Validator(json_schema)
+    return [candidate for candidate in documents if not validator.is_valid(candidate)]

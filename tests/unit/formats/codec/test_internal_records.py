@@ -51,7 +51,7 @@ from kafkalite.formats.codec.internal_records import (
     group_prefix,
 )
 from kafkalite.formats.codec.record import CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE, InternalRecord
-from tests.kit.messages import some_fields
+from tests.kit.messages import random_fields
 from tests.kit.table import for_each
 
 S = TypeVar("S", bound=Struct)
@@ -312,7 +312,7 @@ def test_no_two_kinds_share_a_number() -> None:
 def record_of(kind: type[InternalRecord], seed: int) -> Any:
     """Any record of this kind."""
     rng = random.Random(seed)
-    return kind(**some_fields(rng, kind.key_table(), 0), **some_fields(rng, kind, kind.NEWEST))
+    return kind(**random_fields(rng, kind.key_table(), 0), **random_fields(rng, kind, kind.NEWEST))
 
 
 @given(st.sampled_from(KINDS), st.integers(0, 99))
