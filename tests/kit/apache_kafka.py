@@ -1,7 +1,7 @@
-"""Apache Kafka for tests: KRaft brokers on loopback, their jars fetched with Maven; a broker ends with its block.
+"""Apache Kafka for tests: KRaft brokers on loopback, whose jars are fetched with Maven.
 
-The jars are kept in the directory that `KAFKALITE_KAFKA_JARS` names, else in one that goes with the tests. The broker
-writes into a directory of the test's and listens on reserved ports. Needs `java` (17) and `mvn`.
+The jars are kept in the directory that `KAFKALITE_KAFKA_JARS` names, or else in the test's directory. A broker writes
+into the test's directory, listens on reserved ports, and stops when its `with` block ends. Needs `java` (17) and `mvn`.
 """
 
 import base64
@@ -24,6 +24,7 @@ LOG4J = "2.24.3"
 SHARE_GROUPS_KAFKA = "4.2.0"
 """The first version with which confluent-kafka's share consumer works."""
 VARIABLE = "KAFKALITE_KAFKA_JARS"
+"""The environment variable that names a directory in which the jars are cached."""
 START_SECONDS = 300.0
 """On a busy machine, three brokers that start together need more than a minute."""
 STOP_SECONDS = 30.0
@@ -56,7 +57,7 @@ group.initial.rebalance.delay.ms=0
 
 
 def jars(cache: Path, version: str = KAFKA) -> Path:
-    """The directory with the broker's jars, fetched unless they are there."""
+    """Return the directory with the broker's jars, and fetch them if they are not cached."""
     artifacts = (
         ("org.apache.kafka", "kafka_2.13", version),
         ("org.apache.kafka", "kafka-tools", version),
@@ -68,24 +69,30 @@ def jars(cache: Path, version: str = KAFKA) -> Path:
 
 
 def fetched(folder: Path, project: str) -> Path:
-    """The directory with the jars that a Maven project depends on, fetched unless they are there."""
-    if not folder.exists():
-        work = folder.with_name(f"fetching-{uuid.uuid4().hex}")
-        work.mkdir(parents=True)
-        (work / "pom.xml").write_text(project)
-        _done("mvn", "-q", "-B", "-f", str(work), "dependency:copy-dependencies", f"-DoutputDirectory={work / 'jars'}")
-        try:
-            (work / "jars").rename(folder)
-        except OSError:
-            assert folder.exists()  # another process was faster
-        shutil.rmtree(work)
+    """Return `folder`. If it is missing, create it with the jars that a Maven project (a pom.xml) depends on."""
+    if folder.exists():
+        return folder
+
+    # The jars are fetched elsewhere and then renamed, so that no parallel test sees an incomplete folder.
+    staging = folder.with_name(f"fetching-{uuid.uuid4().hex}")
+    staging.mkdir(parents=True)
+    (staging / "pom.xml").write_text(project)
+    output = staging / "jars"
+    _run_command("mvn", "-q", "-B", "-f", str(staging), "dependency:copy-dependencies", f"-DoutputDirectory={output}")
+
+    try:
+        output.rename(folder)
+    except OSError:
+        assert folder.exists()  # Another process was faster.
+    shutil.rmtree(staging)
     return folder
 
 
-def _done(*command: str) -> None:
+def _run_command(*command: str) -> None:
     """Run a command that must succeed."""
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=900)
-    assert done.returncode == 0, COLOR.sub("", f"{command[0]} failed:\n{done.stdout[-2000:]}{done.stderr[-2000:]}")
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=900)
+    last_output = result.stdout[-2000:] + result.stderr[-2000:]
+    assert result.returncode == 0, COLOR.sub("", f"{command[0]} failed:\n{last_output}")
 
 
 class Broker(NamedTuple):
@@ -96,14 +103,15 @@ class Broker(NamedTuple):
     start_s: float
 
     def memory_mb(self) -> float:
-        """Megabytes that the process has for itself, without mapped files."""
+        """Return the resident memory of the process, without mapped files."""
         lines = Path(f"/proc/{self.pid}/status").read_text().splitlines()
-        return next(int(line.split()[1]) / 1024 for line in lines if line.startswith("RssAnon:"))
+        kilobytes = next(int(line.split()[1]) for line in lines if line.startswith("RssAnon:"))
+        return kilobytes / 1024
 
 
 @contextmanager
 def apache_kafka(directory: Path, partitions: int, *settings: str, version: str = KAFKA) -> Iterator[Broker]:
-    """A broker; topics that are created by their first record have so many partitions."""
+    """Run one broker for the block. `partitions` applies to the topics that it creates automatically."""
     port = reserve_port()
     (command,) = formatted(directory, [port], f"num.partitions={partitions}", *settings, version=version)
     with running(command, port, directory / "broker.log") as broker:
@@ -111,31 +119,39 @@ def apache_kafka(directory: Path, partitions: int, *settings: str, version: str 
 
 
 def formatted(directory: Path, ports: Sequence[int], *settings: str, version: str = KAFKA) -> list[list[str]]:
-    """The commands that run the brokers of a new cluster, one at each port, with more lines of `server.properties`."""
-    classes = f"{jars(Path(os.environ.get(VARIABLE) or directory / 'jars'), version)}/*"
+    """Format the storage of a new cluster with a broker at each port, and return the commands that start them.
+
+    `settings` are additional lines of `server.properties`.
+    """
+    cache = Path(os.environ.get(VARIABLE) or directory / "jars")
+    classpath = f"{jars(cache, version)}/*"
     cluster_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
     controllers = [reserve_port() for _ in ports]
     voters = ",".join(f"{node}@127.0.0.1:{controller}" for node, controller in enumerate(controllers, 1))
+
     commands = []
     for node, (port, controller) in enumerate(zip(ports, controllers, strict=True), 1):
-        file, data = directory / f"server-{node}.properties", directory / f"data-{node}"
-        basic = SETTINGS.format(node=node, voters=voters, port=port, controller=controller, data=data)
-        file.write_text("\n".join((basic, *settings)))
-        format_it = ("kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", str(file))
-        _done("java", "-XX:TieredStopAtLevel=1", "-cp", classes, *format_it)
-        commands.append(["java", "-Xms256m", "-Xmx512m", "-cp", classes, "kafka.Kafka", str(file)])
+        file = directory / f"server-{node}.properties"
+        data = directory / f"data-{node}"
+        base_settings = SETTINGS.format(node=node, voters=voters, port=port, controller=controller, data=data)
+        file.write_text("\n".join((base_settings, *settings)))
+
+        format_arguments = ("kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", str(file))
+        _run_command("java", "-XX:TieredStopAtLevel=1", "-cp", classpath, *format_arguments)
+        commands.append(["java", "-Xms256m", "-Xmx512m", "-cp", classpath, "kafka.Kafka", str(file)])
     return commands
 
 
 @contextmanager
 def running(command: list[str], port: int, log: Path) -> Iterator[Broker]:
-    """The server that a command starts, once it answers at the port; it is stopped when the block is left."""
-    begin = time.monotonic()
-    with log.open("wb") as out:
-        process = subprocess.Popen(command, stdout=out, stderr=subprocess.STDOUT)
+    """Start any server, and yield it once it accepts connections at the port. It is stopped when the block ends."""
+    start_time = time.monotonic()
+    with log.open("wb") as output:
+        process = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
+
     try:
-        _wait_for(port, process, log)
-        yield Broker(f"127.0.0.1:{port}", process.pid, time.monotonic() - begin)
+        _wait_until_listening(port, process, log)
+        yield Broker(f"127.0.0.1:{port}", process.pid, time.monotonic() - start_time)
     finally:
         process.terminate()
         try:
@@ -145,10 +161,9 @@ def running(command: list[str], port: int, log: Path) -> Iterator[Broker]:
             process.wait()
 
 
-def _wait_for(port: int, process: "subprocess.Popen[bytes]", log: Path) -> None:
-    """Return when the broker answers."""
-    ends = time.monotonic() + START_SECONDS
-    while time.monotonic() < ends and process.poll() is None:
+def _wait_until_listening(port: int, process: "subprocess.Popen[bytes]", log: Path) -> None:
+    deadline = time.monotonic() + START_SECONDS
+    while time.monotonic() < deadline and process.poll() is None:
         try:
             socket.create_connection(("127.0.0.1", port), timeout=1).close()
         except OSError:

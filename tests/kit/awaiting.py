@@ -25,7 +25,9 @@ CLASSES = (
     aio.ShareGroup,
     aio.QueryResult,
 )
+"""The classes whose instances are wrapped in `Awaiting`."""
 LINGER_SECONDS = 0.2
+"""How long a send is awaited before its producer is flushed."""
 
 
 class Loop:
@@ -37,14 +39,19 @@ class Loop:
     def call(self, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
         """Call a function in the loop, and await its result if that is awaitable."""
 
-        async def run() -> Any:
-            result = function(*map(_unwrapped, arguments), **{name: _unwrapped(one) for name, one in named.items()})
-            return await result if inspect.isawaitable(result) else result
+        async def call_in_loop() -> Any:
+            options = {name: _unwrapped(value) for name, value in named.items()}
+            result = function(*map(_unwrapped, arguments), **options)
+            if inspect.isawaitable(result):
+                return await result
+            return result
 
-        result = asyncio.run_coroutine_threadsafe(run(), self._loop).result()
+        result = asyncio.run_coroutine_threadsafe(call_in_loop(), self._loop).result()
         if isinstance(result, CLASSES):
             return Awaiting(self, result)
-        return Items(self, result) if isinstance(result, AsyncIterator) else result
+        if isinstance(result, AsyncIterator):
+            return Items(self, result)
+        return result
 
 
 class Items(Iterator[Any]):
@@ -58,10 +65,11 @@ class Items(Iterator[Any]):
         return repr(self._iterator)
 
     def __next__(self) -> Any:
-        item = self._loop.call(anext, self._iterator, Ellipsis)
-        if item is Ellipsis:
+        end_marker = Ellipsis
+        element = self._loop.call(anext, self._iterator, end_marker)
+        if element is end_marker:
             raise StopIteration
-        return item
+        return element
 
 
 def started(result: object) -> None:
@@ -76,14 +84,15 @@ def running_loop() -> Iterator[Loop]:
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, name="event loop", daemon=True)
     thread.start()
+
     try:
         yield Loop(loop)
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
-        left = asyncio.all_tasks(loop)
+        unfinished_tasks = asyncio.all_tasks(loop)
         loop.close()
-    assert not left, left
+    assert not unfinished_tasks, unfinished_tasks
 
 
 class Awaiting:
@@ -97,10 +106,12 @@ class Awaiting:
         return repr(self.wrapped)
 
     def __getattr__(self, name: str) -> Any:
-        found = self.loop.call(getattr, self.wrapped, name)
+        attribute = self.loop.call(getattr, self.wrapped, name)
         if isinstance(self.wrapped, aio.Producer) and name in ("send", "send_many"):
-            return partial(self.loop.call, _delivered, self.wrapped, found)
-        return partial(self.loop.call, found) if inspect.ismethod(found) else found
+            return partial(self.loop.call, _delivered, self.wrapped, attribute)
+        if inspect.ismethod(attribute):
+            return partial(self.loop.call, attribute)
+        return attribute
 
     def __enter__(self) -> Any:
         return self.loop.call(self.wrapped.__aenter__)
@@ -109,20 +120,30 @@ class Awaiting:
         self.loop.call(self.wrapped.__aexit__, *error)
 
     def __iter__(self) -> Iterator[Any]:
-        return Items(self.loop, self.loop.call(lambda: [aiter(self.wrapped)])[0])
+        # The list hides the iterator from `Loop.call`, which would otherwise wrap it.
+        (iterator,) = self.loop.call(lambda: [aiter(self.wrapped)])
+        return Items(self.loop, iterator)
 
 
 async def _delivered(producer: aio.Producer, send: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
-    """Return the outcome of a send as a future. Awaiting a send does not end `linger_ms`, as `result()` does."""
+    """Await a send, and return its result as a completed future.
+
+    The blocking API's `result()` cuts `linger_ms` short, and awaiting a send does not. So a slow send is flushed.
+    """
     task = asyncio.ensure_future(send(*arguments, **named))
-    while not (await asyncio.wait([task], timeout=LINGER_SECONDS))[0]:
+    while True:
+        finished_tasks, _ = await asyncio.wait([task], timeout=LINGER_SECONDS)
+        if finished_tasks:
+            break
         await producer.flush()
+
     delivery: Future[Any] = Future()
     delivery.set_result(task.result())
     return delivery
 
 
 def _unwrapped(value: Any) -> Any:
-    if type(value) is list and any(isinstance(one, Awaiting) for one in value):
+    """Replace an `Awaiting` object, or those in a list, with the asyncio object that it wraps."""
+    if type(value) is list and any(isinstance(element, Awaiting) for element in value):
         return list(map(_unwrapped, value))
     return value.wrapped if isinstance(value, Awaiting) else value

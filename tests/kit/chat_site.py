@@ -24,13 +24,15 @@ HIDE_ANSWER = "addEventListener('load', () => document.querySelector('#answer')?
 
 @dataclass
 class Site:
+    """The running example. `web` and `tasks` are the supervisors of the two kinds of workers."""
+
     url: str
     web: Child
     tasks: Child
 
 
 def copy_example(directory: Path, model: str) -> None:
-    """`model` is source code that defines `generate`."""
+    """Copy the example, and replace its language model with `model`: source code that defines `generate`."""
     for path in (*EXAMPLE.glob("*.py"), EXAMPLE / "index.html"):
         shutil.copy(path, directory)
     with (directory / "placeholders.py").open("a", encoding="utf-8") as file:
@@ -39,8 +41,8 @@ def copy_example(directory: Path, model: str) -> None:
 
 def workers_of(parent: Child) -> list[int]:
     """Return the process ids of a supervisor's running workers, oldest first."""
-    started = re.findall(r"(?:Started server process \[|is running \(process )(\d+)", "\n".join(parent.complaints))
-    return [pid for pid in map(int, started) if is_running(pid)]
+    pids = re.findall(r"(?:Started server process \[|is running \(process )(\d+)", "\n".join(parent.complaints))
+    return [pid for pid in map(int, pids) if is_running(pid)]
 
 
 @contextmanager
@@ -49,16 +51,21 @@ def running(directory: Path) -> Iterator[Site]:
     tasks_command = [sys.executable, "-m", "kafkalite", "tasks", "run", "chat:tasks", "--workers=2", "--concurrency=50"]
     web_command = [sys.executable, "-m", "uvicorn", "main:web", "--workers=2", "--timeout-worker-healthcheck=60"]
     port = reserve_port()
+
     with (
         Child(tasks_command, cwd=directory) as tasks,
         Child([*web_command, f"--port={port}"], cwd=directory) as web,
     ):
-        until(lambda: sum("startup complete" in line for line in web.complaints) == 2, "two web workers run")
+        until(lambda: _count_started_workers(web) == 2, "two web workers run")
         until(lambda: reachable(port), "the port is open")
         try:
             yield Site(f"http://127.0.0.1:{port}", web, tasks)
         finally:
             print(*web.complaints[-30:], *tasks.complaints[-30:], sep=os.linesep, file=sys.stderr)
+
+
+def _count_started_workers(web: Child) -> int:
+    return len([line for line in web.complaints if "startup complete" in line])
 
 
 def reachable(port: int) -> bool:
@@ -74,6 +81,7 @@ def open_pages(count: int) -> Iterator[list[Any]]:
     with sync_playwright() as playwright, ExitStack() as stack:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
         stack.callback(browser.close)
+
         users = [browser.new_context(viewport={"width": 400, "height": 300}) for _ in range(0, count, PAGES_PER_USER)]
         for user in users:
             user.set_default_timeout(300_000)
@@ -82,14 +90,15 @@ def open_pages(count: int) -> Iterator[list[Any]]:
 
 
 def ask(page: Any, url: str, prompt: str) -> None:
+    """Submit a prompt, and wait until the page shows that the answer is being written."""
     page.goto(url)
     page.get_by_label("Prompt").fill(prompt)
     page.get_by_label("Prompt").press("Enter")
-    page.get_by_label("Prompt").blur()  # a blinking caret is drawn too
+    page.get_by_label("Prompt").blur()  # Drawing a blinking caret would take CPU time.
     page.get_by_text("writing").wait_for(state="attached")
 
 
 def ending(page: Any) -> str:
     """Wait for the end of a page's stream, and return its reason."""
-    ended = "() => document.querySelector('#state').textContent.match(/done|failed|stopped/)?.[0]"
-    return str(page.wait_for_function(ended, polling=500).json_value())
+    find_reason = "() => document.querySelector('#state').textContent.match(/done|failed|stopped/)?.[0]"
+    return str(page.wait_for_function(find_reason, polling=500).json_value())

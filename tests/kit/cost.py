@@ -23,6 +23,7 @@ from kafkalite.storage.index import index
 
 PACKAGE: Final = str(Path(kafkalite.__file__).parent)
 SCANS: Final = {index.rows.__code__, index.batches.__code__, index.batches_backward.__code__}
+"""The generators that scan the index. Python traces each resumption as a call, which is counted as one row."""
 
 
 @dataclass
@@ -34,8 +35,9 @@ class Cost:
     calls: int = 0
     """Function calls, and resumptions of generators and coroutines."""
     called: Counter[str] = field(default_factory=Counter, repr=False)
-    """The same by qualified name."""
+    """The calls, by the function's qualified name."""
     by_function: Counter[CodeType] = field(default_factory=Counter, repr=False)
+    """The executed lines of each function."""
 
     @property
     def lines(self) -> int:
@@ -56,7 +58,8 @@ def metered() -> Iterator[Measure]:
             return None
         current.calls += 1
         current.called[frame.f_code.co_qualname] += 1
-        current.rows += frame.f_code in SCANS
+        if frame.f_code in SCANS:
+            current.rows += 1
         return on_line
 
     def on_line(frame: FrameType, event: str, _argument: object) -> Any:
@@ -66,22 +69,23 @@ def metered() -> Iterator[Measure]:
 
     def measure(operation: Callable[[], object]) -> Cost:
         nonlocal current
-        cost, own = Cost(), sys.gettrace()
+        cost = Cost()
+        previous_tracer = sys.gettrace()
         current = cost
         sys.settrace(on_call)
         try:
             operation()
         finally:
-            sys.settrace(own)
+            sys.settrace(previous_tracer)
             current = None
         return cost
 
-    others = threading.gettrace()
+    previous_thread_tracer = threading.gettrace()
     threading.settrace(on_call)
     try:
         yield measure
     finally:
-        threading.settrace(others)
+        threading.settrace(previous_thread_tracer)
 
 
 def cost_of(operation: Callable[[], object]) -> Cost:
@@ -92,8 +96,8 @@ def cost_of(operation: Callable[[], object]) -> Cost:
 
 def assert_flat(small: Cost, large: Cost, *, slack: int = 0) -> None:
     """Assert that `large` has at most `slack` more lines. A failure names the functions that grew most."""
-    grown = (large.by_function - small.by_function).most_common(5)
-    places = ", ".join(f"{Path(code.co_filename).name}:{code.co_qualname} +{count}" for code, count in grown)
+    growth = (large.by_function - small.by_function).most_common(5)
+    places = ", ".join(f"{Path(code.co_filename).name}:{code.co_qualname} +{count}" for code, count in growth)
     assert large.lines <= small.lines + slack, (
         f"{small.lines} lines and {small.rows} rows grew to {large.lines} and {large.rows}: {places}"
     )

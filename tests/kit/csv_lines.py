@@ -26,19 +26,25 @@ def weave(source: Iterable[bytes], partitions: Sequence[Iterable[bytes]]) -> Ite
     Each line must be the next value of some partition, with no values left over, which proves that the partitions are
     an order-preserving split of the file. Otherwise, raises `ValueError` with the first line that differs.
     """
-    rest = [iter(values) for values in partitions]
-    heads: defaultdict[bytes, list[int]] = defaultdict(list)  # a partition's next value -> the partition
-    for partition, values in enumerate(rest):
-        for value in islice(values, 1):
-            heads[value].append(partition)
+    iterators = [iter(values) for values in partitions]
+    partitions_by_next_value: defaultdict[bytes, list[int]] = defaultdict(list)
+
+    def advance(partition: int) -> None:
+        """Read the next value of a partition, if it has one."""
+        for value in islice(iterators[partition], 1):
+            partitions_by_next_value[value].append(partition)
+
+    for partition in range(len(iterators)):
+        advance(partition)
+
     for number, line in enumerate(source, 1):
-        if line not in heads:
-            raise ValueError(f"line {number} is not the next value of any of {len(rest)} partitions: {line!r}")
-        partition = heads[line].pop()
-        if not heads[line]:
-            del heads[line]
+        if line not in partitions_by_next_value:
+            raise ValueError(f"line {number} is not the next value of any of {len(iterators)} partitions: {line!r}")
+        partition = partitions_by_next_value[line].pop()
+        if not partitions_by_next_value[line]:
+            del partitions_by_next_value[line]
         yield line
-        for value in islice(rest[partition], 1):
-            heads[value].append(partition)
-    for value, (partition, *_) in heads.items():
+        advance(partition)
+
+    for value, (partition, *_) in partitions_by_next_value.items():
         raise ValueError(f"partition {partition} has values after the last line: {value!r}")

@@ -1,4 +1,8 @@
-"""Observes the scans that the followers of keys share."""
+"""Observes the scans that the followers of keys share.
+
+A *follower* is a read of one key that waits for new records. A *scan* reads the topic, and wakes those followers whose
+key it finds.
+"""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -25,8 +29,12 @@ def scans() -> list[following.Scan]:
 
 def sleepers() -> int:
     """Return how many followers wait for an open scan."""
+    count = 0
     with following._locks[lifecycle.forks]:
-        return sum(bool(one.wakers) for scan in scans() for peers in scan.followers.values() for one in peers)
+        for scan in scans():
+            for followers in scan.followers.values():
+                count += len([follower for follower in followers if follower.wakers])
+    return count
 
 
 def until_scanned(end: int) -> None:

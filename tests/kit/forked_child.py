@@ -11,79 +11,104 @@ from typing import TYPE_CHECKING, Self
 assert sys.platform != "win32" or not TYPE_CHECKING  # tests that use this module need "fork"
 
 PATIENCE_S = 60
-MAX_ACKNOWLEDGEMENTS = 60_000
+MAX_ANSWER_BYTES = 60_000
 SIZE = Struct("<I")
+"""The length that precedes each answer in the pipe."""
+STDERR_FD = 2
 
 
 def forked(work: Callable[[], str]) -> str:
-    """What `work` gives in a forked child, or "error: …" with what it raised; "signal N" when that killed the child.
+    """Call `work` in a forked child. Return its result, "error: …" if it raises, or "signal N" if the child is killed.
 
-    A child that takes longer than `PATIENCE_S` seconds ends with SIGALRM. The caller has no store open.
+    A child that takes longer than `PATIENCE_S` seconds is killed by SIGALRM. The caller must have no store open.
     """
     with ForkedChild(work) as child:
         return child()
 
 
 class ForkedChild:
-    """`forked`, again and again: the child that answered "right" does the work once more, any other is replaced.
+    """A callable that repeats `forked(work)`. A child that answers "right" is reused, and any other is replaced.
 
-    For work that sees its cases on the disk: forking a process as large as a test's costs more than opening a store.
+    This suits work that reads its cases from the disk. Forking a process as large as a test's costs more than opening
+    a store.
     """
 
     def __init__(self, work: Callable[[], str]) -> None:
         self._work = work
-        self._child = 0
+        self._pid = 0
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._end()
+        self._stop_child()
 
     def __call__(self) -> str:
-        if not self._child:
-            self._begin()
-        self._ask.write(b"?")
-        head = self._answer.read(SIZE.size)
-        said = self._answer.read(*SIZE.unpack(head)).decode() if len(head) == SIZE.size else ""
-        return said if said == "right" else self._end() or said
+        if not self._pid:
+            self._start_child()
+        self._requests.write(b"?")
+        answer = self._read_answer()
+        if answer == "right":
+            return answer
 
-    def _begin(self) -> None:
-        asked, ask = os.pipe()
-        answer, answered = os.pipe()
-        self._child = os.fork()
-        if not self._child:
-            os.close(ask)
-            _serve(self._work, asked, answered)
-        os.close(asked)
-        os.close(answered)
-        self._ask, self._answer = os.fdopen(ask, "wb", buffering=0), os.fdopen(answer, "rb")
+        cause_of_death = self._stop_child()
+        return cause_of_death or answer
 
-    def _end(self) -> str:
-        """Let the child go; "signal N" when one has killed it."""
-        if not self._child:
+    def _read_answer(self) -> str:
+        """Return the child's next answer, or "" if it has died."""
+        header = self._answers.read(SIZE.size)
+        if len(header) != SIZE.size:
             return ""
-        self._ask.close()
-        _, status = os.waitpid(self._child, 0)
-        self._answer.close()
-        self._child = 0
-        return f"signal {os.WTERMSIG(status)}" if os.WIFSIGNALED(status) else ""
+        (size,) = SIZE.unpack(header)
+        return self._answers.read(size).decode()
+
+    def _start_child(self) -> None:
+        request_reader, request_writer = os.pipe()
+        answer_reader, answer_writer = os.pipe()
+        self._pid = os.fork()
+        if not self._pid:
+            # With this descriptor open, the child would not notice when the parent closes the pipe.
+            os.close(request_writer)
+            _serve(self._work, request_reader, answer_writer)
+
+        os.close(request_reader)
+        os.close(answer_writer)
+        self._requests = os.fdopen(request_writer, "wb", buffering=0)
+        self._answers = os.fdopen(answer_reader, "rb")
+
+    def _stop_child(self) -> str:
+        """Make the child exit, and wait for it. Return "signal N" if a signal has killed it, or else ""."""
+        if not self._pid:
+            return ""
+        self._requests.close()
+        _, status = os.waitpid(self._pid, 0)
+        self._answers.close()
+        self._pid = 0
+
+        if os.WIFSIGNALED(status):
+            return f"signal {os.WTERMSIG(status)}"
+        return ""
 
 
-def _serve(work: Callable[[], str], asked: int, answered: int) -> None:
-    """In the child: no word to the terminal, no way back into pytest."""
+def _serve(work: Callable[[], str], request_reader: int, answer_writer: int) -> None:
+    """In the child, answer each request by calling `work`. Standard error is discarded.
+
+    This function never returns, because the child would continue as a second pytest.
+    """
     try:
         faulthandler.disable()
-        nowhere = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(nowhere, 2)
-        while os.read(asked, 1):
+        null_fd = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(null_fd, STDERR_FD)
+
+        while os.read(request_reader, 1):
             signal.alarm(PATIENCE_S)
             try:
-                said = work()
+                answer = work()
             except BaseException as error:
-                said = f"error: {type(error).__name__}: {error}"
+                answer = f"error: {type(error).__name__}: {error}"
             signal.alarm(0)
-            data = said.encode()[:MAX_ACKNOWLEDGEMENTS]
-            os.write(answered, SIZE.pack(len(data)) + data)
+
+            data = answer.encode()[:MAX_ANSWER_BYTES]
+            os.write(answer_writer, SIZE.pack(len(data)) + data)
     finally:
         os._exit(0)

@@ -1,13 +1,14 @@
-"""Processes by the hundred: forked from the test, 3 ms each where starting an interpreter takes 150.
+"""Forked processes, for tests that need hundreds: a fork takes 3 ms, and starting an interpreter takes 150 ms.
 
 The test's process is the parent and has no store open when it forks, so a child inherits nothing of the engine. Where
 a fork itself is what is tested, or a process must share nothing, `tests.kit.procs` starts a new interpreter.
 
-    child = fork(work, path, 3)          the fixture `fork`: what still runs when the test is over is killed
-    child.result()                       what `work` returned; its exception becomes this one's, traceback included
-    child.kill()                         SIGKILL; an error if it had ended by itself before
+    child = fork(work, path, 3)          the fixture `fork` kills the children that still run when the test ends
+    child.result()                       returns the result of `work`, or raises an error with its traceback
+    child.kill()                         sends SIGKILL, and raises an error if the child has already exited
 
-`Board` is memory that parent and children share: whole numbers, each written by one process. It outlives SIGKILL.
+A `Board` is an array of integers that parent and children share. Each cell is written by one process, and survives
+SIGKILL. A *fault point* is a named place where `disk` calls a hook, usually just before it changes the disk.
 """
 
 import contextlib
@@ -36,17 +37,17 @@ from tests.kit import do_nothing
 assert sys.platform != "win32" or not TYPE_CHECKING  # tests that use this module need "fork"
 
 PATIENCE_S: Final = 60.0
-"""How long to wait for what must happen: only a hang meets it, not a slow machine."""
+"""A timeout that only a hang reaches, even on a slow machine."""
 _CELL: Final = Struct("<q")
 CELLS: Final = 512
 
 
 class ChildFailedError(AssertionError):
-    """A child raised, or ended otherwise than the test expected."""
+    """A child raised an exception, or did not exit as the test expected."""
 
 
 class Board:
-    """Whole numbers, 0 at first, that processes forked after this see at once."""
+    """Integers, initially 0, in memory that is shared with the processes that are forked later."""
 
     def __init__(self) -> None:
         self._map = mmap.mmap(-1, CELLS * _CELL.size)
@@ -59,74 +60,79 @@ class Board:
 
 
 class Forked:
-    """A child that runs `work(*arguments, **named)` and ends, without this process's exit hooks."""
+    """A child that runs `work(*arguments, **named)` and exits, without this process's exit hooks."""
 
     def __init__(self, work: Callable[..., object], *arguments: object, **named: object) -> None:
         self.status: int | None = None
         self._is_closed = False
         self._answer: tuple[bool, Any] | None = None
+        """Either (True, the result of `work`) or (False, its traceback), once the child has sent it."""
         self._name = getattr(work, "__name__", str(work))
-        self._pipe, end = os.pipe()
-        self._trace, name = tempfile.mkstemp(prefix="kafkalite-trace-")
-        Path(name).unlink()
-        unmasked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # until `_run` can catch Ctrl-C
+        self._answer_reader, answer_writer = os.pipe()
+        self._trace_fd, trace_path = tempfile.mkstemp(prefix="kafkalite-trace-")
+        Path(trace_path).unlink()
+
+        # Ctrl-C is blocked until `_run_child` can catch it. Otherwise the child could unwind into pytest.
+        original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             self.pid = os.fork()
             if not self.pid:
-                faulthandler.register(signal.SIGUSR1, file=self._trace, all_threads=True)
-                _run(end, partial(work, *arguments, **named), unmasked)
+                faulthandler.register(signal.SIGUSR1, file=self._trace_fd, all_threads=True)
+                _run_child(answer_writer, partial(work, *arguments, **named), original_mask)
         finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, unmasked)
-        os.close(end)
+            signal.pthread_sigmask(signal.SIG_SETMASK, original_mask)
+        os.close(answer_writer)
 
     def is_running(self) -> bool:
-        """Whether it has not ended; a stopped one runs."""
-        return self.status is None and not self._wait(0)
+        """Return whether the child has not exited. A stopped child counts as running."""
+        return self.status is None and not self._exits_within(0)
 
     def wait(self, timeout: float = PATIENCE_S) -> int:
-        """Wait for its end, return its status: 0, 1 after an exception, negative for a signal."""
-        if self.status is None and not self._wait(timeout):
+        """Wait for the child to exit, and return its status: 0, 1 after an exception, or negative for a signal."""
+        if self.status is None and not self._exits_within(timeout):
             raise ChildFailedError(f"{self._name} in process {self.pid} did not end within {timeout:g} s{self.where()}")
         assert self.status is not None
         return self.status
 
     def result(self, timeout: float = PATIENCE_S) -> Any:
-        """What `work` returned; raises `ChildFailedError` with what it raised, or the signal that ended it."""
-        self._listen(timeout)
+        """Return the result of `work`. Raises `ChildFailedError` if it raised, or if the child was killed."""
+        # The answer is read first, because a child cannot exit while its answer does not fit into the pipe.
+        self._receive_answer(timeout)
         status = self.wait(timeout)
         if self._answer is None:
             raise ChildFailedError(f"{self._name} in process {self.pid} ended with status {status}, without an answer")
-        is_good, answer = self._answer
-        if not is_good:
+
+        has_succeeded, answer = self._answer
+        if not has_succeeded:
             raise ChildFailedError(f"{self._name} in process {self.pid} raised\n{answer}")
         return answer
 
     def kill(self) -> None:
-        """SIGKILL, and wait until it is gone; raises `ChildFailedError` if it had ended by itself."""
+        """Send SIGKILL, and wait for the exit. Raises `ChildFailedError` if the child had exited by itself."""
         self.signal(signal.SIGKILL)
         if self.wait() != -signal.SIGKILL:
             raise ChildFailedError(f"{self._name} ended before it was killed, with {self.result()!r}")
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal, and wait for nothing."""
+        """Send a signal, without waiting for its effect."""
         if self.status is None:
             os.kill(self.pid, number)
 
     def stop(self) -> None:
-        """SIGSTOP, and wait until it stands still."""
+        """Send SIGSTOP, and wait until the child has stopped."""
         self.signal(signal.SIGSTOP)
         self.wait_stopped()
 
     def stop_outside_locks(self, store: Path) -> None:
-        """Stop it while it holds no lock that other processes need to open, read, write or flush the store.
+        """Stop the child while it holds no lock that other processes need to open, read, write or flush the store.
 
         SIGSTOP can arrive within a commit, or inside LMDB's lock of the reader table, which has no timeout. So another
-        process checks for that. If it is blocked, this one resumes until it has released the lock.
+        process probes the locks. If the probe is blocked, the child is resumed, and stopped again after the probe.
         """
         for timeout_s in (1, 1, 2, 2, 5, 5, PATIENCE_S):
             self.stop()
             with contextlib.closing(Forked(_acquire_locks, store)) as probe:
-                is_blocked = not probe._wait(timeout_s)
+                is_blocked = not probe._exits_within(timeout_s)
                 if is_blocked:
                     self.resume()
                 probe.result()
@@ -135,53 +141,58 @@ class Forked:
         raise ChildFailedError(f"{self._name} held a lock of {store} each time it was stopped{self.where()}")
 
     def wait_stopped(self) -> None:
-        """Wait until it stands still, stopped by itself or another; raises `ChildFailedError` if it ends instead."""
+        """Wait until the child is stopped, whoever sends the signal. Raises `ChildFailedError` if it exits instead."""
         until(lambda: disk.process_state(self.pid) == "stopped" or not self.is_running(), f"{self._name} to stop")
         if not self.is_running():
             raise ChildFailedError(f"{self._name} ended instead of stopping, with {self.result()!r}")
 
     def resume(self) -> None:
-        """SIGCONT."""
+        """Send SIGCONT."""
         self.signal(signal.SIGCONT)
 
     def close(self) -> None:
-        """Kill it if it still runs, and let go of it; idempotent."""
+        """Kill the child if it still runs, and close its descriptors. A second call does nothing."""
         if self._is_closed:
             return
         self._is_closed = True
         self.signal(signal.SIGKILL)
         self.wait()
-        os.close(self._pipe)
-        os.close(self._trace)
+        os.close(self._answer_reader)
+        os.close(self._trace_fd)
 
     def where(self) -> str:
-        """Where its threads stand, unless it is stopped."""
+        """Return the stacks of the child's threads, for the end of an error message. A stopped child reports none."""
         self.signal(signal.SIGUSR1)
         time.sleep(0.5)
-        return "; it is at\n" + os.pread(self._trace, 1 << 16, 0).decode()
+        return "; it is at\n" + os.pread(self._trace_fd, 1 << 16, 0).decode()
 
-    def _wait(self, timeout: float) -> bool:
-        """Poll for its exit: not every build of Python has `os.pidfd_open`."""
-        end, pause = time.monotonic() + timeout, 0.0002
+    def _exits_within(self, timeout: float) -> bool:
+        """Return whether the child exits in time, and set `status` if so."""
+        deadline = time.monotonic() + timeout
+        pause = 0.0002
+
+        # This polls, because not every build of Python has `os.pidfd_open`.
         while True:
             pid, status = os.waitpid(self.pid, os.WNOHANG)
             if pid:
                 self.status = os.waitstatus_to_exitcode(status)
                 return True
-            if time.monotonic() >= end:
+            if time.monotonic() >= deadline:
                 return False
             time.sleep(pause)
             pause = min(2 * pause, 0.005)
 
-    def _listen(self, timeout: float) -> None:
+    def _receive_answer(self, timeout: float) -> None:
+        """Read the pipe until the child closes it, and set `_answer` if a complete answer has arrived."""
         if self._answer is not None:
             return
+
         poll = select.poll()
-        poll.register(self._pipe, select.POLLIN)
-        end = time.monotonic() + timeout
+        poll.register(self._answer_reader, select.POLLIN)
+        deadline = time.monotonic() + timeout
         data = b""
-        while poll.poll(max(0.0, end - time.monotonic()) * 1000):
-            part = os.read(self._pipe, 1 << 20)
+        while poll.poll(max(0.0, deadline - time.monotonic()) * 1000):
+            part = os.read(self._answer_reader, 1 << 20)
             if not part:
                 break
             data += part
@@ -189,65 +200,77 @@ class Forked:
             raise ChildFailedError(
                 f"{self._name} in process {self.pid} did not answer within {timeout:g} s{self.where()}"
             )
-        with contextlib.suppress(EOFError, pickle.UnpicklingError):  # killed in mid-sentence
+
+        # A child that was killed leaves no answer, or only a part of one.
+        with contextlib.suppress(EOFError, pickle.UnpicklingError):
             self._answer = pickle.loads(data)
 
 
 def _acquire_locks(path: Path) -> None:
+    """Acquire and release each lock that is needed to open, read, write and flush a store."""
     with kafkalite.connect(path, create=False) as store:
         store.topics()
         for lock in (engine_of(store).locks.write, engine_of(store).locks.flush):
             lock.holding(2 * PATIENCE_S, do_nothing)
 
 
-def _run(end: int, work: Callable[[], object], unmasked: set[int | signal.Signals]) -> None:
-    """Never returns or raises, whatever signal comes when: the child would continue as a second pytest."""
+def _run_child(answer_writer: int, work: Callable[[], object], original_mask: set[int | signal.Signals]) -> None:
+    """Call `work`, send its outcome to the parent, and exit.
+
+    This never returns or raises, no matter when a signal arrives, because the child would continue as a second pytest.
+    """
     answer: tuple[bool, object] = (False, "it was interrupted while it ended")
     try:
         try:
-            gc.freeze()  # or a collection would copy all that earlier tests left in the parent
-            signal.pthread_sigmask(signal.SIG_SETMASK, unmasked)
+            # A garbage collection would otherwise copy the memory of all that earlier tests left in the parent.
+            gc.freeze()
+            signal.pthread_sigmask(signal.SIG_SETMASK, original_mask)
             answer = (True, work())
         except BaseException:
             answer = (False, traceback.format_exc())
-        with open(end, "wb") as pipe:
+
+        with open(answer_writer, "wb") as pipe:
             pickle.dump(answer, pipe)
     finally:
-        os._exit(not answer[0])
+        # Nothing may be called before `_exit`, because a signal handler could raise there.
+        os._exit(0 if answer[0] else 1)
 
 
 def results(children: Sequence[Forked], timeout: float = PATIENCE_S) -> list[Any]:
-    """What each returned; raises as soon as one fails, not when others have waited for it in vain."""
-    until(
-        lambda: all(not child.is_running() for child in children) or any(child.status for child in children),
-        f"{len(children)} children to end",
-        timeout,
-    )
-    for child in sorted(children, key=lambda child: not child.status):
+    """Return the result of each child. Raises as soon as one fails, because the others may be waiting for it."""
+
+    def all_exited_or_any_failed() -> bool:
+        return all(not child.is_running() for child in children) or any(child.status for child in children)
+
+    until(all_exited_or_any_failed, f"{len(children)} children to end", timeout)
+
+    failures_first = sorted(children, key=lambda child: not child.status)
+    for child in failures_first:
         child.result(timeout)
     return [child.result(timeout) for child in children]
 
 
-def until(condition: Callable[[], object], what: str, timeout: float = PATIENCE_S) -> None:
-    """Poll until `condition()`; raises `AssertionError` naming `what` after `timeout` seconds."""
-    end = time.monotonic() + timeout
+def until(condition: Callable[[], object], description: str, timeout: float = PATIENCE_S) -> None:
+    """Poll until `condition()` is true. Raises `AssertionError` with the description after `timeout` seconds."""
+    deadline = time.monotonic() + timeout
     while not condition():
-        if time.monotonic() > end:
-            raise AssertionError(f"waited {timeout:g} s for {what}")
+        if time.monotonic() > deadline:
+            raise AssertionError(f"waited {timeout:g} s for {description}")
         time.sleep(0.001)
 
 
-def die_at(step: int, step_file: Path) -> Callable[[], int]:
-    """From now on count this process's steps, and end it by SIGKILL at number `step`, having written the step's name
-    to `step_file`. Returns a function that counts the steps.
+def die_at(number: int, name_file: Path) -> Callable[[], int]:
+    """Kill this process at its `number`-th fault point from now on, after writing that point's name to `name_file`.
+
+    Returns a function that reports how many fault points the process has reached.
     """
     count = 0
 
     def hook(name: str) -> None:
         nonlocal count
         count += 1
-        if count == step:
-            step_file.write_text(name)
+        if count == number:
+            name_file.write_text(name)
             os.kill(os.getpid(), signal.SIGKILL)
 
     disk.on_fault_point = hook
@@ -255,10 +278,10 @@ def die_at(step: int, step_file: Path) -> Callable[[], int]:
 
 
 def signal_at(name: str, number: signal.Signals, *, after: Callable[[], object] = do_nothing) -> None:
-    """Send this process a signal at its next step `name`, once; `after()` is called when it resumes."""
+    """Send this process a signal when it next reaches the fault point `name`. `after()` is called when it resumes."""
 
-    def hook(step: str) -> None:
-        if step == name:
+    def hook(fault_point: str) -> None:
+        if fault_point == name:
             disk.on_fault_point = None
             os.kill(os.getpid(), number)
             after()

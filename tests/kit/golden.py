@@ -32,16 +32,16 @@ COMMENT_MARK: Final = "#"
 
 
 class GoldenMismatchError(AssertionError):
-    """The system no longer says what the golden file says; the message is the difference."""
+    """The output differs from the golden file. The message contains the diff."""
 
 
 class GoldenSyntaxError(ValueError):
-    """A line of a golden script is in no place where one of its kind can stand."""
+    """A golden script has input or an answer that follows no command."""
 
 
 @dataclass(frozen=True)
 class Command:
-    """One command of a script: `name word … option=value …`, its input lines joined, where it stands."""
+    """One command of a script, `name word … option=value …`, with its joined input lines and its line number."""
 
     name: str
     words: tuple[str, ...] = ()
@@ -50,14 +50,14 @@ class Command:
     line: int = 0
 
 
-def run(path: Path, step: Callable[[Command], str]) -> None:
-    """Run the script at `path` through `step` and compare, or rewrite, its answers.
+def run(path: Path, execute: Callable[[Command], str]) -> None:
+    """Pass each command of the script at `path` to `execute`, and compare or rewrite the answers.
 
-    A `KafkaliteError` that `step` raises is an answer, `OffsetConflictError: …`; any other error of a step is not
-    caught. Raises `GoldenMismatchError` with the whole difference, `GoldenSyntaxError` with the line.
+    A `KafkaliteError` from `execute` becomes an answer, such as `OffsetConflictError: …`. Other errors are not caught.
+    Raises `GoldenMismatchError` with the whole diff, or `GoldenSyntaxError` with the line.
     """
     script = path.read_text(encoding="utf-8")
-    compare(path, "".join(_played(script, step, path.name)))
+    compare(path, "".join(_replay(script, execute, path.name)))
 
 
 def compare(path: Path, text: str) -> None:
@@ -65,6 +65,7 @@ def compare(path: Path, text: str) -> None:
     if os.environ.get("REWRITE") == "1":
         path.write_text(text, encoding="utf-8")
         return
+
     golden = path.read_text(encoding="utf-8") if path.exists() else ""
     if text != golden:
         lines = unified_diff(golden.splitlines(), text.splitlines(), f"{path.name} (golden)", "now", lineterm="")
@@ -73,26 +74,27 @@ def compare(path: Path, text: str) -> None:
         )
 
 
-def _played(script: str, step: Callable[[Command], str], name: str) -> Iterator[str]:
-    """The script with the answers of now."""
-    for block in _blocks(script, name):
-        yield from block.kept
+def _replay(script: str, execute: Callable[[Command], str], file_name: str) -> Iterator[str]:
+    """Yield the text of the script, with the current answers in place of the recorded ones."""
+    for block in _blocks(script, file_name):
+        yield from block.verbatim_lines
         if block.command is not None:
-            yield from _indented(_answer(step, block.command))
+            yield from _indented(_answer(execute, block.command))
             yield "\n" * block.blank_count
 
 
 @dataclass(slots=True)
 class _Block:
-    """Lines kept as they are (a command's own last), the command, and how many blank lines followed its answer."""
+    """A comment, a blank line, or a command with its input."""
 
-    kept: list[str]
+    verbatim_lines: list[str]
     command: Command | None = None
     blank_count: int = 0
+    """The number of blank lines after the command's answer."""
 
 
-def _blocks(script: str, name: str) -> Iterator[_Block]:
-    """Cut a script after every answer."""
+def _blocks(script: str, file_name: str) -> Iterator[_Block]:
+    """Split a script into blocks, and drop its recorded answers."""
     lines = script.splitlines()
     number = 0
     while number < len(lines):
@@ -101,27 +103,32 @@ def _blocks(script: str, name: str) -> Iterator[_Block]:
         if not line.strip() or line.startswith(COMMENT_MARK):
             yield _Block([f"{line}\n"])
             continue
+
         if line.startswith((INDENT, INPUT_MARK)):
-            raise GoldenSyntaxError(f"{name}:{number}: {line!r} follows no command: put it below one")
-        end = _end_of(lines, number, lambda text: text.startswith(INPUT_MARK))
-        given = lines[number:end]
-        block = _Block([f"{text}\n" for text in (line, *given)], _parsed(line, given, number))
-        number = _end_of(lines, end, lambda text: text.startswith(INDENT) or not text.strip())
-        block.blank_count = _trailing_blanks(lines[end:number])
-        yield block
+            raise GoldenSyntaxError(f"{file_name}:{number}: {line!r} follows no command: put it below one")
+
+        input_end = _end_of(lines, number, lambda text: text.startswith(INPUT_MARK))
+        answer_end = _end_of(lines, input_end, lambda text: text.startswith(INDENT) or not text.strip())
+        input_lines = lines[number:input_end]
+        yield _Block(
+            verbatim_lines=[f"{text}\n" for text in (line, *input_lines)],
+            command=_parse_command(line, input_lines, number),
+            blank_count=_count_trailing_blanks(lines[input_end:answer_end]),
+        )
+        number = answer_end
 
 
-def _parsed(line: str, given: list[str], number: int) -> Command:
+def _parse_command(line: str, input_lines: list[str], number: int) -> Command:
     name, *arguments = shlex.split(line)
     words = tuple(argument for argument in arguments if "=" not in argument)
     options = dict(argument.split("=", 1) for argument in arguments if "=" in argument)
-    text = "\n".join(one.removeprefix(INPUT_MARK).removeprefix(" ") for one in given)
+    text = "\n".join(input_line.removeprefix(INPUT_MARK).removeprefix(" ") for input_line in input_lines)
     return Command(name, words, options, text, number)
 
 
-def _answer(step: Callable[[Command], str], command: Command) -> str:
+def _answer(execute: Callable[[Command], str], command: Command) -> str:
     try:
-        return step(command)
+        return execute(command)
     except KafkaliteError as error:
         return f"{type(error).__name__}: {error}"
 
@@ -132,9 +139,15 @@ def _indented(answer: str) -> Iterator[str]:
 
 
 def _end_of(lines: list[str], start: int, belongs: Callable[[str], bool]) -> int:
-    """The number of the first line from `start` on that does not belong."""
-    return next((number for number in range(start, len(lines)) if not belongs(lines[number])), len(lines))
+    """Return the index of the first line from `start` on for which `belongs` is false, or else the number of lines."""
+    end = start
+    while end < len(lines) and belongs(lines[end]):
+        end += 1
+    return end
 
 
-def _trailing_blanks(lines: list[str]) -> int:
-    return next((count for count, line in enumerate(reversed(lines)) if line.strip()), len(lines))
+def _count_trailing_blanks(lines: list[str]) -> int:
+    for count, line in enumerate(reversed(lines)):
+        if line.strip():
+            return count
+    return len(lines)

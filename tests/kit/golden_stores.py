@@ -29,7 +29,9 @@ def fill(path: str) -> None:
         orders.append_many([b"%d" % number for number in range(5)], partition=1)
         store.topic("deleted").append(b"gone")
         store.delete_topic("deleted")
-        jobs, results = store.topic("jobs"), store.topic("results")
+
+        jobs = store.topic("jobs")
+        results = store.topic("results")
         jobs.append_many([b"a", b"b", b"c"])
         with store.consumer_group("billing", jobs, enable_auto_commit=False) as group:
             assert len(group.poll(max_records=2, timeout=30)) == 2
@@ -40,38 +42,47 @@ def fill(path: str) -> None:
             transaction.abort()
         with store.share_group("workers", jobs) as workers:
             workers.accept(workers.poll(max_records=1, timeout=30)[0])
+
         table = store.topic("table", cleanup_policy="compact", key_index=True)
         for number in range(10):
             table.append(b"%d" % number, key=b"%d" % (number % 3))
         table.append(None, key=b"0")
+
         orders.delete_records({1: 2})
         store.compact()
         store.topic("mails").append(b"later", deliver_at=DUE)
 
 
 def write_archive(revision: str) -> None:
-    """Run in a process that imports the revision's package."""
+    """Write the stores and archive them. This runs in a process that imports the revision's package."""
     from kafkalite.storage.index import index
     from kafkalite.storage.journal import superblock
 
     name = f"format-{superblock.FORMAT_VERSION}-schema-{index.SCHEMA}-{revision}.tar.xz"
     for layout in LAYOUTS:
         fill(f"stores/{layout}")
+
     with tarfile.open(ARCHIVES / name, "x:xz") as archive:
         for path in sorted(Path("stores").rglob("*")):
-            if path.is_file() and not any(part.endswith(("run", "-lock")) for part in path.parts):
+            is_volatile = any(part.endswith(("run", "-lock")) for part in path.parts)
+            if path.is_file() and not is_volatile:
                 archive.add(path, path.relative_to("stores"))
 
 
 def main(revision: str) -> None:
+    """Extract the revision's package, and run this script again with that package on its path."""
     commit = subprocess.check_output(["git", "rev-parse", "--short=8", revision], cwd=ROOT, text=True).strip()
     with tempfile.TemporaryDirectory() as directory:
         package = subprocess.check_output(["git", "archive", commit, "kafkalite"], cwd=ROOT)
         subprocess.run(["tar", "x"], input=package, cwd=directory, check=True)
+
         Path(directory, "stores").mkdir()
         command = [sys.executable, "-P", str(Path(__file__).resolve()), "--write", commit]
         subprocess.run(command, cwd=directory, env=os.environ | {"PYTHONPATH": directory}, check=True)
 
 
 if __name__ == "__main__":
-    (write_archive if sys.argv[1] == "--write" else main)(sys.argv[-1])
+    if sys.argv[1] == "--write":
+        write_archive(sys.argv[-1])
+    else:
+        main(sys.argv[-1])

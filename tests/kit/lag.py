@@ -5,4 +5,5 @@ import kafkalite
 
 def backlog(group: kafkalite.GroupInfo) -> int:
     """Return a group's lag, plus all offsets of the partitions without a committed offset."""
-    return group.lag + sum(one.end - one.start for one in group.partitions if one.lag is None)
+    uncommitted = [partition for partition in group.partitions if partition.lag is None]
+    return group.lag + sum(partition.end - partition.start for partition in uncommitted)

@@ -52,7 +52,8 @@ def add_batches(store: Store, count: int) -> None:
 def add_keys(store: Store, count: int) -> None:
     keys = [unique("key").encode() for _ in range(count)]
     for first in range(0, count, 100):
-        store.topic("events").append_many(keys[first : first + 100], keys=keys[first : first + 100])
+        batch_keys = keys[first : first + 100]
+        store.topic("events").append_many(batch_keys, keys=batch_keys)
 
 
 def add_groups(store: Store, count: int) -> None:
@@ -79,15 +80,16 @@ def add_scheduled_records(store: Store, count: int) -> None:
     """Schedule records for a topic that the operations use, and every tenth for a topic of its own."""
     mails = store.topic("mails")
     for number in range(count):
-        (mails if number % 10 else store.topic(unique("reminders"))).append(b"later", delay=A_YEAR + number)
+        topic = mails if number % 10 else store.topic(unique("reminders"))
+        topic.append(b"later", delay=A_YEAR + number)
 
 
 def add_acls(store: Store, count: int) -> None:
-    everything = [
-        Acl("User:ANONYMOUS", "ALL", kind, "kafka-cluster" if kind == "CLUSTER" else "*")
-        for kind in ("CLUSTER", "TOPIC", "GROUP", "TRANSACTIONAL_ID")
-    ]
-    store.admin.add_acls(*everything, *(Acl("User:ANONYMOUS", "ALL", "TOPIC", unique("acl")) for _ in range(count)))
+    """Add ACLs for unrelated topics, and those that still allow the anonymous user everything."""
+    acls = [Acl("User:ANONYMOUS", "ALL", "CLUSTER", "kafka-cluster")]
+    acls += [Acl("User:ANONYMOUS", "ALL", kind, "*") for kind in ("TOPIC", "GROUP", "TRANSACTIONAL_ID")]
+    acls += [Acl("User:ANONYMOUS", "ALL", "TOPIC", unique("acl")) for _ in range(count)]
+    store.admin.add_acls(*acls)
 
 
 FILLERS: Final[dict[str, Callable[[Store, int], None]]] = {
@@ -100,16 +102,19 @@ FILLERS: Final[dict[str, Callable[[Store, int], None]]] = {
     "ACLs": add_acls,
 }
 
-# Operations. Each function makes its preparations, and returns the part to measure.
+# Operations
 
 Operation = Callable[[Store], Callable[[], object]]
+"""A function that makes its preparations in a store, and returns the part to measure."""
 
 
 def _plain(operation: Callable[[Store], object]) -> Operation:
+    """Return an operation that needs no preparation."""
     return lambda store: partial(operation, store)
 
 
 def _on(name: str, operation: Callable[[Topic[bytes, bytes | None]], object]) -> Operation:
+    """Return an operation on the topic `name`, which is opened before the measurement."""
     return lambda store: partial(operation, store.topic(name))
 
 
@@ -159,12 +164,32 @@ def _delete_topic(store: Store) -> Callable[[], object]:
 
 def _cancel(store: Store) -> Callable[[], object]:
     mails = store.topic("mails")
-    return partial(mails.cancel, str(mails.append(b"later", delay=2 * A_YEAR).schedule_id))
+    scheduled = mails.append(b"later", delay=2 * A_YEAR)
+    return partial(mails.cancel, str(scheduled.schedule_id))
 
 
-def _with_group(run: Callable[[Store, str, str], None], operation: Callable[[Store, str], object]) -> Operation:
+def _append_and_delete_key(topic: Topic[bytes, bytes | None]) -> None:
+    topic.append(b"value", key=b"gone")
+    topic.delete_key(b"gone")
+
+
+def _read_topic(store: Store) -> Callable[[], object]:
+    name = _new_topic(store)
+    return lambda: list(store.read([name]))
+
+
+def _query(store: Store) -> Callable[[], object]:
+    name = _new_topic(store)
+    return lambda: list(store.sql(f'SELECT count(*) FROM "{name}"'))
+
+
+def _with_group(use_group: Callable[[Store, str, str], None], operation: Callable[[Store, str], object]) -> Operation:
+    """Return an operation on a new group, which `use_group(store, topic, group_id)` joins and leaves beforehand."""
+
     def prepared(store: Store) -> Callable[[], object]:
-        run(store, _new_topic(store), group_id := unique("finished"))
+        topic = _new_topic(store)
+        group_id = unique("finished")
+        use_group(store, topic, group_id)
         return partial(operation, store, group_id)
 
     return prepared
@@ -191,9 +216,9 @@ OPERATIONS: Final[dict[str, Operation]] = {
     "read a key": _on("events", lambda topic: list(topic.read(key=b"key"))),
     "read a missing key": _on("events", lambda topic: list(topic.read(key=b"missing"))),
     "tail of a key": _on("events", lambda topic: list(topic.tail(1, key=b"appended"))),
-    "delete a key": _on("events", lambda topic: topic.append(b"value", key=b"gone") and topic.delete_key(b"gone")),
+    "delete a key": _on("events", _append_and_delete_key),
     "look up a missing key": _on("events", lambda topic: topic.get(b"missing")),
-    "read a topic": lambda store: partial(lambda name: list(store.read([name])), _new_topic(store)),
+    "read a topic": _read_topic,
     "append_table": _on("events", lambda topic: topic.append_table(pa.table({"id": ["a"]}), key="id")),
     "tail": _on("events", lambda topic: list(topic.tail(1))),
     "end offsets": _on("events", lambda topic: topic.end_offsets()),
@@ -214,9 +239,7 @@ OPERATIONS: Final[dict[str, Operation]] = {
     "ping": _plain(Store.ping),
     "flush": _plain(Store.flush),
     "change ACLs": _plain(_change_acls),
-    "SQL query": lambda store: partial(
-        lambda name: list(store.sql(f'SELECT count(*) FROM "{name}"')), _new_topic(store)
-    ),
+    "SQL query": _query,
     "connect and append": _plain(lambda store: _connect_and_append(store.location)),
 }
 

@@ -40,9 +40,10 @@ def in_mount_namespace(function: Callable[P, T]) -> Callable[P, T]:
     """Make a test or a helper run in a child process with a private mount namespace. Its result must be picklable."""
 
     @functools.wraps(function)
-    def run(*arguments: P.args, **options: P.kwargs) -> T:
+    def call_in_child(*arguments: P.args, **options: P.kwargs) -> T:
         @functools.wraps(function)
         def work() -> T:
+            # In a process group of its own, the child can be killed with everything that it starts.
             os.setpgid(0, 0)
             _enter_namespace()
             try:
@@ -54,24 +55,28 @@ def in_mount_namespace(function: Callable[P, T]) -> Callable[P, T]:
             try:
                 result: T = child.result(TIMEOUT_S)
             finally:
-                if child.is_running():  # timed out or interrupted
+                if child.is_running():
+                    # The wait has timed out, or was interrupted.
                     with contextlib.suppress(ProcessLookupError):
                         os.killpg(child.pid, signal.SIGKILL)
         return result
 
-    return run
+    return call_in_child
 
 
 def _enter_namespace() -> None:
     global _is_private  # noqa: PLW0603  (a property of the process)
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS) != 0:  # `os.unshare` requires Python 3.12
+    libc = ctypes.CDLL(None, use_errno=True)  # `os.unshare` requires Python 3.12.
+    if libc.unshare(CLONE_NEWNS) != 0:
         raise OSError(ctypes.get_errno(), "cannot create a mount namespace")
     _is_private = True
+    # Without this, new mounts could still propagate to the parent's namespace.
     mount("--make-rprivate", "/")
 
 
 def _kill_children() -> None:
     """Terminate what a failed test left running. Forked processes would keep the pipe for the result open."""
+    # The signal goes to the whole process group, which includes this process.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     os.killpg(0, signal.SIGTERM)
 

@@ -8,23 +8,25 @@ from tests.kit import procs
 
 GROW: Final = """
 import kafkalite, sys
-with kafkalite.connect(sys.argv[1]) as store:
-    store.topic(sys.argv[2]).alter(partitions=int(sys.argv[3]))
-    for value in sys.argv[4:]:
-        store.topic(sys.argv[2]).append(value.encode(), partition=int(sys.argv[3]) - 1)
+location, name, partitions, *values = sys.argv[1:]
+with kafkalite.connect(location) as store:
+    store.topic(name).alter(partitions=int(partitions))
+    for value in values:
+        store.topic(name).append(value.encode(), partition=int(partitions) - 1)
 """
 
 ASK: Final = """
 import kafkalite, sys
-with kafkalite.connect(sys.argv[1]) as store:
-    topic = store.topic(sys.argv[2], partitions=int(sys.argv[3]))
-    for value in sys.argv[4:]:
+location, name, partitions, *values = sys.argv[1:]
+with kafkalite.connect(location) as store:
+    topic = store.topic(name, partitions=int(partitions))
+    for value in values:
         topic.append(value.encode(), partition=topic.partition_count - 1)
 """
 
 
 def target(path: Path) -> str:
-    """A store's path as `connect` takes it."""
+    """Return a store's path for `connect`. A path without a suffix gets the slash that marks a directory."""
     return str(path) if path.suffix else f"{path}/"
 
 
@@ -35,6 +37,6 @@ def grow(store: kafkalite.Store, name: str, partitions: int, *values: str) -> No
 
 
 def ask(store: kafkalite.Store, name: str, partitions: int, *values: str) -> None:
-    """Get a topic that has so many partitions, and append values to the last of them."""
+    """Open or create a topic with `partitions=`, and append values to its last partition."""
     with procs.python(ASK, target(store.path), name, partitions, *values) as child:
         child.succeed()

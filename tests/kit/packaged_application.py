@@ -9,6 +9,7 @@ from typing import Any
 
 import kafkalite
 
+# The results that `core` and `extras` return if everything works.
 CORE = {"pool": "job", "repair": "healthy", "serve": True}
 EXTRAS = {"protoc": "M", "query": True, "avro": 1, "static": True, "command": "info"}
 
@@ -18,21 +19,29 @@ def job(record: Any) -> None:
 
 
 def core() -> dict[str, object]:
-    found: dict[str, object] = {}
+    """Use the features that need no optional dependency, and return the result of each."""
+    results: dict[str, object] = {}
     with kafkalite.connect("s.klite") as store:
         store.topic("jobs").append(b"job")
         try:
             store.share_group("g", store.topic("jobs")).run(job, workers=1, until="end")
-            found["pool"] = Path("handled").read_text()
+            results["pool"] = Path("handled").read_text()
         except kafkalite.errors.UnsupportedError as error:
-            found["pool"] = str(error)
+            results["pool"] = str(error)
+
         with kafkalite.serve(store, port=0) as server, socket.create_connection((server.host, server.port)) as peer:
-            peer.sendall(struct.pack(">ihhih", 10, 18, 0, 1, -1))  # ApiVersions
-            found["serve"] = int.from_bytes(peer.recv(14, socket.MSG_WAITALL)[10:]) > 60
-    return found | {"repair": kafkalite.repair("s.klite").outcome}
+            # An ApiVersions request has a size, the API's key and version, a correlation id and a null client id.
+            peer.sendall(struct.pack(">ihhih", 10, 18, 0, 1, -1))
+            # In the response, the number of APIs follows the size, the correlation id and the error code.
+            api_count = int.from_bytes(peer.recv(14, socket.MSG_WAITALL)[10:])
+            results["serve"] = api_count > 60
+
+    results["repair"] = kafkalite.repair("s.klite").outcome
+    return results
 
 
 def extras() -> dict[str, object]:
+    """Use the features that need optional dependencies, and return the result of each."""
     from kafkalite.cli import cli
     from kafkalite.console.app import STATIC
     from kafkalite.console.query import Queries
@@ -43,10 +52,14 @@ def extras() -> dict[str, object]:
     async def query() -> list[str]:
         return [line async for line in Queries("s.klite", write=False).run("SELECT count(*) + 41, now() FROM jobs")]
 
+    schema = compile_text('syntax = "proto3"; message M {}', known_imports().values())
+    query_output = "".join(asyncio.run(query()))
+    # A wrong output is returned whole, so that the failing test shows it.
+    query_result = True if "[42, " in query_output else query_output
     root: Any = cli
     return {
-        "protoc": compile_text('syntax = "proto3"; message M {}', known_imports().values()).message_type[0].name,
-        "query": "[42, " in (lines := "".join(asyncio.run(query()))) or lines,
+        "protoc": schema.message_type[0].name,
+        "query": query_result,
         "avro": avro.reader(*avro.parse('"int"', ()))(b"\2"),
         "static": b"<html" in (STATIC / "index.html").read_bytes(),
         "command": root.get_command(None, "info").name,
@@ -54,5 +67,10 @@ def extras() -> dict[str, object]:
 
 
 def main(*, with_extras: bool = False) -> None:
-    Path("started").touch(exist_ok=False)  # a second start fails here, and says so on standard error
-    print(json.dumps(core() | (extras() if with_extras else {})))
+    # If kafkalite starts the application a second time, that process fails here, and says so on standard error.
+    Path("started").touch(exist_ok=False)
+
+    results = core()
+    if with_extras:
+        results |= extras()
+    print(json.dumps(results))

@@ -50,10 +50,12 @@ def carry(
 ) -> Counter[Any]:
     """Pass flights through the pipeline, and return how often each line has arrived."""
     run_id = uuid4().hex
-    max_run = len(flights) // (kills + STAGES)  # so that every kill meets a stage that has work left
-    pause = MAX_RUN_S / max_run
+    # A process is killed within this many records, so that every kill hits a stage that has work left.
+    max_records = len(flights) // (kills + STAGES)
+    pause = MAX_RUN_S / max_records
 
     def start(stage: int, report_at: int) -> Child:
+        """Start a stage that prints "busy" at record number `report_at`. With -1, it runs at full speed instead."""
         arguments = [
             location,
             kind,
@@ -66,13 +68,15 @@ def carry(
         return Child([sys.executable, "-c", STAGE, *arguments])
 
     def kill_repeatedly(stage: int) -> None:
+        """Start and kill a stage for its share of the kills, and then start it for good."""
         chance = random.Random(f"{seed}-{stage}")
         for number in range(stage, kills, STAGES):
-            with start(stage, chance.randrange(max_run)) as child:
+            with start(stage, report_at=chance.randrange(max_records)) as child:
                 child.wait_for("busy", timeout=PATIENCE_S)
-                os.kill(child.pid, KILL if number % 2 else signal.SIGTERM)
+                signal_number = KILL if number % 2 else signal.SIGTERM
+                os.kill(child.pid, signal_number)
                 child.wait()
-        survivors.enter_context(start(stage, -1))
+        survivors.enter_context(start(stage, report_at=-1))
 
     with kafkalite.connect(location) as store, ExitStack() as survivors:
         topics = [store.topic(f"stage-{stage}", partitions=4) for stage in range(STAGES + 1)]
@@ -112,11 +116,12 @@ def lingering_producer(location: str) -> Iterator[tuple[kafkalite.Store, kafkali
 
 
 def forward(directory: Path, record: Any, state: tuple[kafkalite.Store, kafkalite.Producer]) -> None:
-    """A handler that copies a record to the topic "out", after the mishap that its value names."""
+    """A handler that copies a record to the topic "out", after causing the failure that its value names."""
     store, producer = state
-    has_crashed = directory / "has-crashed"
-    if record.value == b"poison" or (record.value == b"crash" and not has_crashed.exists()):
-        has_crashed.touch()
+    crash_marker = directory / "has-crashed"
+    is_first_crash = record.value == b"crash" and not crash_marker.exists()
+    if record.value == b"poison" or is_first_crash:
+        crash_marker.touch()
         os.kill(os.getpid(), KILL)
 
     if record.value in (b"failed send", b"failed send and error"):

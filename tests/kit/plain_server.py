@@ -12,5 +12,7 @@ from kafkalite.network.server.apis import ENDPOINTS
 @contextlib.contextmanager
 def without_extensions() -> Iterator[None]:
     """Servers that are started in this block advertise only Kafka's own APIs."""
-    with patch.object(server, "ENDPOINTS", {key: one for key, one in ENDPOINTS.items() if key < COMMIT.key}):
+    # Commit has the lowest key of the extension APIs.
+    kafka_endpoints = {key: endpoint for key, endpoint in ENDPOINTS.items() if key < COMMIT.key}
+    with patch.object(server, "ENDPOINTS", kafka_endpoints):
         yield

@@ -38,16 +38,18 @@ def reserve_host_ports() -> int:
 
 
 def _claim_block() -> range:
+    """Claim a block that no process owns, and return its usable ports."""
     for number in range(len(BLOCKS)):
         first = BLOCKS[(os.getpid() + number) % len(BLOCKS)]
         with contextlib.suppress(OSError):
-            atexit.register(socket.create_server(("127.0.0.1", first)).close)
+            listener = socket.create_server(("127.0.0.1", first))
+            atexit.register(listener.close)  # This reference also keeps the socket open until the exit.
             return range(first + 1, first + BLOCKS.step)
     raise AssertionError(f"all blocks of ports in {BLOCKS} are in use: stop the processes of earlier test runs")
 
 
 def _is_free(port: int) -> bool:
-    """Whether no unrelated program uses the port."""
+    """Return whether no unrelated program uses the port."""
     with socket.socket() as probe, contextlib.suppress(OSError):
         probe.bind(("127.0.0.1", port))
         return True

@@ -16,26 +16,31 @@ from tests.kit.apache_kafka import running
 from tests.kit.ports import reserve_port
 
 DEBIAN = Path("/usr/lib/postgresql")
+STILL_STARTING = 1
+"""The exit status of `pg_isready` for a server that listens, but rejects connections."""
 
 
 @contextmanager
 def postgres(directory: Path) -> Iterator[str]:
-    """The URL of an empty database. The server keeps its files in a directory that its user can reach."""
-    data, port, as_user = directory / "postgres", reserve_port(), []
+    """Yield the URL of an empty database. The server's user must be able to reach `directory`."""
+    data = directory / "postgres"
+    port = reserve_port()
     data.mkdir(mode=0o700)
+    as_user = []
     if native.user_id() == 0:
         shutil.chown(data, "postgres", "postgres")
         as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
     subprocess.run([*as_user, _program("initdb"), "-A", "trust", "-U", "tester", "-D", data], check=True, cwd="/")
+
     options = ["wal_level=logical", "listen_addresses=127.0.0.1", "unix_socket_directories=", f"port={port}"]
     command = [*as_user, _program("postgres"), "-D", str(data), *(f"--{option}" for option in options)]
     with running(command, port, directory / "postgres.log"):
-        is_ready = [_program("pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(port)]
-        while subprocess.run(is_ready, check=False).returncode == 1:  # it listens, but is still starting
+        probe_command = [_program("pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(port)]
+        while subprocess.run(probe_command, check=False).returncode == STILL_STARTING:
             time.sleep(0.05)
         yield f"postgresql://tester@127.0.0.1:{port}/postgres"
 
 
 def _program(name: str) -> str:
-    """The path of one of PostgreSQL's programs, which Debian keeps apart."""
+    """Return the path of one of PostgreSQL's programs. Debian installs most of them outside PATH."""
     return shutil.which(name) or str(max(DEBIAN.glob(f"*/bin/{name}")))
