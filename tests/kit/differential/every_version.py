@@ -2,6 +2,7 @@
 
 from tests.kit.differential import groups, transactions
 from tests.kit.differential.admin import SOFTWARE
+from tests.kit.differential.constants import ACL_ANY, OPERATION_READ, PERMISSION_ALLOW, RESOURCE_TOPIC, TOPIC_CONFIG
 from tests.kit.differential.logs import filled, producing
 from tests.kit.differential.probe import Fields, Probe, batch, versions
 
@@ -10,21 +11,28 @@ LEGACY_MESSAGES = bytes.fromhex("0000000000000000 0000000f d20cbff5 00 00 ffffff
 
 
 def in_every_version(probe: Probe, api: str, **fields: object) -> None:
+    """Send the same request in each version, on a connection of its own."""
     for version in versions(api):
         probe.ask("valid", api, version, on=f"{api} {version}", **fields)
 
 
 def versions_of_groups(probe: Probe) -> None:
     topic = probe.topic(2)
-    in_every_version(probe, "DescribeGroups", groups=[groups.classic_in("stable", probe, topic).group_id])
-    in_every_version(probe, "ConsumerGroupDescribe", group_ids=[groups.consumer_in("stable", probe, topic).group_id])
+    classic = groups.classic_in("stable", probe, topic)
+    in_every_version(probe, "DescribeGroups", groups=[classic.group_id])
+    consumer = groups.consumer_in("stable", probe, topic)
+    in_every_version(probe, "ConsumerGroupDescribe", group_ids=[consumer.group_id])
+
     for version in versions("LeaveGroup"):
         probe.next_case()
-        group_id, member_id, _ = groups.classic_in("stable", probe, topic)
-        leaving = {"member_id": member_id}
-        probe.ask("valid", "LeaveGroup", version, group_id=group_id, **leaving, members=[leaving])
+        member = groups.classic_in("stable", probe, topic)
+        # The older versions have one member id, and the newer ones an array of members.
+        identity = {"member_id": member.member_id}
+        probe.ask("valid", "LeaveGroup", version, group_id=member.group_id, **identity, members=[identity])
+
     for version in versions("DeleteGroups"):
-        probe.ask("valid", "DeleteGroups", version, groups_names=[groups.classic_in("empty", probe, topic).group_id])
+        member = groups.classic_in("empty", probe, topic)
+        probe.ask("valid", "DeleteGroups", version, groups_names=[member.group_id])
 
 
 def versions_of_transactions(probe: Probe) -> None:
@@ -32,60 +40,85 @@ def versions_of_transactions(probe: Probe) -> None:
     for api in ("AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn"):
         for version in versions(api):
             probe.next_case()
-            producer = transactions.producer_in("ongoing" if api == "EndTxn" else "empty", False, probe, topic, 0)
-            fields: Fields = {
+            state = "ongoing" if api == "EndTxn" else "empty"
+            producer = transactions.producer_in(state, transactions.V1, probe, topic, 0)
+            requests: dict[str, Fields] = {
                 "AddPartitionsToTxn": producer.adding(topic, 0),
-                "AddOffsetsToTxn": producer._asdict() | {"group_id": producer[0]},
-                "EndTxn": producer._asdict() | {"committed": True},
-            }[api]
-            probe.ask("valid", api, version, **fields)
-            probe.keep(f"after {api} v{version}", "DescribeTransactions", 0, transactions.described(probe, producer[0]))
+                "AddOffsetsToTxn": producer._asdict() | {"group_id": producer.transactional_id},
+                "EndTxn": producer.ending(commit=True),
+            }
+            probe.ask("valid", api, version, **requests[api])
+            transactions.keep_description(probe, f"after {api} v{version}", producer)
+
     in_every_version(probe, "ListTransactions", producer_id_filters=[producer.producer_id])
 
 
 def versions_of_administration(probe: Probe) -> None:
-    topic, user = filled(probe), {"entity_type": "user", "entity_name": probe.name("user")}
+    topic = filled(probe)
     for version in versions("ApiVersions"):
-        probe.keep("error code", "ApiVersions", version, probe.call("ApiVersions", version, **SOFTWARE).error_code)
+        response = probe.call("ApiVersions", version, **SOFTWARE)
+        probe.keep("error code", "ApiVersions", version, response.error_code)
+
     for version in versions("CreateTopics"):
-        wanted = {"name": probe.name(), "num_partitions": 1, "replication_factor": 1}
-        (created,) = probe.call("CreateTopics", version, topics=[wanted]).topics
-        probe.keep("error code", "CreateTopics", version, created.error_code)
+        new_topic = {"name": probe.name(), "num_partitions": 1, "replication_factor": 1}
+        (result,) = probe.call("CreateTopics", version, topics=[new_topic]).topics
+        probe.keep("error code", "CreateTopics", version, result.error_code)
     for version in versions("CreatePartitions"):
         growth = topic.with_(count=3 + version, assignments=None)
         probe.ask("valid", "CreatePartitions", version, topics=[growth], timeout_ms=30_000)
+
     for version in versions("Produce")[:3]:
         probe.ask("old format", "Produce", version, **producing(topic, LEGACY_MESSAGES))
         probe.ask("new format", "Produce", version, **producing(topic, batch()))
     in_every_version(probe, "OffsetForLeaderEpoch", topics=[topic.with_(partitions=[{"leader_epoch": 0}])])
-    resource = {"resource_type": 2, "resource_name": topic.name}
+
+    resource = {"resource_type": TOPIC_CONFIG, "resource_name": topic.name}
     for api in ("AlterConfigs", "IncrementalAlterConfigs"):
         in_every_version(probe, api, resources=[resource | {"configs": [{"name": "segment.ms", "value": "700000"}]}])
     in_every_version(probe, "DescribeConfigs", resources=[resource | {"configuration_keys": ["segment.ms"]}])
-    acl = resource | {"principal": "User:a", "host": "*", "operation": 3, "permission_type": 3}
-    matching = {
-        "resource_type_filter": 2, "resource_name_filter": topic.name, "principal_filter": None, "host_filter": None,
-        "operation": 1, "permission_type": 1,
-    }  # fmt: skip
+
+    acl = {
+        "resource_type": RESOURCE_TOPIC,
+        "resource_name": topic.name,
+        "principal": "User:a",
+        "host": "*",
+        "operation": OPERATION_READ,
+        "permission_type": PERMISSION_ALLOW,
+    }
+    acl_filter = {
+        "resource_type_filter": RESOURCE_TOPIC,
+        "resource_name_filter": topic.name,
+        "principal_filter": None,
+        "host_filter": None,
+        "operation": ACL_ANY,
+        "permission_type": ACL_ANY,
+    }
     for version in versions("CreateAcls"):
         probe.ask("valid", "CreateAcls", version, creations=[acl])
-        probe.ask("valid", "DescribeAcls", version, **matching)
-        probe.ask("valid", "DeleteAcls", version, filters=[matching])
+        probe.ask("valid", "DescribeAcls", version, **acl_filter)
+        probe.ask("valid", "DeleteAcls", version, filters=[acl_filter])
+
+    user = {"entity_type": "user", "entity_name": probe.name("user")}
     rate = {"key": "producer_byte_rate", "value": 1e6}
     in_every_version(probe, "AlterClientQuotas", entries=[{"entity": [user], "ops": [rate]}])
     in_every_version(probe, "DescribeClientQuotas", components=[{"entity_type": "user", "match": user["entity_name"]}])
+
     in_every_version(probe, "AlterPartitionReassignments", topics=[topic.with_(partitions=[{"replicas": [1]}])])
     (directory,) = probe.call("DescribeLogDirs", topics=[]).results
-    moved = {"path": directory.log_dir, "topics": [topic.with_(partitions=[0])]}
-    in_every_version(probe, "AlterReplicaLogDirs", dirs=[moved])
+    move = {"path": directory.log_dir, "topics": [topic.with_(partitions=[0])]}
+    in_every_version(probe, "AlterReplicaLogDirs", dirs=[move])
+
+    update = {"feature": "group.version", "max_version_level": 1}
     for version in versions("UpdateFeatures"):
-        updated = probe.call(
-            "UpdateFeatures", version, feature_updates=[{"feature": "group.version", "max_version_level": 1}]
-        )
-        probe.keep("error code", "UpdateFeatures", version, updated.error_code)
+        response = probe.call("UpdateFeatures", version, feature_updates=[update])
+        probe.keep("error code", "UpdateFeatures", version, response.error_code)
+
     in_every_version(probe, "SaslAuthenticate", auth_bytes=b"\0a\0b")
     for action in ("Create", "Renew", "Expire", "Describe"):
         in_every_version(probe, f"{action}DelegationToken")
 
 
-SCENARIOS = {one.__name__: one for one in (versions_of_groups, versions_of_transactions, versions_of_administration)}
+SCENARIOS = {
+    scenario.__name__: scenario
+    for scenario in (versions_of_groups, versions_of_transactions, versions_of_administration)
+}

@@ -21,18 +21,18 @@ class Reason(StrEnum):
 
 
 class Known(NamedTuple):
+    """A known difference. `kafka` and `kafkalite` describe what each of them does."""
+
     reason: Reason
     pattern: str
-    """A regular expression that is searched in the lines."""
+    """A regular expression that is searched for in each line of `recordings/differences`."""
     kafka: str
     kafkalite: str
 
 
-BROKERS, LIMIT, DEFAULT, KAFKA_BUG, DELIBERATE, MISSING = Reason
-
 KNOWN: Final = (
     Known(
-        BROKERS,
+        Reason.BROKERS,
         r"ApiVersions v4 (key (64|80|81|8[3-7]) |\w+ (kraft|metadata|eligible\.leader\.replicas)\.version )",
         "Has APIs and features for other brokers and controllers: UnregisterBroker, AddRaftVoter, "
         "RemoveRaftVoter, the share coordinator's state, `kraft.version`, `metadata.version` and eligible leader "
@@ -40,49 +40,49 @@ KNOWN: Final = (
         "Does not advertise them.",
     ),
     Known(
-        BROKERS,
+        Reason.BROKERS,
         r"ApiVersions v4 key 24 \| max_version ",
         "Advertises AddPartitionsToTxn 4 and 5, which are for brokers and need CLUSTER_ACTION.",
         "Advertises versions 0 to 3, so that every client chooses one that it may use.",
     ),
     Known(
-        BROKERS,
+        Reason.BROKERS,
         r"FindCoordinator v6 share partition ",
         "Tells other brokers which one stores a share partition's state (key type 2).",
         "INVALID_REQUEST.",
     ),
     Known(
-        BROKERS,
+        Reason.BROKERS,
         r"Fetch v18 .*last.fetched.epoch",
         "Tells a follower where its log diverges, from `LastFetchedEpoch` in Fetch.",
         "Ignores the field. Consumers use OffsetForLeaderEpoch.",
     ),
     Known(
-        BROKERS,
+        Reason.BROKERS,
         r"^aborted_by_administrator \| \w+ v\d+ (after )?commit ",
         "Accepts commit markers in WriteTxnMarkers, which the coordinators on other brokers send.",
         "INVALID_REQUEST.",
     ),
     Known(
-        LIMIT,
+        Reason.LIMIT,
         r"Fetch v18 session -?\d+ epoch 0 \| session_id ",
         "Keeps up to 1,000 fetch sessions.",
         "Keeps none, like Kafka with `max.incremental.fetch.session.cache.slots=0`. Clients send full requests.",
     ),
     Known(
-        DEFAULT,
+        Reason.DEFAULT,
         r"DescribeConfigs v4 default of \S+ \| results\.configs\.value ",
         "`max.message.bytes` is 1048588. Share groups start at `latest`, and use `read_uncommitted`.",
         "1048576, `earliest` and `read_committed`. [For Kafka users](../for-kafka-users.md) lists all such defaults.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"Produce v13 too few replicas ",
         "Acknowledges a record with `acks=all` although the topic has fewer replicas than `min.insync.replicas`.",
         "NOT_ENOUGH_REPLICAS.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"\| (Create|Describe|Delete)Acls v3 \{.*(\| -1 \| 42$|connection was closed)"
         r"|Produce v13 (garbage|unknown codec|damaged gzip) \| \S+error_code \| -1 \| 87$"
         r"|^share_sessions \| Share\w+ v2 unknown topic ",
@@ -91,102 +91,102 @@ KNOWN: Final = (
         "INVALID_REQUEST, INVALID_RECORD or UNKNOWN_TOPIC_ID.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"Fetch v18 (partition_)?max_bytes -1 ",
         "Responds with UNKNOWN_SERVER_ERROR to a Fetch with a negative byte limit.",
         "Returns one batch, as for a limit of 0.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"Produce v\d+ retry.*log_append_time_ms",
         "Returns the batch's own timestamp as the log append time of a retried batch, on a topic with CreateTime.",
         "Returns -1, as for the first attempt.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"ListOffsets v11 -3 after deleting all ",
         "Returns a deleted record as the one with the greatest timestamp.",
         "Returns no offset.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"_in_ongoing \| (DescribeTransactions v0 after )?InitProducerId v\d (next|later) epoch ",
         "Aborts the open transaction when InitProducerId names an epoch that no producer was given.",
         "Refuses the request, and the transaction continues.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"^aborted_by_administrator \| DescribeTransactions v0 after valid ",
         "Aborts a transaction in one partition for `kafka-transactions.sh abort`, but keeps it open, so that its "
         "producer can commit the rest.",
         "Aborts the whole transaction, and fences its producer.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"^lost_heartbeats \| ConsumerGroupHeartbeat v1 only partitions: .*retry \| assignment ",
         "Does not repeat a lost assignment to a member that lists its partitions at its previous epoch, unless the "
         "heartbeat is a full one. The new partitions stay unread.",
         "Repeats the assignment.",
     ),
     Known(
-        DELIBERATE,
+        Reason.DELIBERATE,
         r"^lost_heartbeats \| ConsumerGroupHeartbeat v1 nothing: ",
         "Fences a member that has missed a new epoch and lists no partitions, as librdkafka does after a timeout.",
         "Repeats the epoch and the assignment, so the member keeps its partitions.",
     ),
     Known(
-        DELIBERATE,
+        Reason.DELIBERATE,
         r"^consumer_in_\w+ \| ConsumerGroupHeartbeat v1 [^|]* \| assignment \| \"<default>\" ",
         "Sends an assignment once, and again only in response to a full heartbeat.",
         "Repeats it until the member lists exactly these partitions, because the response may have been lost.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"^migrated_members \| SyncGroup v5 the last instance ",
         "Makes a group classic again without a rebalance when a static member replaces the last one with the consumer "
         "protocol. No member is told that it is the leader, which has to watch for new partitions.",
         "Starts a rebalance.",
     ),
     Known(
-        KAFKA_BUG,
+        Reason.KAFKA_BUG,
         r"^migrated_members \| ConsumerGroupHeartbeat v1 cooperative-sticky ",
         "Takes librdkafka's `cooperative-sticky` for a custom assignor, because its assignments have user data, and "
         "refuses to upgrade the group.",
         "Upgrades it.",
     ),
     Known(
-        DELIBERATE,
+        Reason.DELIBERATE,
         r'error_message \| (null|"<default>") \| "<message>"$',
         "Sends many errors without a message.",
         "Adds a message that says what to do.",
     ),
     Known(
-        DELIBERATE,
+        Reason.DELIBERATE,
         r"Produce v[012] ",
         "Advertises Produce 0 to 2, without which librdkafka does not compress, but closes the connection of a client "
         "that sends them.",
         "Advertises them too, and responds with UNSUPPORTED_FOR_MESSAGE_FORMAT.",
     ),
     Known(
-        DELIBERATE,
+        Reason.DELIBERATE,
         r"^users \| AlterUserScramCredentials v0 valid ",
         "Lets an anonymous client create the first user, and lets an administrator delete its own user or permissions.",
         "INVALID_REQUEST, because the client would lock itself out: once there is a user, all clients must log in.",
     ),
     Known(
-        DELIBERATE,
+        Reason.DELIBERATE,
         r"ApiVersions v4 key 1000\d ",
         "Has no APIs with keys from 10000.",
         "Advertises its [extension APIs](../decisions/0010-extension-apis.md), which Kafka clients ignore.",
     ),
     Known(
-        MISSING,
+        Reason.MISSING,
         r"ApiVersions v4 (key 8[89] |\w+ streams\.version )",
         "Has streams groups (`group.protocol=streams`, KIP-1071).",
         "Has none. Kafka Streams works with its default, the classic protocol.",
     ),
     Known(
-        DELIBERATE,
+        Reason.DELIBERATE,
         r"^classic_in_upgraded \| ConsumerGroupDescribe v1 after LeaveGroup .*\.(assignment_epoch|group_state) "
         r"|^consumer_in_away \| ConsumerGroupDescribe v1 after JoinGroup v9 stranger \| \S+assignment\.",
         "Reassigns partitions only in a heartbeat: a consumer group is Assigning after a member has left, and a static "
@@ -194,14 +194,14 @@ KNOWN: Final = (
         "Reassigns them at once, because members in other processes have no coordinator to wait for.",
     ),
     Known(
-        MISSING,
+        Reason.MISSING,
         r"Metadata v\d+ internal |DescribeTransactions .*__consumer_offsets",
         "Serves `__consumer_offsets`, and lists it among a transaction's partitions.",
         "Does not serve its internal logs. Tools that read that topic, such as Burrow, do not work; those that use "
         "OffsetFetch do.",
     ),
     Known(
-        DELIBERATE,
+        Reason.DELIBERATE,
         r"Metadata v13 created ",
         "Reports an automatically created topic as unknown in the first response.",
         "Describes it in the first response, which saves a client's first send about 100 ms.",
@@ -210,4 +210,8 @@ KNOWN: Final = (
 
 
 def explanation(line: str) -> Known | None:
-    return next((one for one in KNOWN if re.search(one.pattern, line)), None)
+    """Return the first entry that matches a line of `recordings/differences`, if any."""
+    for difference in KNOWN:
+        if re.search(difference.pattern, line):
+            return difference
+    return None

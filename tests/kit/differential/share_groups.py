@@ -5,23 +5,40 @@ from functools import partial
 from typing import Any
 
 from tests.kit.differential import groups
-from tests.kit.differential.groups import Member, Request, beating, offsets_of
+from tests.kit.differential.constants import JOIN_EPOCH, LEAVE_EPOCH
+from tests.kit.differential.groups import Member, beating, offsets_of
 from tests.kit.differential.logs import missing, producing
-from tests.kit.differential.probe import Fields, Probe, Topic, batch
+from tests.kit.differential.probe import Fields, Probe, Request, Topic, batch
 
-Acknowledged = tuple[int, int, Sequence[int]]
-"""The first and the last offset, and the acknowledge types."""
-GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
+AcknowledgementBatch = tuple[int, int, Sequence[int]]
+"""The first and the last offset, and either one acknowledge type for all these records, or one for each."""
+
+# The acknowledge types.
+GAP = 0
+ACCEPT = 1
+RELEASE = 2
+REJECT = 3
+RENEW = 4
+
+# The acquire modes of ShareFetch (KIP-1206).
+BATCH_OPTIMIZED = 0
+RECORD_LIMIT = 1
 
 
 def member_in(state: str, probe: Probe, topic: Topic, group_id: str = "") -> Member:
-    member = Member(group_id or probe.name(), probe.name(), 0)
+    """Join a share group, by default a new one, and return the member once it has partitions.
+
+    `state` is "stable", or "empty" to make the member leave again.
+    """
+    member = Member(group_id or probe.name(), probe.name(), JOIN_EPOCH)
     response = probe.call(
-        "ShareGroupHeartbeat", **beating(member, subscribed_topic_names=[topic.name]),
+        "ShareGroupHeartbeat",
+        **beating(member, subscribed_topic_names=[topic.name]),
         until=lambda response: response.assignment and response.assignment.topic_partitions,
-    )  # fmt: skip
+    )
+
     if state == "empty":
-        probe.call("ShareGroupHeartbeat", **beating(member._replace(epoch=-1)))
+        probe.call("ShareGroupHeartbeat", **beating(member._replace(epoch=LEAVE_EPOCH)))
     return member._replace(epoch=response.member_epoch)
 
 
@@ -29,27 +46,42 @@ class Session:
     """A member's share session, on a connection of its own."""
 
     def __init__(self, probe: Probe, topic: Topic, group_id: str = "") -> None:
-        self.probe, self.topic, self.epoch = probe, topic, 0
+        self.probe = probe
+        self.topic = topic
+        self.epoch = 0
+        """The session epoch of the next request. The first fetch, with epoch 0, opens the session."""
         self.member = member_in("stable", probe, topic, group_id)
         probe.call("ShareFetch", **self.fetching())
         probe.wait_for_propagation()
 
-    def acknowledging(self, *batches: Acknowledged, partition: int = 0, **fields: Any) -> Fields:
-        listed = [
+    def acknowledging(self, *batches: AcknowledgementBatch, partition: int = 0, **fields: Any) -> Fields:
+        """Return the fields of a ShareAcknowledge request, and advance the session's epoch."""
+        epoch = self.epoch
+        self.epoch += 1
+
+        entries = [
             {"first_offset": first, "last_offset": last, "acknowledge_types": types} for first, last, types in batches
         ]
-        topics = [self.topic.with_(partitions=[{"partition_index": partition, "acknowledgement_batches": listed}])]
-        self.epoch += 1
+        topics = [self.topic.with_(partitions=[{"partition_index": partition, "acknowledgement_batches": entries}])]
         return {
-            "on": self.member.member_id, "group_id": self.member.group_id, "member_id": self.member.member_id,
-            "share_session_epoch": self.epoch - 1, "topics": topics,
-        } | fields  # fmt: skip
+            "on": self.member.member_id,  # The probe takes this as the name of the connection.
+            "group_id": self.member.group_id,
+            "member_id": self.member.member_id,
+            "share_session_epoch": epoch,
+            "topics": topics,
+            **fields,
+        }
 
-    def fetching(self, *batches: Acknowledged, **fields: Any) -> Fields:
-        return self.acknowledging(*batches, **{"max_records": 500, "batch_size": 500} | fields)
+    def fetching(self, *batches: AcknowledgementBatch, **fields: Any) -> Fields:
+        """Return the fields of a ShareFetch request, and advance the session's epoch."""
+        fields.setdefault("max_records", 500)
+        fields.setdefault("batch_size", 500)
+        return self.acknowledging(*batches, **fields)
 
 
 def with_records(probe: Probe, *counts: int) -> Session:
+    """Return a session on a new topic, which has a batch with each of these numbers of records."""
+    # The session comes first, because a share group in Kafka starts at the end of the log.
     session = Session(probe, probe.topic())
     for count in counts:
         probe.call("Produce", **producing(session.topic, batch(count)))
@@ -65,42 +97,53 @@ def holding(probe: Probe) -> Session:
 
 def share_requests(probe: Probe, topic: Topic, member: Member) -> Iterator[Request]:
     yield from groups.any_group_requests(probe, topic, member)
+
     api = "ShareGroupHeartbeat"
-    yield "member", api, None, beating(member)
-    yield "full", api, None, beating(member, subscribed_topic_names=[topic.name])
-    yield "other topic", api, None, beating(member, subscribed_topic_names=[probe.name("missing")])
-    yield "rejoin", api, None, beating(member._replace(epoch=0), subscribed_topic_names=[topic.name])
-    yield "later epoch", api, None, beating(member._replace(epoch=member.epoch + 1))
-    yield "leave", api, None, beating(member._replace(epoch=-1))
-    yield "new member", "ConsumerGroupHeartbeat", None, beating(Member(member.group_id, probe.name(), 0), topic)
+    yield Request("member", api, beating(member))
+    yield Request("full", api, beating(member, subscribed_topic_names=[topic.name]))
+    yield Request("other topic", api, beating(member, subscribed_topic_names=[probe.name("missing")]))
+    yield Request("rejoin", api, beating(member._replace(epoch=JOIN_EPOCH), subscribed_topic_names=[topic.name]))
+    yield Request("later epoch", api, beating(member._replace(epoch=member.epoch + 1)))
+    yield Request("leave", api, beating(member._replace(epoch=LEAVE_EPOCH)))
+    yield Request(
+        "new member", "ConsumerGroupHeartbeat", beating(Member(member.group_id, probe.name(), JOIN_EPOCH), topic)
+    )
 
 
 def share_values(probe: Probe) -> None:
+    """Join with an unusual value in one field at a time. Alter and delete the offsets of groups in each state."""
     topic = probe.topic()
     changes: list[Fields] = [
-        {"member_id": ""}, {"member_epoch": -2}, {"rack_id": ""}, {"group_id": " "}, {"subscribed_topic_names": None},
-        {"subscribed_topic_names": []}, {"subscribed_topic_names": ["a b"]},
-    ]  # fmt: skip
+        {"member_id": ""},
+        {"member_epoch": -2},
+        {"rack_id": ""},
+        {"group_id": " "},
+        {"subscribed_topic_names": None},
+        {"subscribed_topic_names": []},
+        {"subscribed_topic_names": ["a b"]},
+    ]
     for change in changes:
         probe.next_case()
-        request = beating(Member(probe.name(), probe.name(), 0), subscribed_topic_names=[topic.name])
+        request = beating(Member(probe.name(), probe.name(), JOIN_EPOCH), subscribed_topic_names=[topic.name])
         probe.ask(str(change), "ShareGroupHeartbeat", **request | change)
+
     member_in("empty", probe, topic)
     probe.ask("share groups", "ListGroups", types_filter=["share"])
+
     for state in ("unknown", "stable", "empty"):
         group_id = probe.name() if state == "unknown" else member_in(state, probe, topic).group_id
-        for kind, one, number in (("valid", topic, 0), ("partition", topic, 3), ("topic", missing(probe), 0)):
+        for kind, target, partition in (("valid", topic, 0), ("partition", topic, 3), ("topic", missing(probe), 0)):
             label = f"{state} group: {kind}"
-            topics = [one.with_(partitions=[{"partition_index": number}])]
+            topics = [target.with_(partitions=[{"partition_index": partition}])]
             probe.ask(label, "AlterShareGroupOffsets", group_id=group_id, topics=topics)
-            probe.ask(
-                label, "DescribeShareGroupOffsets", **offsets_of(group_id, topics=[one.with_(partitions=[number])])
-            )
+            request = offsets_of(group_id, topics=[target.with_(partitions=[partition])])
+            probe.ask(label, "DescribeShareGroupOffsets", **request)
         probe.ask(state, "DeleteShareGroupOffsets", group_id=group_id, topics=[topic.with_(), missing(probe).with_()])
         probe.ask(f"{state} group: deleted", "DescribeShareGroupOffsets", 0, **offsets_of(group_id))
 
 
 def share_sessions(probe: Probe) -> None:
+    """Send a request with an unusual value in one field at a time, and find out whether the session survives."""
     topic = probe.topic()
     changes: list[Fields] = [
         {},
@@ -117,78 +160,100 @@ def share_sessions(probe: Probe) -> None:
     for api in ("ShareFetch", "ShareAcknowledge"):
         for change in changes:
             session = Session(probe, topic)
-            request = session.fetching if api == "ShareFetch" else session.acknowledging
-            probe.ask(str(change), api, **request(**change))
+            build_request = session.fetching if api == "ShareFetch" else session.acknowledging
+            probe.ask(str(change), api, **build_request(**change))
             probe.ask(f"after {api} {change}", "ShareFetch", **session.fetching())
+
         session = Session(probe, topic)
-        request = session.fetching if api == "ShareFetch" else session.acknowledging
-        probe.ask("valid", api, 1, **request())
+        build_request = session.fetching if api == "ShareFetch" else session.acknowledging
+        probe.ask("valid", api, 1, **build_request())
         session.topic = missing(probe)
-        probe.ask("unknown topic", api, **request((0, 0, [ACCEPT])))
-        probe.ask("acknowledging in a new session", api, **request((0, 0, [ACCEPT]), share_session_epoch=0))
+        probe.ask("unknown topic", api, **build_request((0, 0, [ACCEPT])))
+        probe.ask("acknowledging in a new session", api, **build_request((0, 0, [ACCEPT]), share_session_epoch=0))
 
 
 def acknowledgements(api: str, probe: Probe) -> None:
-    cases: list[list[Acknowledged]] = [
-        *[list[Acknowledged]([(0, 3, [kind])]) for kind in (-1, GAP, ACCEPT, RELEASE, REJECT, RENEW, 5)],
-        [(0, 3, [ACCEPT, RELEASE, RELEASE, REJECT])], [(1, 2, [RELEASE])], [(0, 3, [])], [(0, 3, [ACCEPT, ACCEPT])],
-        [(3, 0, [ACCEPT])], [(2, 9, [RELEASE])], [(7, 9, [ACCEPT])], [(0, 2, [ACCEPT]), (1, 3, [ACCEPT])],
-        [(2, 3, [ACCEPT]), (0, 1, [ACCEPT])], [(0, 1, [RELEASE]), (7, 9, [ACCEPT])],
-    ]  # fmt: skip
+    """Acknowledge offsets 0 to 3 through `api` in valid and invalid ways, and fetch what is available afterward."""
+    cases: list[list[AcknowledgementBatch]] = [
+        [(0, 3, [-1])],
+        [(0, 3, [GAP])],
+        [(0, 3, [ACCEPT])],
+        [(0, 3, [RELEASE])],
+        [(0, 3, [REJECT])],
+        [(0, 3, [RENEW])],
+        [(0, 3, [RENEW + 1])],
+        [(0, 3, [ACCEPT, RELEASE, RELEASE, REJECT])],
+        [(1, 2, [RELEASE])],
+        [(0, 3, [])],
+        [(0, 3, [ACCEPT, ACCEPT])],
+        [(3, 0, [ACCEPT])],
+        [(2, 9, [RELEASE])],
+        [(7, 9, [ACCEPT])],
+        [(0, 2, [ACCEPT]), (1, 3, [ACCEPT])],
+        [(2, 3, [ACCEPT]), (0, 1, [ACCEPT])],
+        [(0, 1, [RELEASE]), (7, 9, [ACCEPT])],
+    ]
+
     for case in cases:
         session = holding(probe)
-        request = session.fetching if api == "ShareFetch" else session.acknowledging
+        build_request = session.fetching if api == "ShareFetch" else session.acknowledging
         if api == "ShareFetch" and any(RELEASE in types for _, _, types in case):
-            continue  # in Kafka, the fetch races with the release
-        probe.ask(str(case), api, **request(*case))
+            # In Kafka, the fetch races with the release, so the response varies.
+            continue
+        probe.ask(str(case), api, **build_request(*case))
         probe.ask(f"after {case}", "ShareFetch", **session.fetching())
 
 
 def record_states(probe: Probe) -> None:
-    for first in (ACCEPT, RELEASE, REJECT):
-        for second in (ACCEPT, RELEASE):
-            for last in (1, 3):
+    """Acknowledge records twice or as another member, renew their locks, and close the session that holds them."""
+    for first_type in (ACCEPT, RELEASE, REJECT):
+        for second_type in (ACCEPT, RELEASE):
+            for last_offset in (1, 3):
                 session = holding(probe)
-                probe.call("ShareAcknowledge", **session.acknowledging((0, last, [first])))
-                label = f"type {second} after {first} up to {last}"
-                probe.ask(label, "ShareAcknowledge", **session.acknowledging((0, last, [second])))
+                probe.call("ShareAcknowledge", **session.acknowledging((0, last_offset, [first_type])))
+                label = f"type {second_type} after {first_type} up to {last_offset}"
+                probe.ask(label, "ShareAcknowledge", **session.acknowledging((0, last_offset, [second_type])))
+
     session = holding(probe)
     other = Session(probe, session.topic, session.member.group_id)
     probe.ask("another member's records", "ShareAcknowledge", **other.acknowledging((0, 3, [ACCEPT])))
+
     probe.ask("renew", "ShareAcknowledge", **session.acknowledging((0, 3, [RENEW]), is_renew_ack=True))
     probe.ask("renew", "ShareAcknowledge", 1, **session.acknowledging((0, 3, [RENEW])))
     renewal = session.fetching((0, 3, [RENEW]), is_renew_ack=True, max_records=0, max_bytes=0, batch_size=0)
     probe.ask("renew", "ShareFetch", **renewal)
-    lost = session.fetching((0, 0, [ACCEPT]))
-    probe.ask("the response is lost", "ShareFetch", **lost)
-    probe.ask("retry", "ShareFetch", **lost)
+
+    request = session.fetching((0, 0, [ACCEPT]))
+    probe.ask("the response is lost", "ShareFetch", **request)
+    probe.ask("retry", "ShareFetch", **request)
+
     probe.ask("close", "ShareAcknowledge", **session.acknowledging((1, 1, [ACCEPT]), share_session_epoch=-1))
     probe.wait_for_propagation()
     probe.ask("the records of a closed session", "ShareFetch", **other.fetching())
 
 
 def redelivery(probe: Probe) -> None:
+    """Fetch and release records again and again. Then fetch with small limits, in each acquire mode."""
     session = with_records(probe, 20)
     for number in range(16):
-        found = probe.ask(f"fetch {number}", "ShareFetch", **session.fetching())
-        held = [each for topic in found.responses for one in topic.partitions for each in one.acquired_records]
-        if held:
-            probe.call(
-                "ShareAcknowledge",
-                **session.acknowledging(*((one.first_offset, one.last_offset, [RELEASE]) for one in held)),
-            )
-    for mode in (0, 1):
+        response = probe.ask(f"fetch {number}", "ShareFetch", **session.fetching())
+        acquired_ranges = []
+        for topic in response.responses:
+            for partition in topic.partitions:
+                acquired_ranges += partition.acquired_records
+        if acquired_ranges:
+            releases = [(records.first_offset, records.last_offset, [RELEASE]) for records in acquired_ranges]
+            probe.call("ShareAcknowledge", **session.acknowledging(*releases))
+
+    for mode in (BATCH_OPTIMIZED, RECORD_LIMIT):
         for name, value in (("max_records", 1), ("max_records", 4), ("batch_size", 3), ("max_bytes", 1)):
             session = with_records(probe, 3, 3, 3)
-            probe.ask(
-                f"mode {mode}, {name} {value}",
-                "ShareFetch",
-                **session.fetching(share_acquire_mode=mode, **{name: value}),
-            )
+            request = session.fetching(share_acquire_mode=mode, **{name: value})
+            probe.ask(f"mode {mode}, {name} {value}", "ShareFetch", **request)
 
 
 def share_progress(probe: Probe) -> None:
-    """The start offset after each step of a member, whole batches after a release, and the epochs of two members."""
+    """Compare the start offset after each request, the fetch of a partly released batch, and two members' epochs."""
     session = with_records(probe, 3, 3)
     first = session.member
 
@@ -202,24 +267,31 @@ def share_progress(probe: Probe) -> None:
     probe.call("ShareAcknowledge", **session.acknowledging((0, 2, [RELEASE, ACCEPT, RELEASE]), (3, 5, [ACCEPT])))
     describe("acknowledged")
     probe.ask("rest of a batch", "ShareFetch", **session.fetching(max_records=1))
+
     second = member_in("stable", probe, session.topic, first.group_id)
     probe.ask("another member joined", "ShareGroupDescribe", group_ids=[first.group_id])
     for label in ("another member joined", "that response was lost"):
         probe.ask(label, "ShareGroupHeartbeat", **beating(first))
-    probe.call("ShareGroupHeartbeat", **beating(second._replace(epoch=-1)))
+
+    probe.call("ShareGroupHeartbeat", **beating(second._replace(epoch=LEAVE_EPOCH)))
     probe.ask("it left", "ShareGroupHeartbeat", **beating(first._replace(epoch=second.epoch)))
 
 
 def expired_locks(probe: Probe) -> None:
-    late, renewing = holding(probe), holding(probe)
+    """Let record locks expire, which takes 30 s unless they are renewed. Then let a member's session expire."""
+    late = holding(probe)
+    renewing = holding(probe)
+
     probe.wait(20)
     probe.call("ShareAcknowledge", **renewing.acknowledging((0, 1, [RENEW]), is_renew_ack=True))
     probe.ask("still locked", "ShareFetch", **late.fetching())
+
     probe.wait(15)
     probe.ask("too late", "ShareAcknowledge", **late.acknowledging((0, 3, [ACCEPT])))
     probe.ask("expired", "ShareFetch", **late.fetching())
     probe.ask("partly renewed", "ShareFetch", **renewing.fetching())
     probe.ask("in flight", "DescribeShareGroupOffsets", **offsets_of(late.member.group_id))
+
     silent = member_in("stable", probe, late.topic)
     probe.wait(50)
     probe.call("ShareGroupDescribe", group_ids=[silent.group_id], until=lambda response: not response.groups[0].members)
@@ -227,7 +299,10 @@ def expired_locks(probe: Probe) -> None:
 
 
 SCENARIOS: dict[str, Callable[[Probe], None]] = {
-    **{one.__name__: one for one in (share_values, share_sessions, record_states, redelivery, expired_locks)},
+    **{
+        scenario.__name__: scenario
+        for scenario in (share_values, share_sessions, record_states, redelivery, expired_locks)
+    },
     "share_progress": share_progress,
     "acknowledgements": partial(acknowledgements, "ShareAcknowledge"),
     "acknowledgements_in_fetches": partial(acknowledgements, "ShareFetch"),

@@ -14,7 +14,8 @@ from typing import Any, Final
 
 import kafkalite
 from tests.kit.differential import admin, every_version, groups, logs, migration, share_groups, transactions
-from tests.kit.differential.probe import Probe
+from tests.kit.differential.constants import GROUP_COORDINATOR, SHARE_COORDINATOR, TRANSACTION_COORDINATOR
+from tests.kit.differential.probe import SHARE_PARTITION_KEY, Probe
 from tests.kit.manual_clock import ManualClock
 
 KAFKA: Final = "4.3.2"
@@ -37,12 +38,16 @@ CONCURRENT_SCENARIOS: Final = 24
 RECORDINGS: Final = Path(__file__).with_name("recordings")
 DIFFERENCES: Final = RECORDINGS / "differences"
 SCENARIOS: Final[Mapping[str, Callable[[Probe], None]]] = {
-    name: scenario
-    for module in (share_groups, groups, migration, transactions, logs, admin, every_version)
-    for name, scenario in module.SCENARIOS.items()
+    **share_groups.SCENARIOS,
+    **groups.SCENARIOS,
+    **migration.SCENARIOS,
+    **transactions.SCENARIOS,
+    **logs.SCENARIOS,
+    **admin.SCENARIOS,
+    **every_version.SCENARIOS,
 }
 LONG: Final = [name for name in SCENARIOS if "_in_" in name and not name.endswith(("_in_stable", "_in_ongoing"))]
-"""The scenarios that the integration tier runs."""
+"""The scenarios that the integration tier runs: each request in each of the less common states."""
 
 Responses = Mapping[str, Any]
 
@@ -50,17 +55,21 @@ Responses = Mapping[str, Any]
 def on_kafka(address: tuple[str, int], names: Iterable[str]) -> dict[str, Responses]:
     """Run scenarios on one Kafka broker, concurrently, because some wait for timeouts."""
 
-    def run(name: str) -> tuple[str, Responses]:
+    def run_scenario(name: str) -> tuple[str, Responses]:
         with closing(Probe(address, secrets.token_hex(4), time.sleep, PROPAGATION_S)) as probe:
             SCENARIOS[name](probe)
         return name, probe.responses
 
-    with closing(Probe(address, "", time.sleep)) as first:  # Kafka creates its internal topics on demand
-        for key_type, key in enumerate(("k", "k", "g:BwcHBwcHBwcHBwcHBwcHBw:0")):
-            first.call("FindCoordinator", key_type=key_type, coordinator_keys=[key])
-        first.call("InitProducerId", transactional_id=None)  # takes producer id 0, which looks like a default
+    with closing(Probe(address, "", time.sleep)) as setup:
+        # Kafka creates the internal topic of each coordinator on demand.
+        keys = {GROUP_COORDINATOR: "k", TRANSACTION_COORDINATOR: "k", SHARE_COORDINATOR: SHARE_PARTITION_KEY}
+        for key_type, key in keys.items():
+            setup.call("FindCoordinator", key_type=key_type, coordinator_keys=[key])
+        # Use up producer id 0, which a probe would take for a default, and not replace by a number.
+        setup.call("InitProducerId", transactional_id=None)
+
     with ThreadPoolExecutor(CONCURRENT_SCENARIOS) as pool:
-        return dict(pool.map(run, names))
+        return dict(pool.map(run_scenario, names))
 
 
 def on_kafkalite(name: str) -> Responses:
@@ -72,6 +81,7 @@ def on_kafkalite(name: str) -> Responses:
             expiring = server._broker.coordinator.advance_clock(lambda: clock.advance(seconds))
             asyncio.run_coroutine_threadsafe(expiring, server._loop).result()
 
+        # The prefix is as long as those in `on_kafka`, because some responses contain the lengths of names.
         with closing(Probe((server.host, server.port), "0" * 8, wait)) as probe:
             SCENARIOS[name](probe)
     return probe.responses
@@ -79,36 +89,41 @@ def on_kafkalite(name: str) -> Responses:
 
 def recorded(name: str) -> Responses:
     """Return Kafka's responses. A line has a request's label, a tab, and the response as JSON."""
-    lines = (RECORDINGS / f"{name}.txt").read_text().splitlines()
-    return {label: json.loads(response) for label, response in (line.split("\t") for line in lines)}
+    responses = {}
+    for line in (RECORDINGS / f"{name}.txt").read_text().splitlines():
+        label, response = line.split("\t")
+        responses[label] = json.loads(response)
+    return responses
 
 
 def record(name: str, responses: Responses) -> None:
-    lines = [f"{label}\t{_compact(response)}\n" for label, response in responses.items()]
+    """Replace the recording of a scenario."""
+    lines = [f"{label}\t{_compact_json(response)}\n" for label, response in responses.items()]
     (RECORDINGS / f"{name}.txt").write_text("".join(lines))
 
 
 def differences(name: str, kafka: Responses, other: Responses) -> list[str]:
     """Return a line for each field that differs: `scenario | request | field | Kafka's value | the other value`."""
-    return [
-        f"{name} | {label.strip()} | {line}"
-        for label in {**kafka, **other}
-        for line in _compared("", kafka.get(label, "<absent>"), other.get(label, "<absent>"))
-    ]
+    lines = []
+    for label in {**kafka, **other}:
+        fields = _differing_fields("", kafka.get(label, "<absent>"), other.get(label, "<absent>"))
+        lines += [f"{name} | {label.strip()} | {field}" for field in fields]
+    return lines
 
 
-def _compared(path: str, kafka: Any, other: Any) -> Iterator[str]:
+def _differing_fields(path: str, kafka: Any, other: Any) -> Iterator[str]:
+    """Yield `field | Kafka's value | the other value` for each difference within the field at the dotted `path`."""
     if isinstance(kafka, dict) and isinstance(other, dict):
         for key in {**kafka, **other}:
-            yield from _compared(f"{path}.{key}", kafka.get(key, "<default>"), other.get(key, "<default>"))
+            yield from _differing_fields(f"{path}.{key}", kafka.get(key, "<default>"), other.get(key, "<default>"))
     elif isinstance(kafka, list) and isinstance(other, list) and len(kafka) == len(other):
-        for pair in zip(kafka, other, strict=True):
-            yield from _compared(path, *pair)
+        for kafka_entry, other_entry in zip(kafka, other, strict=True):
+            yield from _differing_fields(path, kafka_entry, other_entry)
     elif kafka != other:
-        yield f"{path.lstrip('.')} | {_compact(kafka)} | {_compact(other)}"
+        yield f"{path.lstrip('.')} | {_compact_json(kafka)} | {_compact_json(other)}"
 
 
-def _compact(value: Any) -> str:
+def _compact_json(value: Any) -> str:
     return json.dumps(value, separators=(",", ":"))
 
 
@@ -118,11 +133,15 @@ def expected_differences() -> list[str]:
 
 def check_kafkalite(name: str) -> None:
     """Require exactly the listed differences in a scenario. With REWRITE=1, list the ones that are found."""
-    found, listed = differences(name, recorded(name), on_kafkalite(name)), expected_differences()
-    own = [line for line in listed if line.startswith(f"{name} |")]
+    actual_lines = differences(name, recorded(name), on_kafkalite(name))
+    all_lines = expected_differences()
+    expected_lines = [line for line in all_lines if line.startswith(f"{name} |")]
+
     if os.environ.get("REWRITE"):
-        lines = sorted([line for line in listed if line not in own] + found, key=lambda line: line.split()[0])
+        other_lines = [line for line in all_lines if line not in expected_lines]
+        # Sort only by the scenario's name, which keeps its lines in the order of its requests.
+        lines = sorted(other_lines + actual_lines, key=lambda line: line.split()[0])
         DIFFERENCES.write_text("".join(f"{line}\n" for line in lines))
-        return
-    changes = [line for line in difflib.ndiff(own, found) if line[0] in "+-"] if found != own else []
-    assert not changes, "new (+) and fixed (-) differences, with Kafka's value first:\n" + "\n".join(changes)
+    elif actual_lines != expected_lines:
+        changes = [line for line in difflib.ndiff(expected_lines, actual_lines) if line.startswith(("+", "-"))]
+        raise AssertionError("new (+) and fixed (-) differences, with Kafka's value first:\n" + "\n".join(changes))
