@@ -23,26 +23,32 @@ LINUX_ONLY: Final = {
     "resource": "prlimit",
     "mmap": "MAP_POPULATE MADV_DONTFORK MADV_HUGEPAGE",
 }
-PAGE: Final = 16384
+PAGE_SIZE: Final = 16384
 
 Execute = Callable[[ModuleType], None]
 
 
 def choose_darwin(execute: Execute, module: ModuleType) -> None:
-    importlib.import_module("ctypes")  # not while `sys.platform` is changed
-    real, sys.platform = sys.platform, "darwin"
+    """Execute a module while `sys.platform` says "darwin"."""
+    # The module needs ctypes, which must see the real platform when it is first imported.
+    importlib.import_module("ctypes")
+
+    real_platform = sys.platform
+    sys.platform = "darwin"
     try:
         execute(module)
     finally:
-        sys.platform = real
+        sys.platform = real_platform
 
 
 def choose_spawn(execute: Execute, module: ModuleType) -> None:
+    """Make "spawn" the default start method of `multiprocessing`, as it is on macOS."""
     execute(module)
     module._default_context._default_context = module._concrete_contexts["spawn"]
 
 
 def avoid_dev_shm(execute: Execute, module: ModuleType) -> None:
+    """Keep the shared memory of `multiprocessing` out of /dev/shm, which macOS does not have."""
     execute(module)
     module.Arena._dir_candidates = []
 
@@ -55,27 +61,34 @@ CHANGES: Final = {
 
 
 class Finder:
-    """Changes how these modules are executed."""
+    """An import hook that executes each module in `CHANGES` through its function there."""
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, _target: object = None) -> ModuleSpec | None:
         change = CHANGES.get(name)
-        spec: Any = change and PathFinder.find_spec(name, path)
-        if change and spec:
-            execute = spec.loader.exec_module
-            spec.loader.exec_module = lambda module: change(execute, module)
-        return spec if isinstance(spec, ModuleSpec) else None
+        if change is None:
+            return None
+        spec = PathFinder.find_spec(name, path)
+        if spec is None:
+            return None
+
+        loader: Any = spec.loader
+        execute = loader.exec_module
+        loader.exec_module = lambda module: change(execute, module)
+        return spec
 
 
 class Finders(list[Any]):
-    """Keeps `Finder` first, before the one with which pytest rewrites the assertions of plugins."""
+    """A `sys.meta_path` that keeps `Finder` first, even before pytest's hook for the assertions of plugins."""
 
     def insert(self, index: Any, finder: Any) -> None:
         super().insert(max(index, 1), finder)
 
 
 for module_name, names in LINUX_ONLY.items():
-    for lacking in names.split():
-        vars(importlib.import_module(module_name)).pop(lacking, None)
-vars(sys.modules["mmap"]).update(PAGESIZE=PAGE, ALLOCATIONGRANULARITY=PAGE)
+    namespace = vars(importlib.import_module(module_name))
+    for linux_name in names.split():
+        namespace.pop(linux_name, None)
+
+vars(sys.modules["mmap"]).update(PAGESIZE=PAGE_SIZE, ALLOCATIONGRANULARITY=PAGE_SIZE)
 sys.meta_path = Finders([Finder, *sys.meta_path])
