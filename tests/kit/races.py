@@ -52,6 +52,7 @@ def holding_write(store: Store) -> AbstractContextManager[None]:
 
 def paused_after_outcome(delivery: Delivery[Any]) -> AbstractContextManager[None]:
     """Commit a lingering record in another thread, which pauses as soon as the delivery is done."""
-    pause, pending = Pause(), delivery._pending
+    pause = Pause()
+    pending = delivery._pending
     pending.when_done(pause)
     return pause.running(lambda: pending.wait(Deadline(None)))

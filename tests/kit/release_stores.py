@@ -1,8 +1,10 @@
 """Writes the golden stores of a release: `python -m tests.kit.release_stores`, once, before its tag.
 
-The stores have every kind of record. The archive has each layout twice: in `closed/`, and in `killed/`, as a process
-leaves it that dies with group members and in-flight jobs. Next to the archive, a JSON file for each layout has what the
-release itself read from it. These files never change: `test_release_stores.py` has their checksums.
+The stores have every kind of record. A *layout* is a single file or a directory. The archive has each layout twice: in
+`closed/`, and in `killed/`, as left by a process that died with group members and in-flight jobs. Next to the archive,
+a JSON file for each layout has what the release itself read from it.
+
+These files never change: `test_release_stores.py` has their checksums.
 If the format grows before the tag, add another set, with a name such as `0.1.0-2` as the argument.
 """
 
@@ -26,7 +28,6 @@ from kafkalite import Acl, Store, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Append
 from kafkalite.formats.records import compression, dead_letter, envelope, kafka_v2
-from kafkalite.formats.records.checksum import crc32c
 from kafkalite.mirror import Mirror
 from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
 from kafkalite.network.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
@@ -40,7 +41,7 @@ from kafkalite.system import clock
 from kafkalite.tasks import Task, Tasks
 from tests.kit import damage
 from tests.kit.golden_stores import ARCHIVES
-from tests.kit.wire_client import WireClient, one_record_batch
+from tests.kit.wire_client import WireClient, batch_bytes, one_record_batch
 
 RELEASES = ARCHIVES.with_name("releases")
 LAYOUTS = {"file": "store.klite", "directory": "store/"}
@@ -48,6 +49,8 @@ NOW = datetime(2013, 1, 1, 12, tzinfo=UTC)
 """The wall clock stands still at this time while the stores are written."""
 NOW_MS = int(NOW.timestamp()) * 1000
 HOUR = timedelta(hours=1)
+MAX_LITERAL_BYTES = 60
+"""The JSON files have a hash in place of any longer byte string."""
 TOTALS = "CREATE TABLE totals AS SELECT item, sum(amount) AS total FROM sales GROUP BY item EMIT CHANGES"
 SCHEMAS = {
     "AVRO": '{"type":"record","name":"Order","fields":[{"name":"item","type":"string"}]}',
@@ -62,8 +65,9 @@ def write_repaired(path: str) -> None:
         for value in (b"before", b"to be damaged", b"after"):
             store.topic("repaired").append(value)
         store.topic("shrunk", partitions=3).append_many([b"1", b"2", b"3"], keys=[b"a", b"b", b"c"])
-    file = min(Path(path).glob("*.segment"), default=Path(path))
-    damage.flip(file, file.read_bytes().index(b"to be damaged"))
+
+    journal_file = min(Path(path).glob("*.segment"), default=Path(path))
+    damage.flip(journal_file, journal_file.read_bytes().index(b"to be damaged"))
     kafkalite.repair(path)
     kafkalite.repartition(path, "shrunk", 2)
 
@@ -74,11 +78,13 @@ def write_cleaned(store: Store) -> None:
     for number in range(10):
         table.append(b"%d" % number, key=b"%d" % (number % 3))
     table.append(None, key=b"0")
+
     events = store.topic("events", key_index=True)
     events.append_many([b"%d" % number for number in range(40)], keys=[b"long"] * 40, expected_key_offset=-1)
     events.append(b"personal data", key=b"erased")
     events.append(b"opened", key=b"k" * 300, expected_key_offset=-1)
     events.delete_key(b"erased")
+
     for name in ("trimmed", "deleted", "recreated"):
         store.topic(name).append_many([b"0", b"1", b"2"])
     store.topic("trimmed").delete_records({0: 2})
@@ -87,10 +93,14 @@ def write_cleaned(store: Store) -> None:
     store.delete_topic("recreated")
     store.topic("recreated").append(b"new")
     store.compact(purge=True)
-    store.topic("large").append_many([bytes(300_000)] * 2)  # these start segments
+
+    # These records are large enough to start new segments.
+    store.topic("large").append_many([bytes(300_000)] * 2)
     store.compact()
+
+    # The purge's catalog record is appended by hand, because only the leader of a replicated store writes it.
     engine = engine_of(store)
-    fact = catalog.batch_of([(purge.FACT, 1)])  # otherwise, only the leader of a replicated store writes it
+    fact = catalog.batch_of([(purge.FACT, 1)])
     engine.decide(lambda _: [Append(catalog.CATALOG_LOG, fact)])
     checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
 
@@ -101,9 +111,11 @@ def write_records(store: Store) -> None:
     orders.append(b"first", key=b"alice", partition=0, headers=[("trace", b"\x01"), ("trace", None), ("é", b"")])
     orders.append_many([b"", None, b"\xff"], keys=[None, b"bob", b""], partition=1, timestamps_ms=[5000, 0, NOW_MS])
     orders.alter(partitions=3)
+
     with store.producer(compression_type="zstd") as producer:
         producer.send_many(orders, [b"compressed " * 5] * 3, partition=2)
     store.topic("stamped", message_timestamp_type="LogAppendTime").append(b"stamped", timestamp_ms=1)
+
     results = store.topic("results")
     with store.consumer_group("billing", "trimmed", enable_auto_commit=False) as group:
         assert len(group.poll(timeout=30)) == 1
@@ -112,6 +124,7 @@ def write_records(store: Store) -> None:
     with store.transaction() as transaction:
         transaction.send(results, b"aborted")
         transaction.abort()
+
     store.topic("trimmed").append(b"3")
     store.admin.alter_offsets("gone", {TopicPartition("orders", 0): 1})
     store.admin.delete_group("gone")
@@ -119,17 +132,22 @@ def write_records(store: Store) -> None:
 
 
 def write_jobs(store: Store, members: ExitStack) -> None:
-    """Leave a job in each state, and the members that hold some of them."""
-    mails, markers = store.topic("mails"), store.topic("mails.ids", key_index=True)
+    """Leave a job in each state. The group members that hold some of them stay open until `members` is closed."""
+    mails = store.topic("mails")
+    markers = store.topic("mails.ids", key_index=True)
     with store.transaction() as transaction:
         transaction.send(markers, b"", key=b"welcome", expected_key_offset=-1)
         transaction.send(mails, b"unique", key=b"alice", headers={"trace": b"\x02"}, deliver_at=NOW + HOUR)
     mails.append(b"later", partition=0, deliver_at=NOW + 2 * HOUR)
-    assert mails.cancel(mails.append(b"canceled", deliver_at=NOW + HOUR).schedule_id or "")
+    canceled = mails.append(b"canceled", deliver_at=NOW + HOUR)
+    assert canceled.schedule_id
+    assert mails.cancel(canceled.schedule_id)
+
     jobs = store.topic("jobs")
     jobs.append_many([b"in flight", b"accepted", b"released", b"retried", b"deferred", b"rejected", b"waiting"])
     store.admin.alter_group("workers", share_partition_max_record_locks=500)
     workers = members.enter_context(store.share_group("workers", jobs, dead_letter=store.topic("jobs.dead")))
+
     _, accepted, released, retried, deferred, rejected = workers.poll(max_records=6, timeout=30)
     workers.accept(accepted)
     workers.release(released)
@@ -137,6 +155,7 @@ def write_jobs(store: Store, members: ExitStack) -> None:
     workers.defer(deferred, HOUR)
     workers.reject(rejected)
     workers.commit()
+
     member = store.consumer_group("static", "orders", enable_auto_commit=False, group_instance_id="one")
     assert members.enter_context(member).poll(timeout=30)
 
@@ -146,19 +165,23 @@ def write_queues(store: Store) -> None:
     for topic in (store.topic("merged"), store.topic("merged.indexed", key_index=True)):
         for number in range(30):
             topic.append(b"%50d" % number, key=b"%d" % (number % 3))
-    joined, named = store.topic("joined", delete_finished=True), store.topic("named", delete_finished="fast,absent")
+
+    joined = store.topic("joined", delete_finished=True)
+    named = store.topic("named", delete_finished="fast,absent")
     for topic in (joined, named):
         topic.append(b"job")
     with store.consumer_group("idle", joined, enable_auto_commit=False) as group:
         assert group.poll(timeout=30)
     store.admin.alter_offsets("fast", {TopicPartition(topic.name, 0): 1 for topic in (joined, named)})
+
     error = dead_letter.with_traceback("ValueError: bad", "Traceback: line 1")
-    store.topic("traced.dead").append(b"job", headers=dead_letter.letter_headers(("jobs", 0), 0, "workers", 1, error))
+    headers = dead_letter.letter_headers(("jobs", 0), 0, "workers", 1, error)
+    store.topic("traced.dead").append(b"job", headers=headers)
     assert store.compact().merged >= 60
 
 
 def tasks_of(store: Store) -> tuple[Tasks, Task[[str], int]]:
-    """Return the application that the stored tasks belong to."""
+    """Return the application that the stored tasks belong to, and its task `parse`."""
     app = Tasks(store.location, queues=["mail"])
     app.task(name="hourly", cron="0 * * * *")(lambda: 0)
 
@@ -174,10 +197,13 @@ def write_tasks(store: Store) -> None:
     app, parse = tasks_of(store)
     with closing(app), mock.patch("traceback.format_exception", return_value=["a traceback without local paths"]):
         results = {"successful": parse.enqueue("1"), "failed": parse.enqueue("x")}
+        # The task with an invalid number fails for good in its second attempt.
         for _ in range(2):
             app.run_due(skip_delays=True)
+
         results["retrying"] = parse.enqueue("y")
         app.run_due()
+
         results |= {
             "ready": parse.using(queue_name="mail", priority=1).enqueue("2"),
             "large": parse.using(priority=-1).enqueue("3".rjust(1000)),
@@ -186,12 +212,15 @@ def write_tasks(store: Store) -> None:
             "running": parse.enqueue("6"),
             "canceled": parse.enqueue("7"),
         }
+
         assert results["canceled"].cancel()
         running = app.task_store.unfinished(results["running"].id)
         assert running
         app._runner()._start(running)
         app._schedules[0].advance(app.task_store)
-    store.topic("task.ids", key=str, value=str).append_many([one.id for one in results.values()], keys=list(results))
+
+    task_ids = [result.id for result in results.values()]
+    store.topic("task.ids", key=str, value=str).append_many(task_ids, keys=list(results))
 
 
 def write_applications(store: Store) -> None:
@@ -200,13 +229,16 @@ def write_applications(store: Store) -> None:
     sales.append_many([{"item": "tea", "amount": 3}, {"item": "pot", "amount": 42}, {"item": "tea", "amount": 5}])
     store.sql(TOTALS)
     QueryRunner(store).run(until="end")
+
     with Registry(store, port=0) as registry, schema_registry.SchemaRegistryClient({"url": registry.url}) as client:
         for kind, text in SCHEMAS.items():
             client.register_schema(f"{kind.lower()}-value", schema_registry.Schema(text, kind))
         client.set_compatibility("avro-value", "FULL")
         client.register_schema("deleted-value", schema_registry.Schema('"string"', "AVRO"))
         client.delete_subject("deleted-value")
+    # In the registry's wire format, this is the magic byte, schema id 1, and an order of "tea".
     store.topic("avro").append(b"\0\0\0\0\x01\x06tea")
+
     with tempfile.TemporaryDirectory() as directory, kafkalite.connect(f"{directory}/source") as source:
         source.topic("mirrored").append(b"copy")
         Mirror(source.location, store.location).run(until="end")
@@ -221,25 +253,24 @@ def produce(client: WireClient, topic: str, batch: bytes) -> tuple[int, int]:
 
 
 def write_as_kafka_clients(store: Store, members: ExitStack) -> None:
-    """Write what only Kafka clients can: their batches, transaction markers, and their kinds of groups."""
+    """Write what only Kafka clients can: their batches, transaction markers, and their kinds of groups.
+
+    The server and the group members stay open until `members` is closed.
+    """
     server = members.enter_context(kafkalite.serve(store, port=0))
     address = {"bootstrap.servers": server.bootstrap, "log_level": 0}
     for name in ("codecs", "transactions", "open", "idempotent", "timeless", "shared"):
         store.topic(name)
+
     for codec in compression.CODECS:
         producer = confluent_kafka.Producer(address | {"compression.type": codec, "linger.ms": 1000})
         producer.produce("codecs", codec * 20, b"key", timestamp=NOW_MS, headers=[("a", b"1"), ("none", None)])
         producer.produce("codecs", None, timestamp=NOW_MS - 1)
         assert producer.flush(30) == 0
-    with WireClient("127.0.0.1", int(server.bootstrap.rpartition(":")[2])) as client:
-        found = client.call(INIT_PRODUCER_ID, InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1))
-        batch = one_record_batch(None, b"once", (found.producer_id, found.producer_epoch), 0, is_transactional=False)
-        assert produce(client, "idempotent", batch) == (0, 0)
-        store.topic("idempotent").append(batch)  # for a later release to retry
-        payload, fields = kafka_v2.pack([b"timeless"], [None]), envelope.FIELDS.pack(0, 0, -1, -1, -1, -1, -1, 1)
-        length, checksum = envelope.LENGTH_OVERHEAD + len(payload), crc32c(fields, payload)
-        batch = envelope.PREFIX.pack(0, length, -1, envelope.MAGIC_V2, checksum) + fields + payload
-        assert produce(client, "timeless", batch) == (0, 0)
+
+    with WireClient("127.0.0.1", server.port) as client:
+        write_idempotent_batch(store, client)
+        write_batch_without_timestamp(client)
 
     consumer = confluent_kafka.Consumer(
         address | {"group.id": "classic", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
@@ -248,6 +279,7 @@ def write_as_kafka_clients(store: Store, members: ExitStack) -> None:
     consumer.subscribe(["codecs"])
     assert consumer.poll(30)
     consumer.commit(offsets=[confluent_kafka.TopicPartition("codecs", 0, 1, "a note")], asynchronous=False)
+
     store.topic("shared").append_many([b"taken"])
     sharer = members.enter_context(confluent_kafka.ShareConsumer(address | {"group.id": "sharers"}))
     sharer.subscribe(["shared"])
@@ -255,6 +287,7 @@ def write_as_kafka_clients(store: Store, members: ExitStack) -> None:
     sharer.commit_sync()
 
     def begin(name: str, topic: str, value: bytes) -> confluent_kafka.Producer:
+        """Return a new producer with the transactional id `name`, whose open transaction has one record."""
         producer = confluent_kafka.Producer(address | {"transactional.id": name})
         producer.init_transactions(30)
         producer.begin_transaction()
@@ -268,12 +301,34 @@ def write_as_kafka_clients(store: Store, members: ExitStack) -> None:
     offsets = [confluent_kafka.TopicPartition("codecs", 0, 2)]
     begin("unfinished", "open", b"open").send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 30)
     store.topic("open").append(b"after the open transaction")
-    with WireClient("127.0.0.1", int(server.bootstrap.rpartition(":")[2])) as client:
-        held = {"producer_id": -1, "producer_epoch": -1}
-        for _ in range(2):  # the second request exchanges an epoch for the next one
-            request = InitProducerIdRequest(transactional_id="renewed", transaction_timeout_ms=60_000, **held)
-            found = client.call(INIT_PRODUCER_ID, request)
-            held = {name: getattr(found, name) for name in held}
+
+    with WireClient("127.0.0.1", server.port) as client:
+        write_renewed_epoch(client)
+
+
+def write_idempotent_batch(store: Store, client: WireClient) -> None:
+    """Produce a batch, and store its bytes as the next record, so that a later release can retry it."""
+    response = client.call(INIT_PRODUCER_ID, InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1))
+    producer = (response.producer_id, response.producer_epoch)
+    batch = one_record_batch(None, b"once", producer, sequence=0, is_transactional=False)
+    assert produce(client, "idempotent", batch) == (0, 0)
+    store.topic("idempotent").append(batch)
+
+
+def write_batch_without_timestamp(client: WireClient) -> None:
+    payload = kafka_v2.pack([b"timeless"], [None])
+    # The batch has one record. Both timestamps, and the producer's id, epoch and sequence, are -1.
+    fields = envelope.FIELDS.pack(0, 0, -1, -1, -1, -1, -1, 1)
+    assert produce(client, "timeless", batch_bytes(fields, payload)) == (0, 0)
+
+
+def write_renewed_epoch(client: WireClient) -> None:
+    """Initialize a transactional id, and then exchange its epoch for the next one."""
+    producer = {"producer_id": -1, "producer_epoch": -1}
+    for _ in range(2):
+        request = InitProducerIdRequest(transactional_id="renewed", transaction_timeout_ms=60_000, **producer)
+        response = client.call(INIT_PRODUCER_ID, request)
+        producer = {"producer_id": response.producer_id, "producer_epoch": response.producer_epoch}
 
 
 def write_permissions(store: Store) -> None:
@@ -281,103 +336,139 @@ def write_permissions(store: Store) -> None:
     store.admin.add_user("bob", "secret")
     store.admin.delete_user("bob")
     store.admin.add_acls(
-        Acl("User:*", "ALL", "TOPIC", "*"), Acl("User:alice", "READ", "GROUP", "bill", "PREFIXED", "10.0.0.1", "DENY")
+        Acl("User:*", "ALL", "TOPIC", "*"),
+        Acl("User:alice", "READ", "GROUP", "bill", "PREFIXED", "10.0.0.1", "DENY"),
     )
-    quotas.alter_quotas(engine_of(store), ((quotas.CLIENT_ID, None), (quotas.USER, "alice")), {quotas.PRODUCER: 1e6})
+    entity = ((quotas.CLIENT_ID, None), (quotas.USER, "alice"))
+    quotas.alter_quotas(engine_of(store), entity, {quotas.PRODUCER: 1e6})
 
 
-def fill(name: str) -> None:
+def write_layout(name: str) -> None:
     """Write one layout to `closed/` and `killed/` in the working directory."""
     write_repaired(f"work/{name}")
     skipped = shutil.ignore_patterns("*run", "*-lock", "*-reserve", "*.damaged-*")
+
     with kafkalite.connect(f"work/{name}") as store:
         write_queues(store)
         write_cleaned(store)
         write_tasks(store)
         write_records(store)
         write_applications(store)
+
         with ExitStack() as members:
             write_as_kafka_clients(store, members)
             write_jobs(store, members)
             write_permissions(store)
             shutil.copytree("work", "killed", ignore=skipped, dirs_exist_ok=True)
-            store.admin.clear_acls()  # the Kafka clients have not logged in, and could not leave their groups
+
+            # The Kafka clients have not logged in, so they can leave their groups only without users and ACLs.
+            store.admin.clear_acls()
             store.admin.delete_user("alice")
         write_permissions(store)
+
     shutil.copytree("work", "closed", ignore=skipped, dirs_exist_ok=True)
     shutil.rmtree("work")
 
 
-def line(*fields: object) -> str:
+def format_line(*fields: object) -> str:
     """Format fields for the JSON file. The files of past releases depend on this format."""
-    long = {one for one in fields if isinstance(one, bytes) and len(one) > 60}
-    return " ".join(
-        f"sha256:{hashlib.sha256(one).hexdigest()[:16]}" if isinstance(one, bytes) and one in long else repr(one)
-        for one in fields
-    )
+    words = []
+    for field in fields:
+        if isinstance(field, bytes) and len(field) > MAX_LITERAL_BYTES:
+            words.append(f"sha256:{hashlib.sha256(field).hexdigest()[:16]}")
+        else:
+            words.append(repr(field))
+    return " ".join(words)
 
 
 def contents(store: Store) -> dict[str, Any]:
-    """Read a store, and change nothing. A later release may add entries, which the earlier files are not asked for."""
-    found: dict[str, Any] = {}
+    """Return the entries of a store's JSON file, and change nothing.
+
+    A later release may add entries. An earlier store is compared only in those that its file has.
+    """
+    entries: dict[str, Any] = {}
     for name in sorted(store.topics()):
-        topic = store.topic(name, create=False)
-        starts, ends = topic.beginning_offsets(), topic.end_offsets(isolation_level="read_uncommitted")
-        found[f"{name}: id, start, stable and end offsets"] = line(topic.topic_id, starts, topic.end_offsets(), ends)
-        found[f"{name}: settings"] = {
-            one.name: one.value for one in topic.describe_settings() if one.value != one.default
-        }
-        found[f"{name}: records"] = [
-            line(one.partition, one.offset, one.timestamp_ms, one.key, one.value, *one.headers)
-            for partition in range(topic.partition_count)
-            for one in topic.read(partition)
+        entries |= _topic_contents(store, name)
+
+    entries["scheduled"] = [
+        format_line(mail.schedule_id, mail.deliver_at_ms, mail.partition, mail.key, mail.value, *mail.headers)
+        for mail in store.topic("mails").scheduled()
+    ]
+
+    entries["groups"] = []
+    for group in store.admin.groups():
+        entries["groups"] += [
+            format_line(group.group_id, row.topic, row.partition, row.committed, row.metadata, row.delayed)
+            for row in group.partitions
+            if row.committed is not None
         ]
-    found["scheduled"] = [
-        line(one.schedule_id, one.deliver_at_ms, one.partition, one.key, one.value, *one.headers)
-        for one in store.topic("mails").scheduled()
-    ]
-    found["groups"] = [
-        line(group.group_id, one.topic, one.partition, one.committed, one.metadata, one.delayed)
-        for group in store.admin.groups()
-        for one in group.partitions
-        if one.committed is not None
-    ]
-    found["group settings"] = store.admin.group_settings("workers")["share_partition_max_record_locks"]
-    found["store"] = line(store.admin.cluster_id, store.settings["segment_bytes"])
-    found["users"] = store.admin.users()
-    found["acls"] = sorted(
-        line(
-            one.principal,
-            one.operation,
-            one.resource_type,
-            one.resource_name,
-            one.pattern_type,
-            one.host,
-            one.permission,
+    entries["group settings"] = store.admin.group_settings("workers")["share_partition_max_record_locks"]
+    entries["store"] = format_line(store.admin.cluster_id, store.settings["segment_bytes"])
+
+    entries["users"] = store.admin.users()
+    entries["acls"] = sorted(
+        format_line(
+            acl.principal,
+            acl.operation,
+            acl.resource_type,
+            acl.resource_name,
+            acl.pattern_type,
+            acl.host,
+            acl.permission,
         )
-        for one in store.admin.acls()
+        for acl in store.admin.acls()
     )
-    found["quotas"] = [line(*one) for one in quotas.quotas_of(engine_of(store)).items()]
-    return found
+    entries["quotas"] = [format_line(entity, limits) for entity, limits in quotas.quotas_of(engine_of(store)).items()]
+    return entries
+
+
+def _topic_contents(store: Store, name: str) -> dict[str, Any]:
+    topic = store.topic(name, create=False)
+    starts = topic.beginning_offsets()
+    ends = topic.end_offsets(isolation_level="read_uncommitted")
+    stable_offsets = topic.end_offsets()
+    overrides = {
+        setting.name: setting.value for setting in topic.describe_settings() if setting.value != setting.default
+    }
+
+    records = []
+    for partition in range(topic.partition_count):
+        records += [
+            format_line(record.partition, record.offset, record.timestamp_ms, record.key, record.value, *record.headers)
+            for record in topic.read(partition)
+        ]
+
+    return {
+        f"{name}: id, start, stable and end offsets": format_line(topic.topic_id, starts, stable_offsets, ends),
+        f"{name}: settings": overrides,
+        f"{name}: records": records,
+    }
 
 
 def main(release: str = kafkalite.__version__) -> None:
+    """Write the archive and the JSON files of a release, and print their checksums."""
     files = [RELEASES / f"{release}.tar.xz", *(RELEASES / f"{release}-{layout}.json" for layout in LAYOUTS)]
-    if existing := [path.name for path in files if path.exists()]:
+    existing = [path.name for path in files if path.exists()]
+    if existing:
         sys.exit(f"golden stores never change, and these exist: {', '.join(existing)}. Pass a new name to add a set")
+
     clock.wall_ns = lambda: NOW_MS * 1_000_000
     RELEASES.mkdir(exist_ok=True)
+
     with tempfile.TemporaryDirectory() as directory, chdir(directory):
         for name in LAYOUTS.values():
             Path("work").mkdir()
-            fill(name)
-        with tarfile.open(RELEASES / f"{release}.tar.xz", "x:xz") as archive:  # never overwrites
+            write_layout(name)
+
+        with tarfile.open(RELEASES / f"{release}.tar.xz", "x:xz") as archive:
             archive.add("closed")
             archive.add("killed")
+
         for layout, name in LAYOUTS.items():
             with kafkalite.connect(f"closed/{name}", create=False) as store:
                 text = json.dumps(contents(store), indent=1)
             (RELEASES / f"{release}-{layout}.json").write_text(text + "\n")
+
     for path in sorted(files):
         print(f'"{path.name}": "{hashlib.sha256(path.read_bytes()).hexdigest()}",')
 

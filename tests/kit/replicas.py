@@ -23,7 +23,8 @@ MAX_OUTAGE_S = 120
 class Replicas:
     """The hosts, by name. `options` are passed to `kafkalite cluster run`.
 
-    A host starts with the `peers` and the `secret` that are set then, and from the package in `source`.
+    A test may change `peers`, `secret` and `source`, the directory from which kafkalite is imported. A host uses the
+    values that they have when it starts.
     """
 
     def __init__(self, directory: Path, *options: str) -> None:
@@ -33,8 +34,8 @@ class Replicas:
         self.secret: Path | None = None
         self.source = Path(kafkalite.__file__).parent.parent
         self.program: Callable[[str], list[str]] = lambda _: ["-m", "kafkalite"]
-        """Python's arguments that run a host, by its name."""
-        self.url = "kafka://" + ",".join(one.bootstrap for one in parse_peers(self.peers).values())
+        """Returns the arguments of Python that run the host with a given name."""
+        self.url = "kafka://" + ",".join(member.bootstrap for member in parse_peers(self.peers).values())
         self._running: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self) -> None:
@@ -43,20 +44,23 @@ class Replicas:
             self._running[name] = self.spawn(name, name, self.peers)
 
     def spawn(self, name: str, directory: str, peers: str) -> "subprocess.Popen[bytes]":
-        """Start a host that the caller looks after."""
-        secret = [] if self.secret is None else ["--secret", str(self.secret)]
+        """Start a host with its store in the subdirectory `directory`. The caller has to stop it."""
         command = [sys.executable, "-P", *self.program(name), "cluster", "run", f"{self.directory / directory}/"]
+        command += ["--name", name, "--peers", peers]
+        if self.secret is not None:
+            command += ["--secret", str(self.secret)]
+        command += self._options
+
+        environment = os.environ | {"PYTHONPATH": str(self.source)}
         with (self.directory / f"{directory}.log").open("ab") as log:
-            return subprocess.Popen(
-                [*command, "--name", name, "--peers", peers, *secret, *self._options],
-                stdout=log, stderr=log, env=os.environ | {"PYTHONPATH": str(self.source)}, start_new_session=True,
-            )  # fmt: skip
+            return subprocess.Popen(command, stdout=log, stderr=log, env=environment, start_new_session=True)
 
     def members(self) -> dict[str, ClusterMember]:
-        return parse_peers(self.peers, None if self.secret is None else Secret(self.secret))
+        secret = None if self.secret is None else Secret(self.secret)
+        return parse_peers(self.peers, secret)
 
     def status(self) -> list[HostStatus]:
-        """The rows of `kafkalite cluster status`."""
+        """Return the rows of `kafkalite cluster status`."""
         return summarize({name: request_status(member) for name, member in self.members().items()})
 
     def signal(self, name: str, number: int) -> None:
@@ -64,14 +68,15 @@ class Replicas:
 
     def leader(self) -> str:
         """Wait until all hosts are in sync, and return the leader."""
-        end = time.monotonic() + MAX_OUTAGE_S
+        deadline = time.monotonic() + MAX_OUTAGE_S
         while True:
             for name, process in self._running.items():
                 assert process.poll() is None, (self.directory / f"{name}.log").read_text()[-1000:]
+
             rows = self.status()
             if not any(row.problem for row in rows):
                 return next(row.host for row in rows if row.role == "leader")
-            assert time.monotonic() < end, f"the store stays degraded: {rows}"
+            assert time.monotonic() < deadline, f"the store stays degraded: {rows}"
             time.sleep(0.1)
 
     def kill(self, name: str) -> None:
@@ -100,6 +105,8 @@ class Replicas:
         """Kill all hosts and their etcd processes."""
         for name in list(self._running):
             self.kill(name)
+
+        # An etcd outlives its host, and is found by the log file that it has open.
         for log in self.directory.glob("*/etcd.log"):
             for pid, _ in disk.processes_with(log):
                 with contextlib.suppress(OSError):

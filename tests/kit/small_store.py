@@ -1,13 +1,12 @@
-"""A small store to be damaged: all that a journal may hold in a few kilobytes, and the records it must give.
+"""A small store for tests to damage, and the records that it must return.
 
-    make(path)           tiny segments, two topics: keys, nulls, headers, zstd, commits over several logs, a roll,
-                         each commit flushed; left closed, or `killed` as a process crash leaves it
-    derive(path)         what a rebuild would take from the journal, by log, without building the index: the same
-                         code in a tenth of the time
-    Image                all files of a store, put back in place between one damage and the next
-    forked(work)         a call in a forked child, for damage that may kill the process; `ForkedChild` for many of them
+Its journal has a few kilobytes in two tiny segments, with keys, nulls, headers, zstd, and a commit to several logs.
+A *log* holds the batches of one partition.
 
-`Truth` is kept outside the store: what was acknowledged, commit by commit, and where each commit ends.
+    make(path)      creates the store, and returns its `Truth`: what was acknowledged, commit by commit
+    derive(path)    returns the records that a rebuild would take from the journal. It uses the same code, but builds
+                    no index, and takes a tenth of the time
+    Image           saves all files of a store, and restores them before the next damage
 """
 
 import functools
@@ -34,15 +33,16 @@ LAYOUTS = ("s.klite", "s")
 SEGMENT_SIZE = 4096
 NOON = 1_357_041_600_000
 LOGS = {16: ("plain", 0), 17: ("plain", 1), 18: ("typed", 0)}
+"""The topic and the partition of each log id."""
 
 Row = tuple[int, int, bytes | None, bytes | None, Any]
-"""Offset, timestamp, key, value, headers."""
+"""A record's offset, timestamp, key, value and headers."""
 Answer = dict[int, list[Row]]
-"""The records of each log of a user, in the order of their offsets."""
+"""The records of each log in `LOGS`, in the order of their offsets."""
 
 
 class Truth(NamedTuple):
-    """What a store must give: its records after each commit, and the journal's tail there."""
+    """The records that a store must return after each commit, and the position where its journal ended then."""
 
     path: Path
     answers: list[Answer]
@@ -50,7 +50,7 @@ class Truth(NamedTuple):
 
     @property
     def answer(self) -> Answer:
-        """All that was acknowledged."""
+        """All records that were acknowledged."""
         return self.answers[-1]
 
     @property
@@ -60,40 +60,56 @@ class Truth(NamedTuple):
 
 
 def make(path: Path, *, killed: bool = False, segment_size: int = SEGMENT_SIZE) -> Truth:
-    """A store of nine commits in two segments, the first one of that size."""
-    kept, segment.FIRST_SIZE = segment.FIRST_SIZE, segment_size  # type: ignore[misc]  # small on purpose
+    """Create a store with nine flushed commits in two segments, of which the first has `segment_size` bytes.
+
+    The store is closed, or with `killed`, left as by a process that has crashed.
+    """
+    real_size = segment.FIRST_SIZE
+    segment.FIRST_SIZE = segment_size  # type: ignore[misc]  # The constant is Final.
     try:
         store = kafkalite.connect(path)
+        # While this flag is set, no spare segment is prepared in the background.
         engine_of(store).allocator.is_preparing = True
+
         truth = Truth(path, [], [])
-        _fill(store, lambda: _record_state(store, truth), bytes(range(256)) * ((segment_size - 1400) // 256))
+        large_value = bytes(range(256)) * ((segment_size - 1400) // 256)
+        _fill(store, lambda: _record_state(store, truth), large_value)
+
         if killed:
             abandon(store)
         else:
             assert store.check().ok
             store.close()
     finally:
-        segment.FIRST_SIZE = kept  # type: ignore[misc]  # as it was
+        segment.FIRST_SIZE = real_size  # type: ignore[misc]  # The constant is Final.
     return truth
 
 
-def _fill(store: kafkalite.Store, record_state: Callable[[], None], large: bytes) -> None:
-    plain, typed = store.topic("plain", partitions=2), store.topic("typed", value=str)
+def _fill(store: kafkalite.Store, record_state: Callable[[], None], large_value: bytes) -> None:
+    """Make the store's commits, and call `record_state` after each."""
+    plain = store.topic("plain", partitions=2)
+    typed = store.topic("typed", value=str)
     for number in range(3):
         plain.append(b"%d" % number, key=b"k", partition=number % 2, timestamp_ms=NOON + number)
         record_state()
+
     headers: list[Any] = [{"h": b"\x00", "n": None}, (), [("a", b""), ("a", b"2")]]
     plain.append_many(
         [None, b"", b"x" * 30], keys=[None, b"", b"k"], headers=headers, timestamps_ms=[NOON, 0, NOON * 2], partition=0
     )
     record_state()
+
+    # The batches linger until the producer is closed, so they form one commit to three logs.
     with store.producer(compression_type="zstd", linger_ms=60_000) as producer:
         for number in range(6):
             producer.send(plain, b"compressed " * 20, partition=number % 2, timestamp_ms=NOON)
             producer.send(typed, "of one commit", timestamp_ms=NOON)
     record_state()
-    plain.append(b"klfr" + large, partition=1, timestamp_ms=NOON)  # does not fit: the segment rolls
+
+    # This value starts with a frame's magic bytes. It does not fit in the first segment, and starts the second.
+    plain.append(b"klfr" + large_value, partition=1, timestamp_ms=NOON)
     record_state()
+
     for number in range(3):
         typed.append(f"last {number}", timestamp_ms=NOON + number)
         record_state()
@@ -105,21 +121,21 @@ def _record_state(store: kafkalite.Store, truth: Truth) -> None:
 
 
 def contents(store: kafkalite.Store) -> Answer:
-    """What the public face reads of every log."""
-    return {
-        log_id: [
-            (one.offset, one.timestamp_ms, one.key, one.value, one.headers)
-            for one in store.topic(name, create=False).read(number)
+    """Read every log through the public API."""
+    answer: Answer = {}
+    for log_id, (name, partition) in LOGS.items():
+        answer[log_id] = [
+            (record.offset, record.timestamp_ms, record.key, record.value, record.headers)
+            for record in store.topic(name, create=False).read(partition)
         ]
-        for log_id, (name, number) in LOGS.items()
-    }
+    return answer
 
 
-# Without the index
+# Reading without the index
 
 
 @functools.lru_cache(4096)
-def _rows(data: bytes) -> tuple[Row, ...]:
+def _decode_rows(data: bytes) -> tuple[Row, ...]:
     _, columns = batch.decode(data)
     return tuple(
         zip(columns.offsets, columns.timestamps_ms, columns.keys, columns.values, columns.headers, strict=True)
@@ -127,77 +143,88 @@ def _rows(data: bytes) -> tuple[Row, ...]:
 
 
 def derive(path: Path, *, sealed: bool | None = None) -> Answer:
-    """What a rebuild takes from the journal; `sealed` overrules what the superblock says of its state.
+    """Return the records that a rebuild would take from the journal, or raise what it would raise. Change no file.
 
-    Raises what a rebuild raises. It leaves no trace.
+    A *sealed* store was closed cleanly, so its superblock says where the journal ends. `sealed` overrides that state.
     """
     place = resolve(path)
     fd = disk.open_file(place.file, write=False)
     try:
-        found = superblock.read(fd, str(path))
-        if found is None:  # as a creation that was not finished: restarted if nothing is in it
+        block = superblock.read(fd, str(path))
+        if block is None:
+            # `connect` takes this for an unfinished creation, which it restarts only if the store is empty.
             opening._check_is_empty(place, fd)
             return {}
     finally:
         disk.close(fd)
-    is_sealed = found.state is SuperblockState.SEALED if sealed is None else sealed
-    end = JournalEnd(found.tail, found.tail_chain) if is_sealed else None
-    journal = Journal(place.segments(found.store_id), found.store_id)
+
+    if sealed is None:
+        sealed = block.state is SuperblockState.SEALED
+    end = JournalEnd(block.tail, block.tail_chain) if sealed else None
+
+    journal = Journal(place.segments(block.store_id), block.store_id)
     answer: Answer = {log_id: [] for log_id in LOGS}
     try:
-        for frame in JournalScan(journal, recovery.find_path(journal, found.era_segment, end), end).frames():
+        journal_path = recovery.find_path(journal, block.era_segment, end)
+        for frame in JournalScan(journal, journal_path, end).frames():
             if frame.log_id in answer:
-                answer[frame.log_id] += _rows(frame.batch)
+                answer[frame.log_id] += _decode_rows(frame.batch)
     finally:
         journal.close()
     return answer
 
 
-# Put back
+# Saving and restoring files
 
 
 class Image:
-    """The files of a store as they were; hard links keep the inodes that the superblock names."""
+    """A saved state of a store's files.
+
+    The superblock names the index's inode, and a rebuilt index has another one. So a hard link in the new directory
+    `vault` keeps the original inode.
+    """
 
     def __init__(self, path: Path, vault: Path) -> None:
         self._path = path
         self._vault = vault
         vault.mkdir()
         self._files = {file: file.read_bytes() for file in files_of(path)}
+
         for number, file in enumerate(self._files):
-            if file.name.endswith("index"):  # whoever rebuilds it gives it another inode
+            if file.name.endswith("index"):
                 (vault / str(number)).hardlink_to(file)
 
     def restore(self) -> None:
-        """Files that are new go, the others get their bytes, and the index its inode."""
-        for file in [*files_of(self._path)]:
+        """Delete the files that are new, and restore the bytes of the others, and the inode of the index."""
+        for file in files_of(self._path):
             if file not in self._files:
                 file.unlink()
-        run = resolve(self._path).run
-        shutil.rmtree(run, ignore_errors=True)
+        run_directory = resolve(self._path).run
+        shutil.rmtree(run_directory, ignore_errors=True)
+
         for number, (file, data) in enumerate(self._files.items()):
             if file.name.endswith("index"):
                 self._relink(file, self._vault / str(number))
             file.write_bytes(data)
 
     @staticmethod
-    def _relink(file: Path, kept: Path) -> None:
+    def _relink(file: Path, original: Path) -> None:
+        """Make `file` a hard link to `original`, unless it is one."""
         with suppress(FileNotFoundError):
-            if file.stat().st_ino == kept.stat().st_ino:
+            if file.stat().st_ino == original.stat().st_ino:
                 return
             file.unlink()
-        file.hardlink_to(kept)
+        file.hardlink_to(original)
 
 
 def files_of(path: Path) -> list[Path]:
-    """All files of a store: journal, index, its lock."""
-    found = path.iterdir() if path.is_dir() else path.parent.glob(f"{path.name}*")
-    return sorted(file for file in found if file.is_file())
+    """Return all files of a store, including the index and its lock file."""
+    entries = path.iterdir() if path.is_dir() else path.parent.glob(f"{path.name}*")
+    return sorted(entry for entry in entries if entry.is_file())
 
 
 def journal_files(path: Path) -> list[Path]:
-    """The superblock and the segments; of a single file itself."""
-    return [path] if path.is_file() else [path / "superblock", *sorted(path.glob("*.segment"))]
-
-
-# ForkedChild
+    """Return the files that contain the superblock and the segments."""
+    if path.is_file():
+        return [path]
+    return [path / "superblock", *sorted(path.glob("*.segment"))]

@@ -1,4 +1,4 @@
-"""Stalls that outlast every timeout, without the wait."""
+"""Simulates stalls that outlast every timeout. The timeout is raised at once, so that a test does not wait."""
 
 import contextlib
 from collections.abc import Iterator
@@ -14,12 +14,12 @@ from kafkalite.system.clock import Deadline
 @contextlib.contextmanager
 def stalled_flushes() -> Iterator[None]:
     """In this block commits are appended, and whoever waits for their flush times out."""
-    wait = Flusher.wait
+    real_wait = Flusher.wait
 
     def time_out(flusher: Flusher, end: int, deadline: Deadline) -> None:
         if flusher._index.positions().durable < end:
             raise OutcomeUnknownError("the commit was appended, but not flushed within the timeout")
-        wait(flusher, end, deadline)
+        real_wait(flusher, end, deadline)
 
     with patch.object(Flusher, "wait", time_out):
         yield

@@ -16,22 +16,30 @@ def for_each(rows: Iterable[Any]) -> Callable[[Callable[..., None]], Callable[[]
     def decorate(check: Callable[..., None]) -> Callable[[], None]:
         def test() -> None:
             assert table, "the table is empty"
+
             failures: list[BaseException] = []
             for row in table:
                 try:
-                    check(*(row if check.__code__.co_argcount > 1 else [row]))
+                    if check.__code__.co_argcount > 1:
+                        check(*row)
+                    else:
+                        check(row)
                 except (Exception, pytest.fail.Exception) as failure:
                     failure.add_note(f"row: {row!r:.200}")
                     failures.append(failure)
+
             if failures:
                 raise BaseExceptionGroup(f"{len(failures)} of {len(table)} rows failed", failures)
 
-        test.__name__, test.__doc__ = check.__name__, check.__doc__
+        # With `functools.wraps`, pytest would see the check's parameters, and take them for fixtures.
+        test.__name__ = check.__name__
+        test.__doc__ = check.__doc__
         return test
 
     return decorate
 
 
 def check_each(rows: Iterable[Any], check: Callable[..., None]) -> None:
-    """Run a check on all rows now, as `for_each` does. For a check inside a test, which can use its fixtures."""
-    for_each(rows)(check)()
+    """Run a check on all rows now, as `for_each` does. Use this inside a test whose check needs its fixtures."""
+    test = for_each(rows)(check)
+    test()

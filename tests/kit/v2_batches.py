@@ -29,14 +29,17 @@ def encode(
     """
     if offset_deltas and last_offset_delta is None:
         last_offset_delta = offset_deltas[-1]
+    max_timestamp_delta = max(timestamp_deltas) if timestamp_deltas else 0
+
     payload = pack(values, keys, timestamp_deltas, headers, offset_deltas)
     if codec:
         payload = compression.compress(codec, payload)
+
     return seal(
         payload,
         count=len(values),
         base_timestamp=base_timestamp,
-        max_timestamp=base_timestamp + (max(timestamp_deltas) if timestamp_deltas else 0),
+        max_timestamp=base_timestamp + max_timestamp_delta,
         attributes=attributes | codec,
         producer_id=producer_id,
         producer_epoch=producer_epoch,

@@ -20,8 +20,9 @@ import pytest
 
 from kafkalite.system import disk
 
-_LMDB: Final = re.compile(r"(.*-)?index(-new)?(-lock)?")
-_DELETED: Final = " (deleted)"
+_LMDB_FILE_NAME: Final = re.compile(r"(.*-)?index(-new)?(-lock)?")
+_DELETED_SUFFIX: Final = " (deleted)"
+"""Linux appends this to the path of a deleted file in /proc."""
 
 
 class WindowsRules:
@@ -32,40 +33,50 @@ class WindowsRules:
         self.violations: list[str] = []
         self.refused_holes = 0
 
-    def mapped(self) -> set[Path]:
-        lines = [line for pid in self.pids for line in Path(f"/proc/{pid}/maps").read_text().splitlines()]
-        return {Path(line[line.index("/") :].removesuffix(_DELETED)) for line in lines if "/" in line}
+    def mapped_files(self) -> set[Path]:
+        files = set()
+        for pid in self.pids:
+            for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+                if "/" in line:
+                    path = line[line.index("/") :]
+                    files.add(Path(path.removesuffix(_DELETED_SUFFIX)))
+        return files
 
-    def held(self) -> set[Path]:
+    def files_in_use(self) -> set[Path]:
         """Return the files that are open or mapped."""
-        found = self.mapped()
-        for link in [link for pid in self.pids for link in Path(f"/proc/{pid}/fd").iterdir()]:
-            with contextlib.suppress(FileNotFoundError):
-                found.add(Path(str(link.readlink()).removesuffix(_DELETED)))
-        return found
+        files = self.mapped_files()
+        for pid in self.pids:
+            for link in Path(f"/proc/{pid}/fd").iterdir():
+                # The descriptor may have been closed since the directory was listed.
+                with contextlib.suppress(FileNotFoundError):
+                    path = str(link.readlink())
+                    files.add(Path(path.removesuffix(_DELETED_SUFFIX)))
+        return files
 
-    def _refuse(self, what: str) -> None:
-        self.violations.append(what)
-        raise PermissionError(errno.EACCES, what)
+    def _refuse(self, violation: str) -> None:
+        self.violations.append(violation)
+        raise PermissionError(errno.EACCES, violation)
 
-    def move(self, path: Path, *_: object, **__: object) -> None:
-        held = self.held()
-        if inside := [file for file in held if path in file.parents]:
-            self._refuse(f"{path} is moved or removed while {inside[0]} is open")
-        if path in held and _LMDB.fullmatch(path.name) and path.exists():
+    def check_removal(self, path: Path, *_: object, **__: object) -> None:
+        """Check that a file or a directory may be deleted, or moved away."""
+        files_in_use = self.files_in_use()
+        files_inside = [file for file in files_in_use if path in file.parents]
+        if files_inside:
+            self._refuse(f"{path} is moved or removed while {files_inside[0]} is open")
+        if path in files_in_use and _LMDB_FILE_NAME.fullmatch(path.name) and path.exists():
             self._refuse(f"{path} is moved or removed while LMDB has it open")
 
-    def rename(self, source: Path, target: Path) -> None:
-        self.move(source)
-        if target.exists() and target in self.held():
+    def check_rename(self, source: Path, target: Path) -> None:
+        self.check_removal(source)
+        if target.exists() and target in self.files_in_use():
             self._refuse(f"{target} is replaced while it is open")
 
-    def truncate(self, fd: int, size: int) -> None:
-        if size < os.fstat(fd).st_size and Path(disk.known_path(fd)) in self.mapped():
+    def check_truncate(self, fd: int, size: int) -> None:
+        if size < os.fstat(fd).st_size and Path(disk.known_path(fd)) in self.mapped_files():
             self._refuse(f"{disk.known_path(fd)} is truncated while it is mapped")
 
-    def punch_hole(self, fd: int, *_: int) -> None:
-        if Path(disk.known_path(fd)) in self.mapped():
+    def check_punch_hole(self, fd: int, *_: int) -> None:
+        if Path(disk.known_path(fd)) in self.mapped_files():
             self.refused_holes += 1
             raise BlockingIOError(errno.EAGAIN, "the file is mapped")
 
@@ -75,9 +86,15 @@ def windows_rules() -> Iterator[WindowsRules]:
     """Enforce the rules for a block, in which segments are read as on Windows."""
     rules = WindowsRules()
     checks: dict[str, Callable[..., None]] = {
-        "rename": rules.rename, "rename_new": rules.rename, "unlink": rules.move, "remove_directory": rules.move,
-        "remove_files": rules.move, "truncate": rules.truncate, "punch_hole": rules.punch_hole,
-    }  # fmt: skip
+        "rename": rules.check_rename,
+        "rename_new": rules.check_rename,
+        "unlink": rules.check_removal,
+        "remove_directory": rules.check_removal,
+        "remove_files": rules.check_removal,
+        "truncate": rules.check_truncate,
+        "punch_hole": rules.check_punch_hole,
+    }
+
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(disk, "MAPS_PIN_SPACE", True)
         for name, check in checks.items():
@@ -87,6 +104,8 @@ def windows_rules() -> Iterator[WindowsRules]:
 
 
 def _checked(check: Callable[..., None], function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a replacement for `function` that first passes its arguments to `check`."""
+
     def call(*arguments: Any, **options: Any) -> Any:
         check(*arguments, **options)
         return function(*arguments, **options)

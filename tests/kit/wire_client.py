@@ -1,4 +1,4 @@
-"""A client of Kafka's protocol for tests: any request in any version, and the bytes of one."""
+"""A client of Kafka's protocol for tests, which can send any request in any version."""
 
 import socket
 from struct import Struct as Layout
@@ -15,16 +15,29 @@ from kafkalite.system import clock
 
 TIMEOUT_S = 60.0
 SIZE = Layout(">i")
+CORRELATION_ID_BYTES = 4
+
+
+def batch_bytes(fields: bytes, payload: bytes | memoryview) -> bytes:
+    """Return a v2 batch as a Kafka client sends it. `fields` is the part of its header after the checksum."""
+    base_offset = 0
+    leader_epoch = -1
+    length = envelope.LENGTH_OVERHEAD + len(payload)
+    prefix = envelope.PREFIX.pack(base_offset, length, leader_epoch, envelope.MAGIC_V2, crc32c(fields, payload))
+    return prefix + fields + payload
 
 
 def one_record_batch(
     key: bytes | None, value: bytes | None, producer: tuple[int, int], sequence: int, *, is_transactional: bool
 ) -> bytes:
-    """One record as a Kafka client sends it. `producer` is its id and epoch."""
-    payload, now = kafka_v2.pack([value], [key]), clock.now_ms()
-    fields = envelope.FIELDS.pack(envelope.TRANSACTIONAL * is_transactional, 0, now, now, *producer, sequence, 1)
-    length = envelope.LENGTH_OVERHEAD + len(payload)
-    return envelope.PREFIX.pack(0, length, -1, envelope.MAGIC_V2, crc32c(fields, payload)) + fields + payload
+    """Return one record as a Kafka client sends it. `producer` is the client's producer id and epoch."""
+    payload = kafka_v2.pack([value], [key])
+    now = clock.now_ms()
+    attributes = envelope.TRANSACTIONAL if is_transactional else 0
+    last_offset_delta = 0
+    record_count = 1
+    fields = envelope.FIELDS.pack(attributes, last_offset_delta, now, now, *producer, sequence, record_count)
+    return batch_bytes(fields, payload)
 
 
 class WireClient:
@@ -32,7 +45,7 @@ class WireClient:
 
     def __init__(self, host: str, port: int, client_id: str = "test") -> None:
         self._client_id = client_id
-        self._sent = 0
+        self._correlation_id = 0
         self.socket = socket.create_connection((host, port), TIMEOUT_S)
 
     def __enter__(self) -> Self:
@@ -49,37 +62,44 @@ class WireClient:
         return self.receive(api, version)
 
     def send(self, api: Api, request: Struct, version: int | None = None) -> None:
-        """Send a request."""
+        """Send a request without waiting for its response."""
         self.socket.sendall(self.encoded(api, request, version))
 
     def encoded(self, api: Api, request: Struct, version: int | None = None) -> bytes:
-        """A request as bytes, its size in front."""
+        """Return the bytes of a request, preceded by its size. It gets the next correlation id."""
         version = api.last if version is None else version
-        self._sent += 1
+        self._correlation_id += 1
         header = RequestHeader(
-            api_key=api.key, api_version=version, correlation_id=self._sent, client_id=self._client_id
+            api_key=api.key, api_version=version, correlation_id=self._correlation_id, client_id=self._client_id
         )
+
         is_flexible = version >= api.flexible
-        chunks = [*encode(header, 0, is_flexible=is_flexible), *encode(request, version, is_flexible=is_flexible)]
-        return SIZE.pack(sum(map(len, chunks))) + b"".join(chunks)
+        parts = [*encode(header, 0, is_flexible=is_flexible), *encode(request, version, is_flexible=is_flexible)]
+        message = b"".join(parts)
+        return SIZE.pack(len(message)) + message
 
     def receive(self, api: Api, version: int | None = None) -> Any:
-        """The next response, which must be one to this API in this version."""
+        """Return the next response, which must belong to this API and version."""
         version = api.last if version is None else version
-        raw = self.receive_frame()
+        frame = self.receive_frame()
+
         is_flexible = version >= api.flexible
-        at = 5 if is_flexible and api.key != API_VERSIONS else 4  # the correlation id, and no tagged fields
-        response, end = decode(api.response, raw, at, version, is_flexible=is_flexible)
-        assert end == len(raw), f"{len(raw) - end} bytes after the response"
+        header_size = CORRELATION_ID_BYTES
+        if is_flexible and api.key != API_VERSIONS:
+            # A flexible header ends with its number of tagged fields, which is 0. ApiVersions never has such a header.
+            header_size += 1
+
+        response, end = decode(api.response, frame, header_size, version, is_flexible=is_flexible)
+        assert end == len(frame), f"{len(frame) - end} bytes after the response"
         return response
 
     def receive_frame(self) -> bytes:
-        """The next response as bytes, without its size."""
+        """Return the next response as bytes, without its size."""
         (size,) = SIZE.unpack(self.receive_bytes(SIZE.size))
         return self.receive_bytes(size)
 
     def receive_bytes(self, size: int) -> bytes:
-        """So many bytes; raises `ConnectionResetError` when the server closes the connection before."""
+        """Return exactly `size` bytes, or raise `ConnectionResetError` if the server closes the connection first."""
         received = bytearray()
         while len(received) < size:
             piece = self.socket.recv(size - len(received))

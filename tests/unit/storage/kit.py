@@ -1,12 +1,7 @@
-"""Helpers for engine tests: simulate a crash, truncate, flip and copy bytes, and fail at a chosen step.
+"""Helpers for tests of the engine: simulate a crash or a busy lock, damage or copy the journal, and fail the disk.
 
-abandon      let a store go as a killed process does: nothing flushed, nothing sealed
-reboot       from now on the machine says that it was started anew
-copy         the journal alone to another place: superblock and segments, no index
-flip, where  one bit of a file; where a position of the journal lies
-Fault        an exception at the n-th step that this thread takes on the disk
-held_by_thread  another thread holds a lock
-busy         another process is writing
+A *position* is a byte address in the journal, and a *frame* is one record batch there. A *log* holds the batches of one
+partition. A *fault point* is a place before a change of the disk, where the library calls `disk.on_fault_point`.
 """
 
 import contextlib
@@ -36,24 +31,30 @@ from kafkalite.system import disk, locks
 from kafkalite.system.locks import ProcessLock
 
 LOG = 16
-"""The first log that users get."""
+"""The id of the first log that is not internal."""
+PATIENCE_S = 60
+HEXDUMP_WIDTH = 16
 
 
 class Killed(BaseException):
-    """What a test raises where a process would be killed: nothing is meant to catch it."""
+    """Raised by a test where a process would be killed. The library is not meant to catch it."""
 
 
 class Fault:
-    """While it lasts, the n-th step (from 1) that this thread takes on the disk raises `error`; 0 only counts."""
+    """In this block, the current thread raises `error` at its fault point number `at`, counted from 1.
+
+    With `at=0`, nothing fails, and the fault points are only recorded.
+    """
 
     def __init__(self, at: int, error: Callable[[], BaseException] = Killed) -> None:
-        self._at = at
+        self._failing_number = at
         self._error = error
         self._thread = threading.get_ident()
         self.steps: list[str] = []
+        """The names of the fault points that the thread has reached."""
 
     def __enter__(self) -> Self:
-        disk.on_fault_point = self._step
+        disk.on_fault_point = self._on_fault_point
         return self
 
     def __exit__(
@@ -61,63 +62,72 @@ class Fault:
     ) -> None:
         disk.on_fault_point = None
 
-    def _step(self, name: str) -> None:
+    def _on_fault_point(self, name: str) -> None:
         if threading.get_ident() == self._thread:
             self.steps.append(name)
-            if len(self.steps) == self._at:
+            if len(self.steps) == self._failing_number:
                 raise self._error()
 
 
 @contextlib.contextmanager
 def held_by_thread(lock: "ProcessLock | threading.RLock") -> Iterator[None]:
-    """Another thread of this process holds the lock for the length of the block."""
-    entered, leave = threading.Event(), threading.Event()
+    """Hold the lock in another thread of this process for the length of the block."""
+    is_held = threading.Event()
+    may_release = threading.Event()
 
     def hold() -> None:
-        entered.set()
-        leave.wait(60)
+        is_held.set()
+        may_release.wait(PATIENCE_S)
 
-    def run() -> None:
+    def acquire_and_hold() -> None:
         if isinstance(lock, ProcessLock):
-            lock.holding(60, hold)
+            lock.holding(PATIENCE_S, hold)
         else:
             with lock:
                 hold()
 
-    thread = threading.Thread(target=run)
+    thread = threading.Thread(target=acquire_and_hold)
     thread.start()
-    assert entered.wait(60)
+    assert is_held.wait(PATIENCE_S)
     try:
         yield
     finally:
-        leave.set()
+        may_release.set()
         thread.join()
 
 
 @contextlib.contextmanager
 def busy(store: kafkalite.Store) -> Iterator[None]:
-    """Another process is writing for the length of the block."""
+    """Hold the store's write lock for the length of the block, as another process would."""
+    # The lock belongs to this open file, so it excludes our own engine, and is released when the file is closed.
     with engine_of(store).place.file.open("r+b", buffering=0) as file:
-        ProcessLock("store's write", disk.lock_call(file.fileno(), locks.FIRST_BYTE + locks.WRITE)).take(60)
+        lock_call = disk.lock_call(file.fileno(), locks.FIRST_BYTE + locks.WRITE)
+        ProcessLock("store's write", lock_call).take(PATIENCE_S)
         yield
 
 
 def abandon(store: kafkalite.Store) -> None:
-    """Let a store go as a killed process does; the file descriptors and locks are given back."""
+    """Leave a store as a killed process does: release its files and locks, but do not flush it or mark it as closed."""
     abandon_engine(engine_of(store))
     store._handle.is_closed = True
 
 
 def abandon_engine(engine: Engine) -> None:
-    """The same for an engine, whoever uses it."""
-    engine.is_open = engine._is_ready = False
+    """Release an engine's files and locks as a killed process does, even if stores still use it."""
+    engine.is_open = False
+    engine._is_ready = False
     with engine_module._registry_lock():
-        for key in [key for key, known in engine_module._engines.items() if known is engine]:
-            del engine_module._engines[key]
+        identities = [identity for identity, candidate in engine_module._engines.items() if candidate is engine]
+        for identity in identities:
+            del engine_module._engines[identity]
+
     engine.wakeup.close()
-    engine.member_files._directory = None  # Windows keeps an open directory
+    # Drop the open directory, which Windows could not remove otherwise.
+    engine.member_files._directory = None
+
     opened = engine._opened
-    with engine._pause_writers():  # a killed process prepares no segment any more
+    # The background thread may be preparing a segment, which a killed process would not continue to do.
+    with engine._pause_writers():
         opened.locks.close()
         opened.environment.close()
         opened.journal.close()
@@ -135,19 +145,19 @@ def abandon_at(path: Path) -> None:
 
 
 def reboot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another boot id from now on."""
+    """Simulate a reboot: the machine has another boot id from now on."""
     boot_id = os.urandom(16)
     monkeypatch.setattr(disk, "boot_id", lambda: boot_id)
 
 
 def remount(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The file system was unmounted and mounted again, without a reboot."""
-    before = disk.mount_number
-    monkeypatch.setattr(disk, "mount_number", lambda fd: before(fd) + 1)
+    """Simulate that the file system was unmounted and mounted again, without a reboot."""
+    previous_mount_number = disk.mount_number
+    monkeypatch.setattr(disk, "mount_number", lambda fd: previous_mount_number(fd) + 1)
 
 
 def copy(path: Path, target: Path) -> Path:
-    """The journal of the store at `path`, without its index, at `target`; as it is now, open or not."""
+    """Copy a store's superblock and segments, but not its index, and return `target`. The store may be open."""
     if path.is_dir():
         target.mkdir(parents=True)
         for file in [path / "superblock", *path.glob("*.segment")]:
@@ -159,45 +169,39 @@ def copy(path: Path, target: Path) -> Path:
 
 
 def copied(path: Path, tmp_path: Path, name: str) -> Path:
-    """`copy` under another name in the same layout."""
-    return copy(path, tmp_path / (name if path.is_dir() else f"{name}.klite"))
+    """Copy a store without its index to `name` in `tmp_path`, and return the path. A single file gets its suffix."""
+    target_name = name if path.is_dir() else f"{name}.klite"
+    return copy(path, tmp_path / target_name)
 
 
 def journal_of(path: Path) -> Journal:
-    """The journal of the store at a path, to be closed by the caller."""
-    place = resolve(path)
-    fd = disk.open_file(place.file, write=False)
-    try:
-        found = superblock.read(fd, str(path))
-    finally:
-        disk.close(fd)
-    assert found is not None
-    return Journal(place.segments(found.store_id), found.store_id)
+    """Return the journal of the store at `path`. The caller has to close it."""
+    store_id = state_of(path).store_id
+    return Journal(resolve(path).segments(store_id), store_id)
 
 
 def extents_of(path: Path) -> list[segment.Extent]:
-    """Where the segments of the store at a path are, those without a valid header left out."""
+    """Return the locations of a store's segments that have a valid header."""
     return [extent for extent in journal_of(path).segments.extents() if extent.header]
 
 
 def frames_of(path: Path, log_id: int | None = None) -> list[Frame]:
-    """Every frame that verifies in any segment, in the order of positions."""
-    journal = journal_of(path)
-    try:
-        return [
-            found
-            for extent in journal.segments.extents()
-            if extent.header
-            for found in journal.search(extent.header.start)
-            if log_id is None or (found.log_id == log_id and found.length)
-        ]
-    finally:
-        journal.close()
+    """Return the valid frames of all segments by position. With `log_id`, return only that log's nonempty frames."""
+    frames: list[Frame] = []
+    with contextlib.closing(journal_of(path)) as journal:
+        for extent in journal.segments.extents():
+            if extent.header:
+                frames.extend(journal.search(extent.header.start))
+
+    if log_id is None:
+        return frames
+    return [frame for frame in frames if frame.log_id == log_id and frame.length]
 
 
 def where(path: Path, position: int) -> tuple[Path, int]:
-    """The file that holds a position of the journal, and the byte in it."""
-    number, byte = segment.number_of(position), segment.byte_of(position)
+    """Return the file that contains a position of the journal, and the byte offset in that file."""
+    number = segment.number_of(position)
+    byte = segment.byte_of(position)
     if path.is_dir():
         return path / f"{number:020d}.segment", byte
     (extent,) = [extent for extent in extents_of(path) if extent.number == number]
@@ -205,7 +209,7 @@ def where(path: Path, position: int) -> tuple[Path, int]:
 
 
 def patch(path: Path, position: int, data: bytes) -> None:
-    """Write over the journal's bytes at a position."""
+    """Overwrite the journal's bytes at a position."""
     file, byte = where(path, position)
     with file.open("r+b") as stream:
         stream.seek(byte)
@@ -213,70 +217,80 @@ def patch(path: Path, position: int, data: bytes) -> None:
 
 
 def flip(path: Path, position: int, bit: int = 0) -> None:
-    """Turn one bit of the journal's byte at a position."""
+    """Invert one bit of the journal's byte at a position."""
     file, byte = where(path, position)
     with file.open("r+b") as stream:
         stream.seek(byte)
-        old = stream.read(1)[0]
+        old_value = stream.read(1)[0]
         stream.seek(byte)
-        stream.write(bytes([old ^ 1 << bit]))
+        stream.write(bytes([old_value ^ (1 << bit)]))
 
 
 def state_of(path: Path) -> superblock.Superblock:
-    """What the superblock of a store says."""
+    """Read the superblock of the store at `path`."""
     fd = disk.open_file(resolve(path).file, write=False)
     try:
-        found = superblock.read(fd, str(path))
+        block = superblock.read(fd, str(path))
     finally:
         disk.close(fd)
-    assert found is not None
-    return found
+    assert block is not None
+    return block
 
 
 def values(store: kafkalite.Store, name: str = "t") -> list[bytes | None]:
-    """The values of a topic, partition after partition."""
+    """Return the values of a topic, one partition after another."""
     topic = store.topic(name, create=False)
-    return [record.value for number in range(topic.partition_count) for record in topic.read(number)]
+    topic_values: list[bytes | None] = []
+    for partition in range(topic.partition_count):
+        topic_values.extend(record.value for record in topic.read(partition))
+    return topic_values
 
 
 def batch(*data: bytes, **fields: Any) -> SealedBatch:
-    """A batch of these values."""
+    """Return a native batch with a record for each value in `data`."""
     fields.setdefault("base_timestamp", 1_000)
     return native.encode(list(data), **fields)
 
 
 def sized(size: int) -> SealedBatch:
-    """A batch of one record that takes `size` bytes, envelope included; more than 64 KiB of it."""
-    base = batch(bytes(70_000)).size - 70_000
-    found = batch(bytes(size - base))
-    assert found.size == size
-    return found
+    """Return a batch of one record that has exactly `size` bytes, including its header.
+
+    The value must come to more than 64 KiB, because the length of a shorter one is encoded in fewer bytes.
+    """
+    sample_value = bytes(70_000)
+    overhead = batch(sample_value).size - len(sample_value)
+    sized_batch = batch(bytes(size - overhead))
+    assert sized_batch.size == size
+    return sized_batch
 
 
 def append(*data: bytes, log_id: int = LOG, **fields: Any) -> Operation:
-    """An operation of one batch, unconditional."""
+    """Return an operation that appends one batch, without preconditions."""
     return Operation([Append(log_id, batch(*data, **fields))])
 
 
 def hexdump(data: bytes) -> str:
-    """Bytes as text, 16 a line, runs of zero lines left out."""
+    """Format bytes in hexadecimal. Consecutive lines of zeros become one `*`, but the last line is always shown."""
     lines = []
-    for at in range(0, len(data), 16):
-        line = data[at : at + 16]
-        if line.strip(b"\0") or at + 16 >= len(data):
-            lines.append(f"{at:04x}  {line.hex(' ')}")
+    for start in range(0, len(data), HEXDUMP_WIDTH):
+        end = start + HEXDUMP_WIDTH
+        row = data[start:end]
+        if any(row) or end >= len(data):
+            lines.append(f"{start:04x}  {row.hex(' ')}")
         elif not lines or lines[-1] != "*":
             lines.append("*")
     return "\n".join(lines) + "\n"
 
 
 class BadDisk:
-    """Flushes that fail with EIO while `broken`; counts them. `file` limits it to one file's flushes."""
+    """Makes flushes fail with EIO while `broken` is set. `good` and `bad` count those that succeeded and failed."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.broken = False
         self.times = -1
-        self.good = self.bad = 0
+        """How many more flushes may fail. A negative number means no limit."""
+        self.good = 0
+        self.bad = 0
         self._flush: Callable[[int], None] = disk.flush
         monkeypatch.setattr(disk, "flush", self)
 

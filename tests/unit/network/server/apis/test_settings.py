@@ -183,7 +183,7 @@ def test_the_server_s_limits_can_be_set_and_are_described(
         script = script_of(server)
         node = str(script.call(60).brokers[0].broker_id)
         described = script.describe(BROKER, node)
-        assert {name: described[name][:2] for name in limits} == {name: [value, 4] for name, value in limits.items()}
+        assert {name: described[name][:2] for name in limits} == {name: (value, 4) for name, value in limits.items()}
         assert [described[name][0] for name in ("message.max.bytes", "default.replication.factor")] == ["1048576", "1"]
         assert described["advertised.listeners"][0] == f"PLAINTEXT://{server.bootstrap}"
         timeouts = [script.call(22, transactional_id="t", transaction_timeout_ms=ms) for ms in (HOUR, HOUR + 1)]
