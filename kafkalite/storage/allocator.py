@@ -37,6 +37,7 @@ from kafkalite.system.locks import Locks
 
 TIMEOUT: Final = 60.0
 SHORT_TIMEOUT: Final = 1.0
+"""Seconds to wait for a lock where the caller can continue without it, for example by using the reserve."""
 RETRY_SECONDS: Final = 1.0
 """After a failure, no segment is prepared in the background for this long."""
 MIN_UNUSED_INDEX_BYTES: Final = 512 * KIB
@@ -50,7 +51,7 @@ class Effort(IntEnum):
     THOROUGH = 1
     """Also removes the checkpoint, and compacts, merges and moves batches for a small gain."""
     EVICTING = 2
-    """Also frees the segments that copies retain (`storage.copy.retained`)."""
+    """Also frees the segments that a backup, a check or a replica still has to read (`storage.copy.retained`)."""
 
 
 class OpenStore(Protocol):
@@ -213,7 +214,7 @@ class Allocator:
         unused = store.index.unused_bytes()
         length = store.index.map.length()
 
-        # A store that exceeds its bound accepts a smaller gain.
+        # A store that exceeds `max_store_bytes` accepts a smaller gain.
         gain = min(unused, length - index_map.MIN_SIZE)
         min_gain = length // 8 if store.space.is_over() else length // 3
         if gain < max(MIN_UNUSED_INDEX_BYTES, min_gain) or tail == self._tail_at_last_shrink:

@@ -91,9 +91,12 @@ def topic_fact(
     return ("topic", name), value
 
 
-def start_fact(log_id: int, start: int, latest: int = index.NO_TIMESTAMP) -> Fact:
-    """Return the record that removes a log's records before offset `start`. `latest` is their maximum timestamp."""
-    return ("log_start", log_id), [start, latest]
+def start_fact(log_id: int, start: int, max_timestamp: int = index.NO_TIMESTAMP) -> Fact:
+    """Return the record that removes a log's records before offset `start`.
+
+    `max_timestamp` becomes the log's maximum timestamp while it has no batch. Removals leave it at its default.
+    """
+    return ("log_start", log_id), [start, max_timestamp]
 
 
 def only_trims(rows: Iterable[tuple[bytes, bytes | None]]) -> bool:

@@ -50,7 +50,7 @@ class DelayTimer:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = weakref.ref(engine)
-        self._guard = Outage(f"delivering the scheduled records of {engine.place.path}")
+        self._outage = Outage(f"delivering the scheduled records of {engine.place.path}")
         """A `with` block that logs a failed delivery instead of raising its error."""
         self._reset()
         lifecycle.reset_in_child(self._reset)
@@ -106,7 +106,7 @@ class DelayTimer:
         if engine is None or not engine.is_active or engine.is_following:
             return math.inf
 
-        with self._guard, contextlib.suppress(NotLeaderError, NotEnoughReplicasError):
+        with self._outage, contextlib.suppress(NotLeaderError, NotEnoughReplicasError):
             try:
                 return self._deliver_chunk(engine)
             except ClosedError:

@@ -157,7 +157,7 @@ class Engine:
         self.allocator.cleaning_thread = 0
 
         self._armed = opened.page.armed
-        """Shared between processes: a byte for each log, which is set while a reader may be waiting for that log."""
+        """Shared between processes: flags by `log_id & ARMED_MASK`, set while a reader may wait for such a log."""
         self._schedule_changes = opened.page.schedule_changes
         """Shared between processes: counts the records that were scheduled before all others of their topic."""
         self._known_schedule_changes = self._schedule_changes[0]
@@ -265,7 +265,7 @@ class Engine:
             self._finish(operations[-1].end, grown_logs, timeout, waits)
         except BaseException as failure:
             if isinstance(failure, KafkaliteError):
-                # A delivery stores the error and can outlive the store, so the traceback must keep no file open.
+                # A producer's `Delivery` stores the error and can outlive the store, so it must keep no file open.
                 disk.release_files(failure)
             if operations[0].is_done:
                 # What was appended must become visible, although this thread no longer waits for its flush.

@@ -3,7 +3,8 @@
 Freeing space takes space: a record in the journal, pages of the index, and copies of live batches. So an operation
 leaves room for those of a higher `Priority`. Whatever writes a journal, online or offline, uses `segment_limit`.
 
-The *bound* is the setting `max_store_bytes`. The *reserve* is the space that appends must leave.
+The *bound* is the setting `max_store_bytes`. The *reserve* is the space that appends must leave. A *claim* is space
+that has been granted for a segment or checkpoint that is not written yet.
 """
 
 from typing import Final, NamedTuple
@@ -83,11 +84,11 @@ def room(usage: Usage, priority: Priority) -> int:
     if priority < Priority.DRAINING:
         reserved += 2 * state
     if priority is Priority.APPEND:
-        growth = 2 * min(state, whole_segment)
-        letter = min(MIB, max(0, bound // 16 - MIB))
-        reserved += growth
+        state_growth = 2 * min(state, whole_segment)
+        dead_letter_room = min(MIB, max(0, bound // 16 - MIB))
+        reserved += state_growth
         disk_room -= SMALL_FILES_BYTES
-        bound_room -= letter
+        bound_room -= dead_letter_room
 
     is_bounded = bound != 0 and (used <= bound or priority is Priority.APPEND)
     if is_bounded:

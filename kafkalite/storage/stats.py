@@ -38,6 +38,7 @@ from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
 SNAPSHOT_SECONDS: Final = 0.003
+"""After this time, counting continues in a new snapshot."""
 ROWS_PER_CHUNK: Final = 1000
 ROWS_PER_SUBTOTAL: Final = 100
 
@@ -211,7 +212,7 @@ class PartitionWatch:
             try:
                 retrying(engine.read, count_until_deadline)
             except UnreadableBatchError as error:
-                # The batch has not just moved. The next attempt counts only the size of this log's unreadable batches.
+                # `retrying` has ruled out a move by the cleaner. From now on, an unreadable batch adds only its size.
                 tallies[error.log_id] = tallies[error.log_id]._replace(is_damaged=True)
         return tallies
 

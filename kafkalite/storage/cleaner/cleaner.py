@@ -6,11 +6,11 @@ A cleaning has five phases. It can be stopped after any write; the next cleaning
                    records when phases 2 and 3 are due (`changed_logs`). It is repeated after each of the next phases
     2  retention   raises the start offsets of logs by records of the catalog; earlier records can no longer be read
                    (`retention`, and `Groups` for `delete_finished`). Removes the groups that have been unused for
-                   `offsets_retention_minutes`
+                   `offsets_retention_minutes`, and the transactional ids after `transactional_id_expiration_ms`
     3  compaction  replaces batches by copies with only the latest record of each key (`compaction`)
     4  segments    moves live batches out of segments that are mostly dead, and frees the dead ones (`segment_space`)
-    5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`, and
-                   transactional ids that have been for `transactional_id_expiration_ms` (`producer_expiration`)
+    5  producers   forgets producers of Kafka clients that have been idle for `producer_id_expiration_ms`
+                   (`producer_expiration`)
 
 Small batches are merged after a cleaning in the cleaner's own thread, a second at a time, and before phase 4 of one
 that the user asks for (`merging`). In a full store they are merged after phase 4, a segment at a time.
@@ -64,7 +64,7 @@ from kafkalite.noop import do_nothing
 from kafkalite.reports import CompactReport
 from kafkalite.storage import delayed, free_space, internal_logs
 from kafkalite.storage.allocator import Effort
-from kafkalite.storage.catalog import CATALOG_LOG
+from kafkalite.storage.catalog import CATALOG_LOG, NO_EPOCH
 from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits, raise_starts
@@ -94,8 +94,8 @@ RECLAIM_PAUSE_FACTOR: Final = 10
 MIN_RECLAIM_PAUSE_MS: Final = 100
 RECLAIMS_PER_BOUND: Final = 16
 """The pause of `reclaim` ends early when the journal has grown by the bound divided by this."""
-FORCED: Final = ledger.MEMOS + b"forced"
-REGULAR: Final = ledger.MEMOS + b"regular"
+FORCED_RECLAIM: Final = ledger.MEMOS + b"forced"
+REGULAR_RECLAIM: Final = ledger.MEMOS + b"regular"
 """The keys of a row for each kind of cleaning by `reclaim`: when it last ended, its pause, and `Positions.bytes`."""
 MERGE_SECONDS: Final = 1.0
 """Seconds for which background merging holds CLEANER at a time."""
@@ -233,7 +233,9 @@ class Cleaner:
         has_more = False
         with self.locked(engine, 0):
             for topic, log_id in logs_to_merge:
-                _, has_more = merging.merge(engine, log_id, topic, stops=lambda: self._is_closing or deadline.passed())
+                _, has_more = merging.merge(
+                    engine, log_id, topic, should_stop=lambda: self._is_closing or deadline.passed()
+                )
                 if has_more:
                     break
             if not has_more:
@@ -320,7 +322,7 @@ class Cleaner:
 
             start_time = clock.monotonic()
             with contextlib.suppress(StoreFullError):
-                self._clean(engine, Effort.REGULAR, 0, force=kind == FORCED)
+                self._clean(engine, Effort.REGULAR, 0, force=kind == FORCED_RECLAIM)
             elapsed_seconds = clock.monotonic() - start_time
 
             pause_ms = max(MIN_RECLAIM_PAUSE_MS, 1000 * RECLAIM_PAUSE_FACTOR * elapsed_seconds)
@@ -461,6 +463,7 @@ class Cleaner:
         if (is_short_of_space or is_too_full_to_merge) and not engine.is_following:
             report = self._merge_for_room(engine, report, needed, evicts=evicts, purges=purges)
 
+        # A replica does its part of a purge that the leader has requested, unless the caller is about to purge anyway.
         follows_purge = not purges and purge.is_pending(engine)
         if follows_purge:
             purger = purge.Purge(engine, partial(self._free, engine))
@@ -716,7 +719,7 @@ def _all_topics(engine: Engine) -> list[TopicState]:
     topics = []
     for key, value in published.table(engine, index.TOPICS):
         name = key.removeprefix(index.TOPICS).decode()
-        topics.append(TopicState(name, msgpack.unpackb(value), epoch=-1))
+        topics.append(TopicState(name, msgpack.unpackb(value), NO_EPOCH))
     return topics
 
 
@@ -749,8 +752,8 @@ def _due_logs(engine: Engine) -> list[tuple[TopicState, dict[int, int]]]:
 
 
 def _due_reclaiming(snapshot: Snapshot, bound: int) -> bytes | None:
-    """Return the most thorough kind of cleaning whose pause is over: `FORCED`, `REGULAR`, or None for neither."""
-    for kind in (FORCED, REGULAR):
+    """Return the key of the most thorough kind of cleaning whose pause is over; None if both are pausing."""
+    for kind in (FORCED_RECLAIM, REGULAR_RECLAIM):
         ended_ms, pause_ms, bytes_at_end = ledger.memo(snapshot.lmdb_transaction, kind) or (0, 0, 0)
         growth = index.read_positions(snapshot.lmdb_transaction).bytes - bytes_at_end
         is_pausing = 0 <= clock.now_ms() - ended_ms < pause_ms

@@ -52,7 +52,9 @@ MIN_LIFETIME_MS: Final = 3_600_000
 """Unless it is forced, merging leaves the batches that retention will remove within this time."""
 ROWS_PER_PAUSE: Final = 16
 PAUSE_SECONDS: Final = 0.001
+"""While another thread commits, merging sleeps this long after every `ROWS_PER_PAUSE` batches."""
 ROWS_PER_ROOM_CHECK: Final = 256
+"""The free space is measured again after this many batches have been replaced."""
 MIN_ROOM: Final = 2 * ROWS_PER_ROOM_CHECK * SMALL_BYTES
 """With less room, batches are merged only to free their segment (`segment_space.merge_segments`)."""
 ROWS_PER_COMMIT: Final = 128
@@ -81,11 +83,11 @@ def is_due(transaction: lmdb.Transaction, log_id: int, topic: TopicState) -> boo
 
 
 def merge(
-    engine: Engine, log_id: int, topic: TopicState, *, force: bool = False, stops: Callable[[], bool] = never
+    engine: Engine, log_id: int, topic: TopicState, *, force: bool = False, should_stop: Callable[[], bool] = never
 ) -> tuple[int, bool]:
-    """Merge a log's batches, as far as the cleaner has counted them, until `stops()` is true or space is short.
+    """Merge a log's batches, as far as the cleaner has counted them, until `should_stop()` or until space is short.
 
-    The caller holds CLEANER. Return how many batches were replaced, and whether `stops` ended the merging.
+    The caller holds CLEANER. Return how many batches were replaced, and whether `should_stop` ended the merging.
     """
     with engine.reading, engine.snapshot() as transaction:
         totals = ledger.totals(transaction, log_id)
@@ -117,7 +119,7 @@ def merge(
             engine.commit(Relocation(copies, Priority.BOOKKEEPING), waits=False)
             replaced_count += sum(len(copy.replaced) for copy in copies)
         merged_end = max(merged_end, commit_end)
-        is_stopped = stops()
+        is_stopped = should_stop()
         if is_stopped:
             break
 

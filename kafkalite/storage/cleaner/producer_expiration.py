@@ -94,7 +94,8 @@ def _was_appended_before(
     """Return whether a producer's last batch was appended before the journal position `end`.
 
     That is true if the batch lies there, or if a later batch of the log does: the producer's own batch may have been
-    removed, or copied to the journal's end. If no batch of the log is left, their timestamps decide.
+    removed, or copied to the journal's end. If neither is left, the log's maximum timestamp decides. A log without
+    any batch normally has `index.NO_TIMESTAMP`, which counts as old.
     """
     rows = list(islice(index.batches(transaction, log_id, last_offset), LOOKAHEAD_ROWS))
     if not rows:

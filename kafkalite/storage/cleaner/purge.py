@@ -51,14 +51,16 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import MAX_SLEEP
 
 FACT: Final = ("purge",)
+"""The key of the catalog's record with which the leader requests a purge."""
 PURGED: Final = ledger.MEMOS + b"purged"
 """The key of the row with the last purge that this replica has completed."""
 PATIENCE_SECONDS: Final = 10.0
-"""How long to wait for copies and scans to release the dead segments."""
+"""How long to wait for backups, checks, replicas and scans to release the dead segments."""
 PAUSE_SECONDS: Final = 0.25
 HANDOVER_SECONDS: Final = 5 * MAX_SLEEP
 """How long CLEANER stays free between two segments, so that a thread that polls the lock gets it."""
 Locked = Callable[[], AbstractContextManager[None]]
+"""Returns a `with` block that holds CLEANER."""
 LATE_HOST: Final = "host {} has not purged its replica yet: it does so as soon as it can, and logs what prevents that"
 DAMAGED_ORIGINAL: Final = "the damaged original {} may still have removed records: delete it if no records are missing"
 

@@ -501,7 +501,7 @@ def log_ids(transaction: lmdb.Transaction) -> set[int]:
     """Return the logs that have batches, of all topics that have a key index."""
     indexed_logs = set()
     for name in catalog.topic_names(transaction):
-        topic = catalog.read_topic(transaction, name, epoch=-1)
+        topic = catalog.read_topic(transaction, name, catalog.NO_EPOCH)
         if not topic or not topic.settings["key_index"]:
             continue
 

@@ -42,9 +42,9 @@ CHANGED, TOTALS, DUE, SHARES, LIVE, MEMOS = TABLES
 LOG_TABLES: Final = (index.BATCHES, index.PRODUCERS, index.KEYS, index.HISTORY, index.LOGS, index.CLEAN)
 """The other tables whose rows belong to a log. Its id is the first field of the key."""
 NOTHING_TO_FREE: Final = MEMOS + b"space"
-"""The state of the journal in which no segment was left to free. A copy deletes it."""
+"""The key of the row that describes the journal when no segment was left to free. Appending a copy deletes the row."""
 MERGED: Final = MEMOS + b"merged"
-"""The last segment that a full store has examined for small batches. A change of a topic deletes it."""
+"""The key of the row with the last segment that a full store has tried to merge. Changing a topic deletes the row."""
 COUNTED: Final = MEMOS + b"counted"
 """In a bounded store: a position, and the live bytes of the users' batches before it (`storage.free_space`)."""
 DUE_KEY: Final = Struct(">cQI")
@@ -129,7 +129,7 @@ def owner(transaction: lmdb.Transaction, log_id: int) -> TopicState | None:
     if key is None:
         return None
 
-    topic = catalog.read_topic(transaction, key[_LOG_ID_SIZE:].decode(), epoch=-1)
+    topic = catalog.read_topic(transaction, key[_LOG_ID_SIZE:].decode(), catalog.NO_EPOCH)
     if topic is None or not topic.has_log(log_id):
         return None
     return topic
