@@ -1,4 +1,4 @@
-# A function returns None to decline. It has then changed nothing, and its caller runs the Python version instead.
+# A function returns None to decline. It has then stored nothing, and its caller runs the Python version instead.
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
@@ -50,7 +50,8 @@ def extend_run(
 ) -> tuple[Any, int, int, int, int]: ...
 
 # `table._find`, if the catalog has this epoch and the records are published. Returns their locations, the start and the
-# end of the rest, and the journal's tail if that is not published, or else 0.
+# end of the rest, and the journal's tail if that is not published, or else 0. With `is_all`, the search also covers
+# records that are not published, and declines if it finds one.
 def find_key(
     transaction: object,
     flush_words: memoryview,

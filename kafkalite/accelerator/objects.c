@@ -1,7 +1,7 @@
 /* Helpers for Python's objects during a commit or a flush.
  *
- * The Commit owns every object that they return. They accept the NULL of an earlier call that has failed, and then fail
- * too. So if one helper takes the result of another, only the last one needs a check.
+ * The Commit owns every object that they return. Unless a comment says otherwise, their `object` may be the NULL of an
+ * earlier call that has failed, and they then fail too. So in a chain of helpers, only the last one needs a check.
  */
 #include "commit.h"
 

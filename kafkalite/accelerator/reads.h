@@ -44,7 +44,7 @@ typedef struct {
     PyObject *get_decompress; /* borrowed: returns the function that decompresses zstd */
     PyObject *decompress;     /* owned: that function, once a batch has needed it */
     PyObject *decompressed;   /* owned: the last payload that was decompressed */
-    int64_t taken_bytes;      /* limits.record_size of the records that were taken, from all batches */
+    int64_t taken_bytes;      /* the size of all records taken so far, with DECODED_HEADER_BYTES for each header */
 
     /* The open batch. */
     int64_t base_offset;

@@ -343,7 +343,8 @@ static bool choose_timestamp(Commit *commit, const Record *record, bool is_log_a
 }
 
 /* Set the record's `topic`, and read the encoder's *plan*: what it has derived from the topic's settings. Declines if
- * the topic compresses its batches, or if the plan is not for the current settings. */
+ * the topic compresses its batches, or if the plan is not for the current settings. A plan has no settings if the topic
+ * does not accept the encoder's formats. */
 static bool read_plan(Commit *commit, Record *record, int64_t *max_record_bytes, int64_t *attributes)
 {
     PyObject *plan = get_attribute(commit, record->encoder, NAME(TopicEncoder, _plan));
@@ -470,7 +471,7 @@ static bool can_append_now(Commit *commit, const Record *record)
         return false;
     }
 
-    /* A caller without a timeout is an event loop, which must not wait for a flush. */
+    /* A timeout of None does not mean "forever" here. The caller is an event loop, which must not wait for a flush. */
     if (record->timeout == Py_None) {
         return get_attribute(commit, commit->committer, NAME(Committer, publishes_at_once)) == Py_True;
     }
@@ -539,8 +540,8 @@ static void try_append(Commit *commit, Record *record, Payload *payload)
     release_lock(write_lock);
 }
 
-/* Advance the encoder's turn, and call Engine._finish, which flushes up to position `end` and wakes the readers.
- * Returns false on error, including one that is already set. */
+/* Advance the encoder's turn, and call Engine._finish, which flushes up to position `end`, now or later, and wakes the
+ * readers. Returns false on error, including one that is already set. */
 static bool publish_record(Commit *commit, const Record *record, PyObject *end)
 {
     if (PyErr_Occurred()) {

@@ -2,7 +2,7 @@
 
 An `Operation` is one atomic commit: batches for any number of logs. The journal stores each batch in a *frame*, whose
 checksum, the *chain*, also covers that of the frame before it. A *position* is a byte address in the journal, and the
-*tail* is the position where it ends. The *era* counts the recoveries from a crash, and is the batches' leader epoch.
+*tail* is the position where it ends. The *era* counts the rebuilds of the store, and is the batches' leader epoch.
 
 Threads queue their operations. The thread that gets WRITE, the lock for the index's write transactions, appends all
 that are queued as a *group*, in one LMDB transaction:
@@ -178,7 +178,8 @@ class Barrier(Operation):
 class _Group:
     """What one LMDB transaction will append: the frames, the rows, and the new positions.
 
-    It begins with the fields of `Positions`, which change as operations are added. `position` is the future tail.
+    It begins with the fields of `Positions`, which change as operations are added. `position` is the future tail,
+    `catalog` the version of the topics and settings, and `spare_size` the size of the prepared next segment, or 0.
     """
 
     def __init__(self, positions: tuple[int, ...]) -> None:
@@ -305,6 +306,7 @@ class Committer:
         self._stopped_reader: index.ReadTransaction | None = None
         """A stopped process's transaction that pins too much of the index. The next commit waits for it."""
 
+        # An `RLock` has no public method that tells whether the calling thread holds it.
         ownership_test_of = attrgetter("_is_owned")
         self.fixed = FixedObjects(
             write_lock=locks.write.parts(),
@@ -361,7 +363,7 @@ class Committer:
         except BaseException as error:
             self._withdraw(operations, error)
             if isinstance(error, Exception) and last_operation.is_done:
-                # Another thread has appended the operations, so only an interrupt still matters.
+                # The operations are done, probably by another thread, so only an interrupt still matters.
                 return
             raise
 
@@ -704,7 +706,7 @@ class Committer:
 
         The last frame gets `end_flag`, which is 0 if more frames of the same commit will follow.
         """
-        # The results are collected in local variables, so that an operation that fails adds nothing to the group.
+        # The results are collected in local variables, so that an operation that fails adds no frame and no row.
         offsets: list[int] = []
         buffers: list[bytes | memoryview] = []
         rows: ledger.Rows = []

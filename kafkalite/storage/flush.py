@@ -87,7 +87,7 @@ class Flusher:
     def wait(self, end: int, deadline: Deadline) -> None:
         """Return when everything before position `end` is on disk and published.
 
-        An interrupt (Ctrl-C) is raised only when that is known. After a second it is raised anyway, with
+        An interrupt (Ctrl-C) is raised only when that is known. After one second it is raised anyway, with
         `OutcomeUnknownError` as its context. Raises `StoreFailedError` when a flush failed, `OutcomeUnknownError` when
         the deadline passes.
         """
