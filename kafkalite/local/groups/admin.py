@@ -1,8 +1,9 @@
 """Administration of consumer groups and share groups: list and describe them, change their offsets, delete them.
 
-A description comes from one snapshot of the index, so it shows one moment. Offsets can be changed, and groups deleted,
-only while a group has no members. This is decided under the write lock, so no member can join in between. Each call
-first removes members whose process has died: if all members have crashed, no other process would.
+A description takes a group's members and committed offsets from one snapshot of the index, and reads its lag afterward.
+Offsets can be changed, and groups deleted, only while a group has no members (but see `delete_unsubscribed_offsets`).
+This is decided under the write lock, so no member can join in between. These calls first remove members whose process
+has died: if all members have crashed, no other process would.
 
 A function passed to `engine.decide` runs under that lock, perhaps more than once, and returns the appends to commit.
 """
@@ -355,7 +356,7 @@ def forget_topic(snapshot: WritableSnapshot, name: str, topic_id: bytes) -> list
 def remove_dead(engine: Engine, *group_ids: str) -> None:
     """Remove the members of processes that died, and commit the offsets that they had confirmed.
 
-    With `group_ids`, only those groups are checked.
+    With `group_ids`, this does nothing unless one of those groups has such a member.
     """
     if not engine.is_read_only:
         heartbeat_service(engine).remove_dead_members(group_ids=group_ids)

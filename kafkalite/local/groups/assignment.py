@@ -179,7 +179,7 @@ class OwnedPartitions:
             if offset > self.positions[log_id] or was_cleared:
                 self.go_to(log_id, offset)
 
-    def is_at(self, ends: Mapping[int, int]) -> bool:
+    def has_reached(self, ends: Mapping[int, int]) -> bool:
         """Return whether all records before these ends were read.
 
         Call this only when `ready` finds nothing: it checks just the paused partitions.

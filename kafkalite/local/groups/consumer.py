@@ -249,7 +249,7 @@ class LocalMember:
         membership = self.membership
         # A member that still waits for its first partitions is not at the end.
         has_assignment = bool(membership.owned) or membership.is_reconciled
-        is_at_end = ends is not None and has_assignment and self._assignment.is_at(ends)
+        is_at_end = ends is not None and has_assignment and self._assignment.has_reached(ends)
         if is_at_end:
             self._flush_sends()
         if is_at_end or deadline.passed():

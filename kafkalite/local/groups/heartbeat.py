@@ -6,7 +6,7 @@ mapped file that all processes read (`system.member_file`). In one *round* every
 - writes a heartbeat to each member's file,
 - commits the offsets that each member has confirmed,
 - interrupts the delivery to a member whose group has changed,
-- computes a group's target assignment if its member did not stop to do so,
+- computes a group's target assignment if its member kept reading instead (`Membership.needs_refresh`),
 - *probes* each group: it checks the next member in the *ring*, which is the sorted names of the members' files. If that
   member is dead, it commits the confirmed offsets of all dead members and removes them.
 
@@ -14,8 +14,8 @@ A member holds a file lock for its lifetime, so its death is noticed within one 
 member.
 
 These rounds pause while all members wait for records, unless one of their groups has a member whose death only a round
-would notice. A pool's supervisor notices that of its workers. A slow round, twice a second, always continues. It also
-checks the ring of all files, for the members of groups that have no other member left.
+would notice. The death of a pool's worker is noticed by its supervisor instead. A slow round, twice a second, always
+continues. It also checks the ring of all files, for the members of groups that have no other member left.
 """
 
 import contextlib

@@ -63,7 +63,7 @@ from kafkalite.system import clock
 from kafkalite.system.member_file import HEARTBEAT, PASSIVE, file_name, new_name
 from kafkalite.system.shared_page import SharedPage, epoch_slot
 
-MAX_ROUNDS: Final = 100
+MAX_SYNC_HEARTBEATS: Final = 100
 """The maximum number of heartbeats in one `sync`, for a group that keeps changing."""
 MAX_CLIENT_ID_BYTES: Final = 100
 
@@ -183,7 +183,7 @@ class Membership:
         if self.is_held and self.owned and self.file.words[HEARTBEAT]:
             return False
 
-        # New topics are found by comparing them with the target assignment, and a member at epoch 0 has none yet.
+        # New topics are found by comparison with the target assignment, which a member at epoch 0 does not have yet.
         has_new_topics = self.announced_catalog > self.catalog and self.epoch > 0
         try:
             return bool(self.page.epochs[self.slot] != self._read_page_epoch) or has_new_topics
@@ -266,7 +266,7 @@ class Membership:
             return frozenset(self.owned), NONE
 
         # Reporting changed topics or installing a target changes the group again, so another heartbeat follows.
-        for _ in range(MAX_ROUNDS):
+        for _ in range(MAX_SYNC_HEARTBEATS):
             self._read_page_epoch = self.page.epochs[self.slot]
             group = self._step(self._heartbeat_events)
             if self._report_topic_changes():
@@ -587,7 +587,7 @@ class Membership:
         A passive member that has not applied the group's latest epoch may have lost a partition, or lost it and got it
         back. The step that took the partition has committed this member's position.
         """
-        if self._is_current():
+        if self._knows_its_partitions():
             return offsets
 
         owned = self.recorded_partitions(snapshot) or NONE
@@ -601,13 +601,13 @@ class Membership:
                 newer_offsets[log_id] = offset
         return newer_offsets
 
-    def _is_current(self) -> bool:
+    def _knows_its_partitions(self) -> bool:
         """Return whether no partition can have moved to another member unnoticed. Requires WRITE."""
         return not self.file.words[PASSIVE] or bool(self._applied_page_epoch == self.page.epochs[self.slot])
 
     def _refuse_outdated(self, snapshot: Snapshot, offsets: Offsets) -> None:
         """Raise `FencedMemberError` if an offset would undo another member's commit. Requires WRITE."""
-        if self._is_current():
+        if self._knows_its_partitions():
             return
 
         for log_id, offset in offsets.items():

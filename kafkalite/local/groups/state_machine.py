@@ -88,7 +88,7 @@ class GroupStateMachine:
         """When another member is asked for the missing target."""
         self.changed: set[str] = set()
         """The ids of the members whose records must be written or removed, and possibly `GROUP_ITSELF`."""
-        self._is_current = False
+        self._has_reconciled = False
         """Whether the members were reconciled since the group was loaded."""
 
     @classmethod
@@ -170,9 +170,9 @@ class GroupStateMachine:
         The first step after loading also reconciles all members: topics may have been deleted since the group was
         recorded.
         """
-        if not self._is_current:
+        if not self._has_reconciled:
             self._reconcile_all(now_ms)
-            self._is_current = True
+            self._has_reconciled = True
 
         subject_id = getattr(event, "member_id", None)  # None for an event about the whole group
         if subject_id is not None:
@@ -481,7 +481,7 @@ class GroupStateMachine:
         return True
 
     def _is_reconciled(self, member: ConsumerGroupMember) -> bool:
-        """Return whether a member has reached its target."""
+        """Return whether a member has reached its target. One that is away has nothing to reconcile."""
         if member.is_away:
             return True
         is_at_target = member.epoch == self.target_epoch and member.state is MemberState.STABLE

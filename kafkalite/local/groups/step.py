@@ -133,7 +133,7 @@ def _remove_exited(group: GroupStateMachine, files: MemberFiles, now_ms: int) ->
 
 
 def _revoke_idle_partitions(group: GroupStateMachine, files: MemberFiles, now_ms: int) -> None:
-    """Release the partitions that passive members must revoke on their behalf, except those in flight."""
+    """On behalf of passive members, release the partitions that they must revoke, except those in flight."""
     for member in list(group.members.values()):
         file = files.find(member.member_id) if member.revoking else None
         if file is None or not file.words[PASSIVE]:

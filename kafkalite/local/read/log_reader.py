@@ -11,6 +11,7 @@ Batches of a Kafka client's transaction have the transactional bit, and a later 
 is undecided: Kafka's last stable offset. On the first such batch it reads ahead for markers, each batch of the log
 once (`Markers`), so the index needs no record of them. Embedded transactions need none of this: their batches have the
 bit clear, which costs one test. If a damaged batch may have been its marker, a batch is reported as damaged too.
+A transaction is *abandoned* if it is still open after its timeout.
 """
 
 from bisect import bisect_left, bisect_right

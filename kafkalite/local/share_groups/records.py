@@ -146,7 +146,7 @@ class SharePartitionReader:
 
     def read(self, acquired: Acquired, max_bytes: int | None) -> ReadResult:
         """Read acquired records. Stop after the record that reaches `max_bytes`."""
-        # If batches of the log were rewritten, cached records may have been deleted. The lookup is skipped only for
+        # If batches of the log were rewritten, cached records may have been deleted. This check is skipped only for
         # an existing reader that has nothing cached.
         reader = self._reader
         if self._batch is not None or reader is None or reader.has_looked_up() or reader.markers is not None:

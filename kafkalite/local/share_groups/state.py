@@ -150,6 +150,7 @@ class ShareStep:
     is_atomic: bool = False
     """A partition's acknowledgements succeed or fail together; see `Acknowledge`."""
     letters: dict[SharePartitionKey, Letters] = field(default_factory=dict)
+    """The dead letters that were prepared for this step."""
     delivery_counts: dict[tuple[SharePartitionKey, int], int] = field(default_factory=dict)
     """The delivery counts of the owner's own records among `letters`, by partition and offset.
 
@@ -186,6 +187,7 @@ class PartitionScan(NamedTuple):
     candidates: list[SharePartitionKey]
     recheck_ms: int | None
     is_finished: bool
+    """Whether all records before the ends are finished, in the partitions that were scanned."""
 
 
 class SharePartitionProgress(NamedTuple):
@@ -214,6 +216,7 @@ class _Decoded(NamedTuple):
 
     # What is derived from that
     stored: ShareSnapshot | None
+    """The decoded `value`."""
     partition: SharePartition
     snapshot: PartitionSnapshot
     locks: list[AcquisitionLock]
@@ -546,8 +549,8 @@ class ShareState:
     ) -> list[Append]:
         """Apply a step to a partition: acknowledge, free, archive, and then acquire.
 
-        Adds the results to `step`, and returns the appends of dead letters and retries. Every job passes through this
-        method, so its phases are inlined.
+        Adds the results to `step`, and returns the appends of dead letters and retries. This method is on the hot path,
+        so its phases are inlined.
         """
         now_ms = clock.awake_ms()
         outputs: list[Output] = []
@@ -836,7 +839,7 @@ class ShareState:
         return metadata is not None and bool(metadata.members) and self._engine.is_served()
 
     def restart(self, snapshot: WritableSnapshot, starts: Mapping[SharePartitionKey, int]) -> list[Append]:
-        """Set the start offsets, as if no later record had been delivered. The group must have no members."""
+        """Set the start offsets, as if no later record had been delivered. This drops the locks and retries there."""
         state_records: list[internal_logs.KeyedRecord] = []
         lock_rows: list[tuple[bytes, bytes | None]] = []
         for key, offset in starts.items():

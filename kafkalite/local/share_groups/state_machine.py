@@ -135,7 +135,7 @@ class AcquisitionLock(NamedTuple):
     until_ms: int
 
 
-# Events. Those that every job causes are not frozen, which would triple the time to create them.
+# Events. Those on the hot path are not frozen, which would triple the time to create them.
 
 
 @dataclass(slots=True)
@@ -145,8 +145,8 @@ class Acquire:
     owner: str
     max_records: int
     end_offset: int
-    is_fresh: bool = False
-    """Whether to stop at a record that must be acquired alone, because the member already has others."""
+    has_records: bool = False
+    """Whether the request already has records of other partitions. It then stops at one that must be acquired alone."""
     is_client: bool = False
     """Whether the member is a Kafka client."""
     fills_batch: bool = False
@@ -232,7 +232,7 @@ class Refused:
 
 @dataclass(frozen=True, slots=True)
 class Freed:
-    """These records are available again; `cause` says why."""
+    """These records were unlocked for `cause`. They are available again, unless that was their last delivery."""
 
     first: int
     last: int
@@ -476,7 +476,7 @@ class SharePartition:
     def _isolated_count(self, span: RecordSpan, event: Acquire) -> int:
         """Return how many records of a span are acquired without any others, or 0 if it need not be isolated.
 
-        For a Kafka client, each further delivery halves the size of the record batches that contain the span.
+        For a Kafka client, this is the size of the span's record batches, halved for each isolated delivery.
         """
         next_delivery = span.delivery_count + 1
         isolated_deliveries = next_delivery - self.max_shared_deliveries(is_client=event.is_client)
@@ -504,7 +504,7 @@ class SharePartition:
             if span.first >= end:
                 break
             isolated_count = self._isolated_count(span, event)
-            if isolated_count and (outputs or event.is_fresh):
+            if isolated_count and (outputs or event.has_records):
                 # The member already has other records, so these wait for the next acquisition.
                 break
             if span.state is not RecordState.AVAILABLE:

@@ -32,12 +32,14 @@ _schedule_ids = attrgetter("schedule_ids")
 class TransactionCommit:
     """One attempt to commit a transaction."""
 
-    def __init__(self, engine: Engine, commit: Commit, id_claim: TransactionalIdClaim | None, max_block: float) -> None:
+    def __init__(
+        self, engine: Engine, commit: Commit, id_claim: TransactionalIdClaim | None, max_block_seconds: float
+    ) -> None:
         self._engine = engine
         self._commit = commit
         self._appends = commit.appends
         self._id_claim = id_claim
-        self._max_block = max_block
+        self._max_block_seconds = max_block_seconds
         self._is_withdrawn = False
 
     def run(self, writer: Writer, timeout: float) -> None:
@@ -117,7 +119,7 @@ class TransactionCommit:
         self._commit.decide = self._decide
         try:
             # This empty commit is queued after the transaction, which is therefore appended or refused when it ends.
-            self._engine.decide(lambda _: [], self._max_block, waits=False)
+            self._engine.decide(lambda _: [], self._max_block_seconds, waits=False)
         except KafkaliteError:
             return False
         return True
@@ -125,7 +127,7 @@ class TransactionCommit:
     def _retry_flush(self) -> bool:
         """Flush again after the flush of the appended transaction failed. Return whether it is on disk."""
         try:
-            self._engine.flush(self._max_block)
+            self._engine.flush(self._max_block_seconds)
         except KafkaliteError:
             return False
         return True

@@ -290,7 +290,7 @@ class World:
     def step(self, event: Event) -> list[Effect]:
         before = {name: replace(member) for name, member in self.group.members.items()}
         described, effects = description(self.group), list[Effect]()
-        is_first = not self.group._is_current
+        is_first = not self.group._has_reconciled
         self.story.append(f"{self.now_ms} {event}")
         try:
             effects = effects_of(self.group, event, self.now_ms)

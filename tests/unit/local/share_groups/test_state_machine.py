@@ -63,7 +63,7 @@ class Script:
                 self.now_ms = int(words[0])
                 event: Event = ExpireLocks()
             case "acquire":
-                event = Acquire(words[0], int(options["max"]), int(options["end"]), is_fresh="fresh" in words)
+                event = Acquire(words[0], int(options["max"]), int(options["end"]), has_records="fresh" in words)
             case "accept" | "release" | "return" | "reject" | "skip":
                 spans = [tuple(map(int, word.split("-"))) for word in words[1:]]
                 delay = int(options.get("delay", 0))
