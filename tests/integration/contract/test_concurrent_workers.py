@@ -71,7 +71,7 @@ def test_a_deferred_record_uses_no_attempt(store: kafkalite.Store, is_queue: boo
 
     run(store, handler, is_queue=is_queue, retries=1, backoff=0.01)
 
-    # "busy" is deferred seven times, fails once, and then succeeds.
+    # "busy" fails in its third call, succeeds in its ninth, and is deferred in the other seven.
     assert values("began").count("busy") == 9
     # "mixed" raises Defer together with an error, which counts as a failure.
     assert values("began").count("mixed") == 2

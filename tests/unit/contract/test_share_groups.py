@@ -66,6 +66,7 @@ def test_a_new_group_starts_at_the_first_record_and_accepted_records_are_finishe
         [record] = group.poll(timeout=PATIENCE)
 
     assert type(record) is ShareRecord
+    assert len(record) == 7  # it unpacks like a `Record`, without the delivery count
     # The offset is not checked, because on Kafka a transaction marker precedes the record.
     assert record.topic == "jobs"
     assert record.partition == 0
