@@ -377,7 +377,7 @@ class GroupLaps:
             if self._positions.get(name) == offset:
                 self._positions[name] = offset + 1
 
-    def record_run(self, name: TopicPartition, start: int, end: int) -> None:
+    def record_range(self, name: TopicPartition, start: int, end: int) -> None:
         """Record that no record was missed between two offsets. Ranges may be recorded in any order."""
         if name not in self._positions:
             return
@@ -403,7 +403,7 @@ class GroupLaps:
         required_ends = self.ends.required_ends(self._positions, self._partitions)
         for name, offset in progress.items():
             if name not in required_ends:
-                self.record_run(name, 0, offset)
+                self.record_range(name, 0, offset)
 
     def begin_next(self) -> bool:
         """Move the ends if the group was overtaken, and return whether it was. Call this when it has reached them."""

@@ -161,7 +161,7 @@ def _awaited_groups(value: Sequence[Any]) -> bool | str:
     group_ids = value
     if isinstance(value, str):
         # Kafka's APPEND operation adds to the text of a bool, as in "false,billing". Group ids then replace the bool.
-        # If there are only bools, the last one counts.
+        # If there are only bools, the last one counts, after `items` has dropped the repeated ones.
         group_ids = [entry for entry in items(value) if entry.lower() not in ("true", "false")]
         if not group_ids:
             booleans = items(value.lower())

@@ -3,7 +3,7 @@
 A *raw* key or value is serialized. A *column* has one field of many records. To *seal* records is to encode them as a
 batch. An encoder's *plan* is what it has derived from the topic's settings.
 
-`Topic.append`, `Topic.append_many` and `Producer` share it, so one module decides which records are valid. One C call
+`Topic.append`, `Topic.append_many` and `Producer` all use this module to decide which records are valid. One C call
 checks a whole column; only if that fails, a loop looks for the invalid record.
 
 A topic's partition count is checked per batch, not per record. All threads share its `TopicState`, which is updated

@@ -40,7 +40,7 @@ class Priority(IntEnum):
             return cls.APPEND
         if has_state:
             return cls.BOOKKEEPING
-        # The commit only cancels scheduled records.
+        # At most, the commit cancels scheduled records.
         return cls.FREEING
 
 

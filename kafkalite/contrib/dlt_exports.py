@@ -81,7 +81,7 @@ def _locked(paths: Collection[str]) -> Iterator[dict[str, BinaryIO]]:
             Path(path).parent.mkdir(parents=True, exist_ok=True)
             Path(path).touch()
             file = cleanup.enter_context(Path(path).open("r+b", buffering=0))
-            if not disk.is_taken(disk.lock_call(file.fileno(), LOCK_BYTE)):
+            if not disk.try_lock(disk.lock_call(file.fileno(), LOCK_BYTE)):
                 raise UsageError(
                     f"another export of this pipeline, or to the same table, is running and has locked {path}: "
                     "run this one again when that has finished"

@@ -78,7 +78,7 @@ class BackgroundThread:
         self._lingers = lingers
         self._submitted: SimpleQueue[_Task] = SimpleQueue()
         self._sequence_numbers = itertools.count()
-        """They keep tasks with the same due time in the order of their submission."""
+        """These numbers keep tasks with the same due time in the order of their submission."""
 
         self._thread: threading.Thread | greenlets.GreenletWorker | greenlets.NativeThread | None = None
         self._starting_thread: threading.Thread | None = None
@@ -139,7 +139,7 @@ class BackgroundThread:
         """Run tasks until the thread is idle. Under gevent, `worker` is the greenlet that makes this call."""
         heap: list[_Task] = []
 
-        # A greenlet polls the lock. If that is older than gevent's patching, waiting for it would block all greenlets.
+        # A greenlet polls, because waiting for a lock from before gevent's patching would block all greenlets.
         while worker is not None and self._runner_lock.locked():
             worker.wait(HANDOVER_SECONDS)
 
@@ -196,7 +196,7 @@ class BackgroundThread:
 
 _background = BackgroundThread()
 _postponed: Final[list[tuple[float, Callable[[], object]]]] = []
-"""The tasks that were submitted in uWSGI's loader, each after its due time."""
+"""The tasks that were submitted in uWSGI's loader, as (due time, function)."""
 
 
 def _is_uwsgi_loader() -> bool:

@@ -628,7 +628,7 @@ unlock_call = native.unlock_call
 is_locked = native.is_locked
 
 
-def is_taken(take: Callable[[], object]) -> bool:
+def try_lock(take: Callable[[], object]) -> bool:
     """Try to acquire a lock with a function from `lock_call`. Return False if another open file holds the lock."""
     try:
         take()

@@ -112,9 +112,7 @@ class ProcessLock:
         self.name = name
         self.threads = threading.RLock()
         self.is_held = False
-        """Whether a thread of this process holds the lock. Other threads may see a change a moment too early or too
-        late.
-        """
+        """Whether a thread of this process holds the lock or polls for it. Without `threads`, this is only a hint."""
         self.is_closed = False
         """Set under `threads` when the store is closed. The descriptor may then belong to another file."""
         self._take = take
@@ -249,7 +247,7 @@ class OpenLock:
         """
         was_shared = self._is_shared
         self.release()
-        if disk.is_taken(self._take_exclusive):
+        if disk.try_lock(self._take_exclusive):
             return True
 
         if was_shared:
@@ -259,7 +257,7 @@ class OpenLock:
     def share(self) -> bool:
         """Share the lock, also after holding it exclusively. Return False if another process holds it exclusively."""
         self.release()
-        self._is_shared = disk.is_taken(self._take_shared)
+        self._is_shared = disk.try_lock(self._take_shared)
         return self._is_shared
 
     def release(self) -> None:
@@ -327,7 +325,7 @@ class SegmentLocks:
 
         retained_numbers = set()
         for number in numbers:
-            if not disk.is_taken(disk.lock_call(file.fd, FIRST_SEGMENT + number)):
+            if not disk.try_lock(disk.lock_call(file.fd, FIRST_SEGMENT + number)):
                 retained_numbers.add(number)
         return retained_numbers
 

@@ -83,7 +83,7 @@ class Flushed(NamedTuple):
 
 
 class SharedPage:
-    """The map, or private memory of the same size where no map is possible.
+    """The mapped page, or private memory of the same size where no map is possible.
 
     The first process to open the store passes the `contents`. A process that joins others uses the page as it is.
 

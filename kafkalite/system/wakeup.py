@@ -99,6 +99,7 @@ def _parse_filter(text: str) -> Callable[[int], bool]:
 
 
 NO_LOGS: Final = Interest(())
+"""For a `Wait` that no log ends, such as one that only lets asyncio run other tasks."""
 
 Wait = Callable[[Interest, Callable[[], bool], Deadline], object]
 """Sleep until one of these logs grows and the function returns True, or the deadline passes, as `Wakeup.wait` does."""
@@ -165,6 +166,7 @@ class Wakeup:
             return True
 
         def end_sleep() -> None:
+            """Wake this wait through one of its own slots, so that a signal handler's deferred `close()` can run."""
             first_slot, _ = interest.slot_ranges[0]
             self.notify([first_slot])
 

@@ -389,7 +389,7 @@ class _Pool:
         assert self._laps is not None
         for name, runs in message.runs.items():
             for start, end in runs:
-                self._laps.record_run(name, start, end)
+                self._laps.record_range(name, start, end)
 
     def _send_ends(self, connection: Any, request: EndsRequest) -> None:
         """Tell a worker where the pool ends. The first request of a lap checks whether another lap is necessary."""

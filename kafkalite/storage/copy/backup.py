@@ -184,7 +184,7 @@ def _lock_staging(directory: Path, place: Place) -> int:
             continue  # Another backup has just ended, and removed the directory.
 
         try:
-            if not disk.is_taken(disk.lock_call(fd, 0)):
+            if not disk.try_lock(disk.lock_call(fd, 0)):
                 raise StoreBusyError(
                     f"another backup to {place.path} is in progress in {directory}: wait for it, or choose another path"
                 )

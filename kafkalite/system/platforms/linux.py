@@ -53,7 +53,7 @@ _MOUNT_POINT_COLUMN: Final = 4
 _OCTAL_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
 
 _TCP_TABLE_ATTEMPTS: Final = 3
-"""How often the table of sockets is read at most. The kernel may skip a row while other sockets come and go."""
+"""The maximum number of reads of the socket table. The kernel may skip a row while other sockets come and go."""
 
 _set_lock = accelerator.c.set_lock if accelerator.is_enabled else fcntl.fcntl
 pwritev = os.pwritev

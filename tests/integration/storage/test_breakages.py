@@ -93,7 +93,7 @@ def test_closing_the_lmdb_lock_file_is_harmless(path: Path) -> None:
                 file.open("rb").close()
             with python(APPEND, path) as child:
                 fd = disk.open_file(place.file, write=True)
-                assert not disk.is_taken(disk.lock_call(fd, locks.FIRST_BYTE + locks.WRITE))
+                assert not disk.try_lock(disk.lock_call(fd, locks.FIRST_BYTE + locks.WRITE))
                 disk.close(fd)
                 threading.Event().wait(0.3)
                 assert child.is_running()

@@ -157,7 +157,7 @@ def test_a_group_passes_a_gap_only_if_it_has_missed_nothing(store: Store, is_ove
         replace(store, topic, [6])
 
     # The group reads the offsets 7 to 29, so it loses nothing when key 20 is replaced afterward.
-    laps.record_run(partition, 7, 30)
+    laps.record_range(partition, 7, 30)
     progress[partition] = 30
     laps.pass_gaps()
     replace(store, topic, [20])

@@ -468,7 +468,7 @@ def _raising(code: int) -> Any:
 def test_lock_timeout_names_the_lock_and_empties_the_queue(engine: Engine) -> None:
     fd = os.open(engine.place.file, os.O_RDWR)
     take = disk.lock_call(fd, locks.FIRST_BYTE + locks.WRITE)
-    assert disk.is_taken(take)
+    assert disk.try_lock(take)
     with pytest.raises(StoreBusyError, match="write lock"):
         engine.commit(append(b"x"), timeout=0.05)
     os.close(fd)

@@ -260,7 +260,7 @@ def test_interrupt_during_a_flush_is_raised_once_the_outcome_is_known(engine: En
 
 def test_timeout_during_another_flush_leaves_the_outcome_unknown(engine: Engine) -> None:
     fd = os.open(engine.place.file, os.O_RDWR)
-    assert disk.is_taken(disk.lock_call(fd, locks.FIRST_BYTE + locks.FLUSH))
+    assert disk.try_lock(disk.lock_call(fd, locks.FIRST_BYTE + locks.FLUSH))
     with pytest.raises(OutcomeUnknownError, match="but not flushed"):
         engine.commit(append(b"x"), timeout=0.02)
     os.close(fd)
@@ -276,7 +276,7 @@ def test_killed_flusher_is_awaited_until_its_due_time(engine: Engine, due_in_s: 
 
 def test_failed_lock_attempt_keeps_the_other_flushers_due_time(engine: Engine) -> None:
     fd = os.open(engine.place.file, os.O_RDWR)
-    assert disk.is_taken(disk.lock_call(fd, locks.FIRST_BYTE + locks.FLUSH))
+    assert disk.try_lock(disk.lock_call(fd, locks.FIRST_BYTE + locks.FLUSH))
     engine.wakeup.page.set_flush_due(1)  # long ago: it takes longer than it should
     with pytest.raises(OutcomeUnknownError, match="but not flushed"):
         engine.commit(append(b"x"), timeout=0.02)
@@ -297,7 +297,7 @@ def test_timeout_before_flush_recovery_leaves_the_outcome_unknown(
 
     def flush_then_somebody_takes_write(file: int) -> None:
         bad_disk(file)
-        disk.is_taken(disk.lock_call(fd, locks.FIRST_BYTE + locks.WRITE))
+        disk.try_lock(disk.lock_call(fd, locks.FIRST_BYTE + locks.WRITE))
 
     with monkeypatch.context() as patch:
         patch.setattr(disk, "flush", flush_then_somebody_takes_write)
