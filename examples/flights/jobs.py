@@ -40,9 +40,8 @@ def work(path: Path, flights: Sequence[int]) -> Worked:
                 results.append(enqueue(flight, fault))
 
         started = perf_counter()
-        app.run(
-            workers=WORKERS, burst=True, begin=logging.disable
-        )  # The failures are intended, so they are not logged.
+        # The failures are intended, so the workers do not log them.
+        app.run(workers=WORKERS, burst=True, begin=logging.disable)
         seconds = perf_counter() - started
 
         states = [result.state for result in results]

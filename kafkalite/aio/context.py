@@ -26,7 +26,7 @@ RECORDS_PER_YIELD: Final = 256
 RECORDS_PER_LOOKUP: Final = 16
 """How many records one lookup counts as, toward `RECORDS_PER_YIELD`."""
 BUSY_INDEX_YIELDS: Final = 3
-"""How often a task yields to the loop while another thread uses the index, before it has a thread wait instead."""
+"""How many times a task yields to the loop while another thread uses the index, before it waits in a thread."""
 
 
 class Context:

@@ -37,7 +37,7 @@ S = TypeVar("S")
 _END: Final = object()
 """A thread's result at the end of its source. An asyncio future cannot raise `StopIteration`."""
 _NOTHING_YET: Final = object()
-"""A thread's result after it has briefly waited for records in vain.
+"""A thread's result after a short wait in which no records arrived.
 
 The thread waits again only if a task asks it to, so an abandoned iterator frees its thread and its Kafka client.
 """

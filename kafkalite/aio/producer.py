@@ -62,7 +62,7 @@ class _CommitScheduler:
         settings: Mapping[str, Any],
         on_commit: Callable[[BaseException | None], None],
     ) -> None:
-        """The committing thread calls `on_commit` after each commit, with its error or None."""
+        """The committing thread calls `on_commit` after each commit, with any unexpected error, or else None."""
         self._context = context
         self._on_commit = on_commit
         self._linger_seconds: float = settings["linger_ms"] / 1000
@@ -368,7 +368,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             self._waiting_lookups -= 1
 
     async def _wait_for_earlier_sends(self) -> None:
-        """Wait until the records that tasks have sent are in batches."""
+        """Wait until the records that tasks have sent are in batches, except those that wait for memory."""
         # The tasks of an earlier loop may never continue, so only those of the running loop are waited for.
         has_waiting_sends = self._waiting_lookups > 0 and self._loop is asyncio.get_running_loop()
         if self._context.is_remote or has_waiting_sends:
