@@ -246,12 +246,12 @@ def constants(module: object, size: int) -> list[bytes]:
 
 
 def kinds_in_the_journal(path: Path) -> Iterator[tuple[str, object]]:
-    block = reader.superblock((path / "superblock" if path.is_dir() else path).read_bytes()[:8192])
-    segments = list(reader.segments(path, block["id"]))
+    block = reader.parse_superblock((path / "superblock" if path.is_dir() else path).read_bytes()[:8192])
+    segments = list(reader.find_ranges(path, block["id"]))
     followed = reader.find_path({one.number: one for one in segments if one.first[0]}, block["era"])
     assert any(one.is_linked for one in followed)
     assert path.is_dir() or any(one.data.startswith(b"klvacant") for one in segments)
-    for one in reader.frames(followed, segments, block["seal"]):
+    for one in reader.committed_frames(followed, segments, block["seal"]):
         yield "frame", one.kind
         yield from (("frame flag", 1 << bit) for bit in range(8) if one.flags >> bit & 1)
         if one.kind == frame.BATCH:
