@@ -323,7 +323,7 @@ def test_at_every_step_of_its_commit_an_interrupt_leaves_all_or_nothing(open_sto
         assert found in (([], []), ([b"x"], [b"y"]))
         assert [delivery.exception() is None for delivery in deliveries] == [bool(found[0])] * 2
         outcomes[bool(found[0])] += 1
-        if len(fault.steps) < step:
+        if len(fault.fault_points) < step:
             break
     assert outcomes[True] >= 2
     assert outcomes[False] >= 1

@@ -50,7 +50,7 @@ class Fault:
         self._failing_number = at
         self._error = error
         self._thread = threading.get_ident()
-        self.steps: list[str] = []
+        self.fault_points: list[str] = []
         """The names of the fault points that the thread has reached."""
 
     def __enter__(self) -> Self:
@@ -64,8 +64,8 @@ class Fault:
 
     def _on_fault_point(self, name: str) -> None:
         if threading.get_ident() == self._thread:
-            self.steps.append(name)
-            if len(self.steps) == self._failing_number:
+            self.fault_points.append(name)
+            if len(self.fault_points) == self._failing_number:
                 raise self._error()
 
 

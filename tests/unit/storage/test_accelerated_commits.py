@@ -122,7 +122,9 @@ def test_a_fault_at_each_step_has_the_same_effect(
             topic.append(b"x", key=b"k")
         assert not lifecycle._held_locks()
         manual_clock.advance(2)
-        outcomes.append((fault.steps, repr(raised.value), kit.values(store), topic.append(b"y", key=b"k").offset))
+        outcomes.append(
+            (fault.fault_points, repr(raised.value), kit.values(store), topic.append(b"y", key=b"k").offset)
+        )
     assert outcomes[0] == outcomes[1]
 
 
@@ -260,7 +262,7 @@ def test_a_conflict_changes_nothing(engine: Engine, topic: Topic) -> None:
     before = engine.positions(), engine.last_transaction()
     with Fault(0) as fault, pytest.raises(OffsetConflictError):
         topic.append(b"x", key=b"k", expected_key_offset=0, expected_end_offset=5)
-    assert (fault.steps, engine.positions(), engine.last_transaction()) == ([], *before)
+    assert (fault.fault_points, engine.positions(), engine.last_transaction()) == ([], *before)
 
 
 def test_a_key_whose_record_is_at_offset_zero_exists(topic: Topic) -> None:

@@ -61,7 +61,7 @@ def test_a_group_is_one_transaction_and_one_write(engine: Engine) -> None:
     operations = [append(b"%d" % number, log_id=LOG + number % 3) for number in range(9)]
     with Fault(0) as counted:
         together(engine, *operations)
-    assert counted.steps.count("write") == 1
+    assert counted.fault_points.count("write") == 1
     assert [operation.offsets for operation in operations] == [[0]] * 3 + [[1]] * 3 + [[2]] * 3
     assert [operation.end for operation in operations] == sorted(operation.end for operation in operations)
     assert all(operation.is_done and operation.error is None for operation in operations)

@@ -54,7 +54,7 @@ def test_interrupt_at_every_step_loses_and_duplicates_nothing(engine: Engine, ro
                 came += 1
         settled(engine, operations, names)
         catalog_changes.delete_topic(engine, "t")
-        if len(fault.steps) < at:
+        if len(fault.fault_points) < at:
             break
     assert came >= (4 if rolls else 2)
 

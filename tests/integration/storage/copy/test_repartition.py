@@ -75,7 +75,7 @@ def kill(path: Path, step: int) -> bool:
 def fail(path: Path, step: int) -> bool:
     with contextlib.suppress(OSError, kafkalite.KafkaliteError), Fault(step, broken) as fault:
         kafkalite.repartition(path, "t", 3)
-    return len(fault.steps) >= step
+    return len(fault.fault_points) >= step
 
 
 @pytest.mark.full

@@ -95,7 +95,7 @@ def test_finishing_may_fail_at_every_step(
         with contextlib.suppress(Killed, StoreFailedError), Fault(step, error) as fault:
             replacement.locate(old.path)
         assert read(old.path) == [b"new"]
-        if len(fault.steps) < step:
+        if len(fault.fault_points) < step:
             break
         LEDGER.fault(f"finish {is_directory}", step, "kill" if error is Killed else "EIO")
     assert step > 4

@@ -22,7 +22,7 @@ def test_a_vacuum_may_be_killed_or_fail_at_every_step(tmp_path: Path, error: Cal
         make(path)
         with contextlib.suppress(Killed, OSError, kafkalite.KafkaliteError), Fault(step, error) as fault:
             kafkalite.vacuum(path)
-        is_struck = len(fault.steps) >= step
+        is_struck = len(fault.fault_points) >= step
         verify_store(path)
         kafkalite.vacuum(path)
         verify_store(path)

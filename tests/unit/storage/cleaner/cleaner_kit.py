@@ -61,7 +61,7 @@ def cleaned_until(path: Path, step: int) -> list[str]:
         abandon(store)
     else:
         store.close()
-    return fault.steps
+    return fault.fault_points
 
 
 def verify_store(path: Path) -> None:

@@ -53,7 +53,7 @@ def compacted_until(path: Path, step: int) -> tuple[list[str], Kept]:
         abandon(store)
     else:
         store.close()
-    return fault.steps, expected
+    return fault.fault_points, expected
 
 
 def killed_at(path: Path, tmp_path: Path, step: int, monkeypatch: pytest.MonkeyPatch) -> None:

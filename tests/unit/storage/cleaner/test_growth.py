@@ -118,7 +118,7 @@ def test_idle_store_writes_nothing(open_store: Open, path: Path, manual_clock: M
         for _ in range(5):
             manual_clock.jump(2 * 3600)
             manual_clock.advance(61)
-    assert (engine_of(store).last_transaction(), counted.steps) == (before, [])
+    assert (engine_of(store).last_transaction(), counted.fault_points) == (before, [])
 
 
 def test_steady_deletes_cause_one_rewrite_per_delete_retention(

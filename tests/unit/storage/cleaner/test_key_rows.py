@@ -61,7 +61,7 @@ def test_killed_index_build_has_no_effect(open_store: OpenStore, path: Path) -> 
     with Fault(0) as counted:
         topic.alter(key_index=True)
     topic.alter(key_index=False)
-    for step in range(1, len(counted.steps) + 1):
+    for step in range(1, len(counted.fault_points) + 1):
         with pytest.raises(Killed), Fault(step):
             topic.alter(key_index=True)
         abandon(store)

@@ -160,7 +160,7 @@ def test_backup_works_after_a_failed_flush(path: Path, tmp_path: Path) -> None:
         disk.on_fault_point = fail
         with pytest.raises(StoreFailedError):
             store.topic("t").append(b"not acknowledged", partition=1)
-    assert fault.steps == []
+    assert fault.fault_points == []
     store.backup(tmp_path / "copy.klite")
     with kafkalite.connect(tmp_path / "copy.klite", read_only=True) as made:
         assert kit.values(made)[: len(kit.values(store))] == kit.values(store)
