@@ -189,7 +189,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
         def begin_iteration() -> sync.IterationState:
             # Looking up the end offsets may need the network, so `patiently` extends a very short timeout.
-            return calls.patiently(timeout, group._reading, until, max_records)
+            return calls.patiently(timeout, group._begin_iteration, until, max_records)
 
         return _Records(self, begin_iteration, timeout)
 

@@ -472,7 +472,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         """
         self._checked_sync()._handle.check_writable()
         sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
-        handles = [handle_of(topic) for topic in sync_share_group.listed(topics)]
+        handles = [handle_of(topic) for topic in sync_share_group.topic_list(topics)]
         dead_letter_handle = None if dead_letter is None else handle_of(dead_letter)
 
         def create_blocking_member() -> sync_share_group.ShareGroup[Any, Any]:

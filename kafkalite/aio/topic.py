@@ -184,7 +184,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         prepare = partial(self._sync._prepare_append, *record, delay, deliver_at)
         commit, chosen_partition = await self._context.encode(prepare)
         await self._commit(commit)
-        return self._sync._metadata(commit, chosen_partition)
+        return self._sync._append_outcome(commit, chosen_partition)
 
     async def append_many(
         self,
@@ -252,7 +252,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         # An expected offset must be checked even if there are no records.
         if commit.appends or commit.expectations:
             await self._commit(commit)
-        return self._sync._ranges(commit)
+        return self._sync._append_many_outcome(commit)
 
     append_table = in_own_thread(sync.Topic.append_table)
 

@@ -86,6 +86,7 @@ Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], object]
 Ends = MovingEnds[Any] | None
 """The offsets at which an iteration ends, by the member's keys of partitions."""
 CLOSE_TIMEOUT: Final = 5.0
+"""Seconds that `close` waits for another thread's call to return."""
 POLL: Final = "poll"
 """The requester of every `poll`, so that each call confirms the records of the previous one."""
 ANY_REQUESTER: Final = "anybody"
@@ -537,7 +538,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             member = self._checked_member()
             if self._offsets_in_doubt is not None and not self._wait_for_rewind(deadline):
                 return None
-            # `check` tests these flags too. Testing them here saves a call for each request.
+            # `check` does nothing unless one of these is set. Testing them here saves a call for each request.
             if self._sends.failed or self._sends.needs_check:
                 self._sends.check()
 

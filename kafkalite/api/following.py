@@ -2,7 +2,7 @@
 
 The followers of a topic in one store handle share a `Scan`, a thread that reads the new records. When it meets a
 followed key, it marks those offsets as *due* for that key's followers, and wakes them. A `Follower` reads its due
-offsets itself, as a bounded `read(key=...)` does. So a slow follower has one range for each partition, and no records.
+offsets itself, as a bounded `read(key=...)` does. So a slow follower buffers no records, only ranges of offsets.
 
 A scan starts at the last stable offset; what a follower needs before that is due when it joins. A scan never changes
 its partitions. Instead it is closed, and its followers join a new one. That happens when:
@@ -80,7 +80,7 @@ class Scan:
         """Whether new followers must start another scan. This one continues for the followers that it has."""
         self._next_refresh = clock.Deadline(REFRESH_SECONDS)
         self._must_poll = self._backend.is_remote and greenlets.is_active()
-        """Whether the reader must not wait, because no other greenlet runs while librdkafka does."""
+        """Whether the reader must not wait, because no other greenlet runs while librdkafka waits."""
 
         ranges = [Range(partition, position, None) for partition, position in positions.items()]
         source = source._replace(ranges=ranges, grows=False, only_key=None)
@@ -226,7 +226,10 @@ class Follower:
         for partition, start, _ in source.ranges:
             self._due_ends[partition] = start if history is None else history.page.end
         self._initial_ends: dict[int, int] = {}
-        """Where each partition ended when following began. `Scan.recent` may have earlier records, erased by then."""
+        """Where each partition ended when following began.
+
+        Earlier records must not be taken from `Scan.recent`, because they may have been deleted by then.
+        """
 
         self._current_ranges: list[tuple[int, int, int]] = []
         """The offsets that were due and are now being read, as (partition, start, end)."""

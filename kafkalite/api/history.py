@@ -51,7 +51,7 @@ class KeyReader:
                 raise StopIteration
             self._fetch_page(partition, start, end)
 
-        # Records that cannot be decoded are skipped. After an interrupt, they stay pending for the next call.
+        # After a decoding error, the next call continues with later records. After Ctrl-C, it repeats these.
         try:
             decoded = decode(self._pending[0])
         except KafkaliteError:

@@ -81,7 +81,7 @@ def tail_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) ->
         if not chunks:
             break
 
-        # A chunk joins the tail unread if nothing is before it, and it cannot have too many records.
+        # A chunk that begins at the log start offset, and cannot have too many records, is taken without reading it.
         chunks_to_read = []
         for chunk in chunks:
             reaches_log_start = chunk.start == log_starts[chunk.partition]

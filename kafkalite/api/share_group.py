@@ -201,12 +201,12 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         """
         check_reading(until, max_records, timeout)
         self._closer.check_open()
-        iteration = calls.patiently(timeout, self._reading, until, max_records)
+        iteration = calls.patiently(timeout, self._begin_iteration, until, max_records)
 
         # Unlike a generator, this iterator can continue after an error. It ends when `_next` returns None.
         return iter(partial(self._next, iteration, timeout), None)
 
-    def _reading(self, until: Literal["end"] | None, max_records: int | None) -> "IterationState":
+    def _begin_iteration(self, until: Literal["end"] | None, max_records: int | None) -> "IterationState":
         """Return the state of a new iteration. With `until="end"`, this looks up the end offsets, which may block."""
         laps = None
         if until == "end":
@@ -606,7 +606,7 @@ def _checked_record(record: Record[K, V]) -> Record[K, V]:
     return record
 
 
-def listed(topics: Any) -> list[Any]:
+def topic_list(topics: Any) -> list[Any]:
     """Return the `topics` argument of `Store.share_group` as a list."""
     if isinstance(topics, Iterable) and not isinstance(topics, str | bytes | Topic):
         return list(topics)

@@ -506,12 +506,12 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
             UnsupportedError: The store is an Apache Kafka cluster, and is older than 4.2, applies other limits, or
                 was passed `priority` or `dead_letter`.
         """
-        from kafkalite.api.share_group import ShareGroup, check_settings, check_topics, listed
+        from kafkalite.api.share_group import ShareGroup, check_settings, check_topics, topic_list
 
         self._handle.check_writable()
         check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
 
-        handles = [self._own_topic(topic) for topic in listed(topics)]
+        handles = [self._own_topic(topic) for topic in topic_list(topics)]
         dead_letter_state = None
         dead_letter_name = None
         if dead_letter is not None:

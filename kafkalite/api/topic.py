@@ -294,7 +294,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         commit, partition = self._prepare_append(*record, delay, deliver_at)
         handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
-        return self._metadata(commit, partition)
+        return self._append_outcome(commit, partition)
 
     def _prepare_append(
         self,
@@ -342,7 +342,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         if self._backend.is_remote or local_engine(self._backend, "append").can_read_now():
             self._backend.topics.recent(self._state)
 
-    def _metadata(self, commit: Commit, partition: int) -> RecordMetadata:
+    def _append_outcome(self, commit: Commit, partition: int) -> RecordMetadata:
         """Return the outcome of an `append`, or raise its error."""
         if commit.error is not None:
             raise commit.error
@@ -407,7 +407,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         )
         if commit.appends or commit.expectations:
             self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
-        return self._ranges(commit)
+        return self._append_many_outcome(commit)
 
     def _prepare_append_many(
         self,
@@ -457,7 +457,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             commit.expectations = (self._encoder.expectation(appends[0].log_id, keys, expected_key_offset),)
         return commit
 
-    def _ranges(self, commit: Commit) -> OffsetRanges:
+    def _append_many_outcome(self, commit: Commit) -> OffsetRanges:
         """Return the outcome of an `append_many`, or raise its error."""
         if commit.error is not None:
             raise commit.error
@@ -535,7 +535,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
                 # The rows count as sent before their commit, because an interrupted commit may still complete.
                 sent_count += sum(append.batch.count for append in commit.appends)
                 self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
-                self._ranges(commit)  # raises the commit's error
+                self._append_many_outcome(commit)  # raises the commit's error
                 stored_count = sent_count
         except BaseException as error:
             if sent_count:

@@ -72,6 +72,7 @@ V = TypeVar("V")
 RECORD_OVERHEAD: Final = 24
 """The maximum size of a record in bytes, excluding its key, value and headers."""
 HEADER_OVERHEAD: Final = 16
+"""The bytes that are counted for each header, in addition to its name and value."""
 
 
 class TransactionPhase(Enum):

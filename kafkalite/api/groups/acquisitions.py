@@ -4,6 +4,8 @@
 
 An *exchange* is one request to the backend, which writes acknowledgements and may acquire more records.
 
+A record that is *released* or *returned* becomes available to the group again. Only a release counts its delivery.
+
 The next acquisition writes the pending acknowledgements; without one, the background thread does so within 100 ms. A
 member acquires as many records as it processes in about `BATCH_SECONDS`, so slow work is shared evenly and fast work
 needs few commits. Ready records that were never delivered return to the group, and that delivery does not count.
@@ -61,6 +63,7 @@ PREFETCH_SECONDS: Final = 0.5
 PRIORITY_PREFETCH_SECONDS: Final = 0.08
 """`PREFETCH_SECONDS` for any member with priorities. With the next exchange, an urgent record waits at most 100 ms."""
 WRITE_SECONDS: Final = 0.1
+"""How long acknowledgements may be pending before the background thread writes them."""
 RETRY_SECONDS: Final = 1.0
 SEND_WAIT_SECONDS: Final = 1.0
 """The longest single wait for earlier sends. After it, `stop` and a canceled task are noticed."""

@@ -52,7 +52,7 @@ class InFlight:
     def position(self, *, confirms: bool) -> int:
         """Return the offset after the last delivered record, or without `confirms` that record's offset."""
         # `zip` takes a timestamp only after it got an offset. So the timestamps count the delivered records exactly,
-        # even after an interrupt.
+        # even after `interrupt` has emptied the offsets.
         delivered_count = len(self.offsets) - length_hint(self._timestamps)
         if not delivered_count:
             return self._start

@@ -37,6 +37,7 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import ProcessLock
 
 COMMIT_BYTES: Final = 16 * 1024 * 1024
+"""The maximum size of the batches that are passed to the writer together."""
 RETRY_SECONDS: Final = 0.1
 """The pause after a retriable error."""
 MIN_PRUNE_THRESHOLD: Final = 16
@@ -198,7 +199,7 @@ class CommitQueue:
                 timeout = min(self._max_block, calls.allowance())
                 self._writer.commit_all(operations, timeout)
         except InterruptedCallError:
-            # A finalizer or a signal handler made this call at a bad moment. The batches have not failed.
+            # A finalizer or a signal handler made this call during another one. The batches have not failed.
             raise
         except KafkaliteError as error:
             processed_batches = _processed_by_writer(batches)

@@ -278,6 +278,7 @@ class PendingBatch:
         self, queue: "CallsBack", deliver: "Deliver", topic: TopicState, partition: int, expires: float
     ) -> None:
         self.queue = queue
+        """The producer's commit queue, or the batches of a transaction."""
         self._deliver = deliver
         self.topic = topic
         self.partition = partition
@@ -319,7 +320,7 @@ class PendingBatch:
         """The functions to call when the batch is done."""
 
     def seal(self, columns: RawColumns | None = None) -> None:
-        """Seal the batch with its rows, or with `columns` instead. The caller must hold the producer's lock."""
+        """Seal the batch with its rows, or with `columns`. The caller holds its producer's or transaction's lock."""
         # Set the flag before counting: a sender that finds it clear after adding a row relies on being counted.
         self.is_sealed = True
         self.columns = columns
@@ -431,7 +432,7 @@ class PendingBatch:
         call()
 
     def call_back(self, call: Callable[[], None]) -> None:
-        """Run a user's callback when the batch is done, in its queue's thread."""
+        """Run a user's callback when the batch is done, in the thread that `queue` chooses."""
         self.has_callbacks = True
         self.when_done(partial(self.queue.call_back, call))
 

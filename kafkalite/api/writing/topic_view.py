@@ -90,7 +90,7 @@ class TopicView:
         if sent_record is None:
             if stored_record is None or stored_record.source is source:
                 return stored_record
-            # The first read was through another handle, whose serdes may differ.
+            # The first read may have been through another handle, with other serdes.
             return stored_record._replace(source=source)
 
         value, timestamp_ms, headers = sent_record

@@ -248,7 +248,7 @@ async def test_a_record_of_a_former_iterator_stays_delivered_when_the_next_is_ca
         async with store.share_group("g", [jobs]) as group:
             assert (await anext(aiter(group))).delivery_count == 1
             assert group._sync is not None
-            await group._call_queue.call(lambda: group._sync._next(group._sync._reading(None, None), 0))  # type: ignore[union-attr]
+            await group._call_queue.call(lambda: group._sync._next(group._sync._begin_iteration(None, None), 0))  # type: ignore[union-attr]
             await group._call_queue.call(group._withdraw)
             assert (await anext(aiter(group))).delivery_count == 2
 

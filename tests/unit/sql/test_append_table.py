@@ -151,7 +151,7 @@ def test_an_interrupted_commit_may_be_stored(store: kafkalite.Store, monkeypatch
         raise KeyboardInterrupt
 
     topic = store.topic("t")
-    monkeypatch.setattr(topic, "_ranges", interrupt)
+    monkeypatch.setattr(topic, "_append_many_outcome", interrupt)
     with pytest.raises(KeyboardInterrupt, match=r"The first 0 rows .* and the next 2 may be too"):
         topic.append_table(pa.table({"a": [1, 2]}))
     assert len(values(store)) == 2
