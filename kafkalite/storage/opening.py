@@ -220,7 +220,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
         environment = Index(place.index)
         environment.env.reader_check()  # LMDB forgets the readers of dead processes.
         positions = environment.positions()
-        page.begin_flushed(Flushed(positions.durable, positions.flushes, positions.flush_us))
+        page.restore_flushed(Flushed(positions.durable, positions.flushes, positions.flush_us))
         page.lock_file[0] = _inode(place.index_lock)
         environment.attach(page)
 

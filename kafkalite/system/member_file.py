@@ -259,7 +259,7 @@ class MemberFiles:
         finally:
             disk.close(fd)
 
-    def find_or_make(self, member_id: str, session_timeout_ms: int) -> MemberFile:
+    def find_or_create(self, member_id: str, session_timeout_ms: int) -> MemberFile:
         """Like `find`, but recreate the file of an absent static member if closing the store deleted it."""
         file = self.find(member_id)
         if file is None:

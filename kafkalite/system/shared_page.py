@@ -150,7 +150,7 @@ class SharedPage:
         self.flush_words[index] = end
         self.flush_words[index + 1] = end ^ _CHECK
 
-    def begin_flushed(self, flushed: Flushed) -> None:
+    def restore_flushed(self, flushed: Flushed) -> None:
         """Copy the flushed position from the index if the page's is older. The caller has sole access to the store."""
         if self.flushed().end < flushed.end:
             self.flush_words[_COUNT] = flushed.count

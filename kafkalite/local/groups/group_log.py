@@ -323,7 +323,7 @@ def store_deadlines(group: GroupStateMachine, files: MemberFiles) -> None:
     """Write the members' deadlines into their files. The caller must hold the write lock."""
     for member in group.members.values():
         if member.deadline_ms is not None:
-            files.find_or_make(member.member_id, member.session_timeout_ms).words[DEADLINE] = member.deadline_ms
+            files.find_or_create(member.member_id, member.session_timeout_ms).words[DEADLINE] = member.deadline_ms
 
 
 def groups(snapshot: Snapshot) -> list[str]:

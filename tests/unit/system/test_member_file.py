@@ -129,10 +129,10 @@ def test_file_grows_during_delivery_and_while_others_read_it(processes: tuple[Pr
 def test_missing_file_of_a_static_member_is_recreated(processes: tuple[Process, Process]) -> None:
     one, other = processes
     name = "0123456789abcde"
-    file = one.files.find_or_make(f"c-{name}", 2**62)
+    file = one.files.find_or_create(f"c-{name}", 2**62)
     assert file is not None
     file.words[DEADLINE] = 5
-    again = other.files.find_or_make(f"c-{name}", 7)
+    again = other.files.find_or_create(f"c-{name}", 7)
     assert again is not None
     assert (again.words[DEADLINE], again.words[PASSIVE]) == (5, 0)
     assert 2**31 < again.words[TIMEOUT] < 2**62

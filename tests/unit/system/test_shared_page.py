@@ -45,7 +45,7 @@ def test_torn_flushed_position_falls_back_to_the_previous_one(
     pages: tuple[SharedPage, SharedPage], flushes: int, words: int
 ) -> None:
     one, other = pages
-    one.begin_flushed(Flushed(1 << 32, 6, 0))
+    one.restore_flushed(Flushed(1 << 32, 6, 0))
     for flush in range(1, flushes + 1):
         one.set_flushed(flush + 1 << 32, 0)
     before = other.flushed()
@@ -84,10 +84,10 @@ def test_garbage_flushed_position_is_ignored(pages: tuple[SharedPage, SharedPage
 def test_index_never_lowers_the_flushed_position_of_the_page(pages: tuple[SharedPage, SharedPage]) -> None:
     one, other = pages
     one.set_flush_due(1)
-    one.begin_flushed(Flushed(100, 3, 50))
+    one.restore_flushed(Flushed(100, 3, 50))
     assert (other.flushed(), other.flush_state()) == ((100, 3, 50), (100, 1))
     one.set_flushed(200, 10)
-    one.begin_flushed(Flushed(100, 3, 50))
+    one.restore_flushed(Flushed(100, 3, 50))
     assert other.flushed() == (200, 4, 60)
 
 
