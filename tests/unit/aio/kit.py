@@ -70,15 +70,15 @@ async def values(topic: aio.Topic[Any, Any], **how: Any) -> list[Any]:
 
 
 class Gate:
-    """Holds the thread that comes to a step of the disk, until it is opened."""
+    """Holds the thread that comes to a fault point of the disk, until it is opened."""
 
-    def __init__(self, step: str) -> None:
-        self.step = step
+    def __init__(self, fault_point: str) -> None:
+        self.fault_point = fault_point
         self.reached = threading.Event()
         self._open = threading.Event()
 
     def on_fault_point(self, name: str) -> None:
-        if name == self.step:
+        if name == self.fault_point:
             assert threading.current_thread() is not threading.main_thread(), f"the loop itself does {name!r}"
             self.reached.set()
             assert self._open.wait(PATIENCE), "the loop stood still"
@@ -88,9 +88,9 @@ class Gate:
 
 
 @contextmanager
-def held(step: str) -> Iterator[Gate]:
-    """A disk whose step waits until the test lets it continue; from any thread but the loop's."""
-    gate = Gate(step)
+def held(fault_point: str) -> Iterator[Gate]:
+    """A disk whose fault point waits until the test lets it continue; from any thread but the loop's."""
+    gate = Gate(fault_point)
     disk.on_fault_point = gate.on_fault_point
     try:
         yield gate

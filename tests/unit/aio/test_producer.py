@@ -157,12 +157,12 @@ async def test_waiting_tasks_use_no_threads(path: Path) -> None:
 # The loop goes on
 
 
-@pytest.mark.parametrize("step", ["write", "index commit", "flush"])
-def test_slow_disk_does_not_block_the_loop(path: Path, step: str) -> None:
+@pytest.mark.parametrize("fault_point", ["write", "index commit", "flush"])
+def test_slow_disk_does_not_block_the_loop(path: Path, fault_point: str) -> None:
     @in_loop
     async def run() -> None:
         async with opened(path) as (store, topic), store.producer() as producer:
-            with held(step) as gate:
+            with held(fault_point) as gate:
                 slow = [
                     asyncio.create_task(producer.send(topic, b"1")),
                     asyncio.create_task(topic.append(b"2")),
@@ -260,9 +260,9 @@ async def test_failed_commit_raises_in_every_sender(path: Path) -> None:
 async def test_a_retriable_failure_is_tried_again(path: Path) -> None:
     failures: list[str] = []
 
-    def fail(step: str) -> None:
-        if step == "write":
-            failures.append(step)
+    def fail(fault_point: str) -> None:
+        if fault_point == "write":
+            failures.append(fault_point)
             raise OSError(errno.ENOSPC, "full")
 
     async with opened(path) as (store, topic), store.producer() as producer:
@@ -291,9 +291,9 @@ async def test_unexpected_error_is_raised_and_leaves_the_producer_usable(
         assert sorted(await values(topic)) == [b"1", b"2", b"4"]  # type: ignore[type-var]  # no outcome was known
 
 
-def _raising(step: str, error: Exception) -> Any:
+def _raising(fault_point: str, error: Exception) -> Any:
     def on_fault_point(name: str) -> None:
-        if name == step:
+        if name == fault_point:
             raise error
 
     return on_fault_point
