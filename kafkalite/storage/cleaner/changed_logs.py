@@ -11,6 +11,9 @@ Before that, it lowers the maximum timestamps that came from removed records (`t
 
 All this happens under the locks CLEANER and WRITE, in *chunks*: transactions of a few rows, because they block appends
 and need free pages. A log stays marked until it is done, so the next cleaning continues after a kill.
+
+A log's *totals* are its row in the ledger: the offset up to which its batches are counted (`end`), their bytes, and the
+cleaner's progress. To *count* a batch is to add its bytes to these totals and to those of its segment.
 """
 
 from collections.abc import Iterable, Iterator
@@ -59,6 +62,7 @@ def sweep_keys(engine: Engine, log_ids: Iterable[int]) -> None:
     """Delete all stale rows of these logs' key index now."""
 
     def request_sweep(transaction: lmdb.Transaction, log_id: int) -> None:
+        # These totals make a sweep due now, from the first key on. The mark makes `update` visit the log.
         ledger.set_totals(transaction, log_id, sweep_at=0, next_key=b"")
         index.put_rows(transaction, ledger.mark(transaction, log_id))
 
@@ -98,6 +102,7 @@ class _UpdatePass:
         while log_id is not None and self._row_budget > 0:
             if topic is None or not topic.has_log(log_id):
                 topic = ledger.owner(transaction, log_id)
+            # Internal logs, and logs whose ids the catalog has not allocated yet, have no topic either.
             is_deleted = topic is None and FIRST_USER_LOG <= log_id < first_unallocated_log
             is_done = self._delete_log(log_id) if is_deleted else self._update_log(log_id, topic)
             if is_done:
@@ -107,11 +112,16 @@ class _UpdatePass:
             self._row_budget -= ROWS_PER_LOG
 
         if self._has_deleted_batches:
+            # Tests inject faults here. Otherwise the call does nothing.
             disk.fault_point("index commit")
         return log_id
 
     def _take_within_budget(self, rows: Iterator[T], min_count: int = 1) -> tuple[list[T], bool]:
-        """Return as many rows as this chunk may still process, but at least `min_count`, and whether these are all."""
+        """Return as many rows as this chunk may still process, but at least `min_count`, and whether these are all.
+
+        Each row is charged to `_row_budget`. If the budget or the time runs out, the budget becomes 0, which ends the
+        chunk.
+        """
         taken_rows = []
         for row in rows:
             taken_rows.append(row)
@@ -202,10 +212,12 @@ class _UpdatePass:
         transaction = self._transaction
         totals = ledger.totals(transaction, log_id)
         new_rows = index.batches(transaction, log_id, totals.end)
+        # The cleaner's copy is visible at any position, because the batches that it replaces were published.
         published_rows = takewhile(lambda row: row.position < self._published or row.is_copy, new_rows)
         rows, is_done = self._take_within_budget(published_rows)
 
         if rows:
+            # Bytes that are not compacted yet ("dirty") make compaction due, and small batches make merging due.
             clean_end = index.cleaned(transaction, log_id).end if log_id >= FIRST_USER_LOG else 0
             dirty_bytes = totals.dirty + sum(row.length for row in rows if row.last_offset >= clean_end)
             small_count = totals.small + sum(1 for row in rows if row.length < merging.SMALL_BYTES)

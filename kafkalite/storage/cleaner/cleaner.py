@@ -30,6 +30,12 @@ A store's *bound* is its `max_store_bytes`. A backup, a check or a replica *reta
 read; to *evict* them is to free them anyway. The *ledger* is the cleaner's own tables in the index.
 
 The lock CLEANER allows one cleaning at a time. WRITE, the lock of all appends, is held only for small transactions.
+
+A cleaning has an `Effort`. A THOROUGH one also compacts, merges and moves batches for a small gain, and deletes the
+*checkpoint*, a copy of the index from which recovery starts. An EVICTING one also evicts. `space.room(priority)` is how
+many more bytes an operation may take: FREEING may use the store's reserve, and APPEND may not.
+
+With the topic setting `delete_finished`, records are removed once all groups of the topic have finished them.
 """
 
 import contextlib
@@ -123,7 +129,10 @@ class Groups(Protocol):
         """Return the offset before which all groups have finished, for partitions that have such records."""
 
     def forget_retries(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> None:
-        """Remove the pending retries of records that no longer exist."""
+        """Remove the pending retries of records that no longer exist.
+
+        A retry is a record that a share group has released with a delay. It has a row in the log of delayed records.
+        """
 
 
 class Cleaner:
@@ -302,6 +311,9 @@ class Cleaner:
         """Clean, because a commit would leave less free space than it requires (`storage.free_space`).
 
         A small store is cleaned in this thread, and a large one in the background.
+
+        A transaction sets that requirement with `require_free_space`. It is checked against the live bytes that the
+        last cleaning recorded, plus all appends since. So removed records count as free only after a cleaning.
         """
         if engine.index.bound <= MAX_INLINE_BOUND:
             self._reclaim(min(timeout, RECLAIM_TIMEOUT))
@@ -440,6 +452,7 @@ class Cleaner:
 
         if is_short_of_space:  # The checkpoint takes space, and only makes recovery faster.
             checkpoint.remove(engine.current_location())
+            # Also release the space that was set aside for a checkpoint that is not written yet.
             engine.space.end_claim(CHECKPOINT)
 
         report = CompactReport()
@@ -511,6 +524,7 @@ class Cleaner:
             return report
 
         engine = self._engine()
+        # Only a replicated store has a `leadership`, through which it learns how far the other replicas have purged.
         leadership = engine.committer.leadership if engine else None
         if not engine or not leadership:
             return report
@@ -536,6 +550,7 @@ class Cleaner:
         stored_sweeps = ledger.memo(transaction, SWEPT) or {}
         for name, swept_ms in stored_sweeps.items():
             self._swept_ms[name] = max(swept_ms, self._swept_ms.get(name, 0))
+        # For the catalog's log, this row describes the whole store's last cleaning, and `end` is a journal position.
         return index.cleaned(transaction, CATALOG_LOG).end
 
     def _save_last_cleaning(self, transaction: lmdb.Transaction) -> None:
@@ -571,6 +586,7 @@ class Cleaner:
                 self._can_evict = True
 
         counted_position = changed_logs.update(engine, finishes_sweeps=True)
+        # `Transaction.require_free_space` is checked against this count, because file sizes include dead batches.
         if engine.index.bound:
             with contextlib.suppress(StoreFullError):
                 engine.write_index(free_space.record_live_bytes, counted_position)
@@ -643,6 +659,7 @@ class Cleaner:
                     self._raised_starts.setdefault(topic.name, {}).update(starts)
 
         if finished_count:
+            # A drained queue leaves the last segment almost dead, but only a segment that has ended can be freed.
             with contextlib.suppress(StoreFullError):
                 end_drained_segment(engine, force=force)
         if self._raised_starts:
@@ -771,6 +788,7 @@ def _may_have_work(engine: Engine) -> bool:
 
 
 def _is_any_log_due(transaction: lmdb.Transaction) -> bool:
+    # The keys of `ledger.DUE` sort by the time at which the cleaner has work in their log.
     earliest_key, _ = next(index.rows(transaction, ledger.DUE), (None, b""))
     if earliest_key is None:
         return False

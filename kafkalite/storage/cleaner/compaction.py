@@ -27,6 +27,10 @@ undecodable     A batch stays as it is if its bytes are those that were appended
 
 A copy has the maximum timestamp of its own records. An empty one keeps that of the batches that it replaces, which
 says only when it expires. Because of copies, positions in a log do not always increase with its offsets.
+
+A *row* is a batch's entry in the index, and an *envelope* is its header. To *seal* a payload is to add the header's
+fields and the checksum. The *ledger* is the cleaner's own tables in the index. Its *totals* of a log cover the batches
+before `totals.end`: `size` is their bytes, and `dirty` the bytes that were added since the last compaction.
 """
 
 import contextlib
@@ -224,6 +228,8 @@ def filter_batch(
     # A record stays unless its key has a later offset. `map` keeps these two loops over all records in C.
     latest_offsets = list(map(latest.offsets.get, columns.keys, repeat(-1)))
     keep_mask = list(map(le, latest_offsets, columns.offsets))
+    # A span pairs a removed record's offset with the offset after the record that supersedes it. From the spans, a
+    # reader that compaction overtakes learns how far it must read to miss no key.
     spans = replacements.of_batch(columns.offsets, latest_offsets)
 
     has_horizon = bool(envelope.attributes & DELETE_HORIZON)
@@ -232,6 +238,7 @@ def filter_batch(
         records = zip(columns.keys, columns.values, strict=True)
         tombstone_mask = [value is None and key is not None for key, value in records]
         new_horizon_ms = min(now_ms + delete_retention_ms, LATEST_TIMESTAMP)
+        # A batch with `DELETE_HORIZON` stores the horizon in place of its base timestamp.
         horizon_ms = envelope.base_timestamp if has_horizon else new_horizon_ms
         if horizon_ms <= now_ms:
             flags = zip(keep_mask, tombstone_mask, strict=True)
@@ -508,6 +515,7 @@ def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, settings:
     due_times = [tombstones_due_ms]
     max_lag_ms = settings["max_compaction_lag_ms"]
     if max_lag_ms < ledger.NEVER:
+        # A row has the maximum timestamp of its log so far, so the batch's own may be lower.
         first_ms = min(first_dirty_row.max_timestamp, retention.timestamp_of(engine, log_id, first_dirty_row))
         due_times.append(max(eligible_ms(first_dirty_row), first_ms + max_lag_ms + 1))
 
@@ -592,6 +600,7 @@ class _LogCompaction:
     def _eligible_rows(self) -> Iterator[BatchRow]:
         """Yield the uncompacted batches that are past `min_compaction_lag_ms`."""
         lag_ms = self._settings["min_compaction_lag_ms"]
+        # Without a lag, even timestamps in the future are eligible. `OFFSET_MAX` serves as the greatest timestamp.
         latest_ms = self._now_ms - lag_ms if lag_ms else index.OFFSET_MAX
         rows = published.forward(self._engine, self._log_id, self._clean_end)
         return takewhile(lambda row: row.max_timestamp <= latest_ms, rows)

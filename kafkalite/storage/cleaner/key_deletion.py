@@ -50,7 +50,10 @@ class _KeyBatches(NamedTuple):
 
 
 def delete_key(engine: Engine, topic: TopicState, key: bytes, charge: Callable[[int], None] | None = None) -> int:
-    """Delete all records of a key, in all partitions; return their number. `charge` gets the bytes of the copies."""
+    """Delete all records of a key, in all partitions; return their number. `charge` gets the bytes of the copies.
+
+    The server passes `charge` to count these bytes against the client's producer quota.
+    """
     deletion = _Deletion(engine, topic, key)
     attempt = 0
     while deletion.count is None:
@@ -59,6 +62,7 @@ def delete_key(engine: Engine, topic: TopicState, key: bytes, charge: Callable[[
         with contextlib.suppress(CorruptRecordError):
             deletion.prepare()
         commit = partial(deletion.commit, may_prepare=attempt >= UNLOCKED_ATTEMPTS)
+        # This calls `commit` under CLEANER. If the store is full, it cleans and calls it again.
         cleaner_of(engine).replace_batches(engine, commit, deletion.size)
 
     if charge:
@@ -140,6 +144,7 @@ class _Deletion:
 
     def _find_uncopied(self, snapshot: Snapshot) -> list[_KeyBatches]:
         """Return the key's batches that have no copy yet, for each log that has any."""
+        # Another process may have deleted the topic, or switched off its key index. Both raise here.
         snapshot.refresh(self._topic)
         require_key_index(self._topic)
 
@@ -165,6 +170,7 @@ class _Deletion:
 
     def _search_scheduled(self, rows: Iterable[BatchRow]) -> None:
         """Collect the key's scheduled records in these batches of the delayed log."""
+        # The delayed log has the scheduled records of all topics. `queue` is the prefix of this topic's keys there.
         queue = delayed.queue_of(self._topic)
         for row in rows:
             _, columns = batch.decode(published.read(self._engine, DELAYED_LOG, row))
@@ -185,6 +191,7 @@ class _Deletion:
         for log_id, batches, remembered in logs:
             retained_batches = (self._without_key(log_id, row, remembered) for row, _ in batches)
             for copy in compacted(log_id, retained_batches, max_bytes, has_index=True):
+                # `with_dropped` finds the key index entries to delete, so that the commit need not decode the batches.
                 self._copies.append(copy.with_dropped(self._engine.journal))
                 self.size += copy.batch.size
                 if self.size > self._max_bytes:
@@ -229,6 +236,7 @@ class _Deletion:
         self._make_copies(logs)
 
         self._search_scheduled(snapshot.batches(DELAYED_LOG, self._searched_end))
+        # A null value cancels a scheduled record. One that was delivered or canceled already has no state.
         cancellations = [(key, None) for key in sorted(self._scheduled_keys) if snapshot.state(DELAYED_LOG, key)]
         appends = delayed.appends_of(cancellations)
 

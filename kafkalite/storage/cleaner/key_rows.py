@@ -28,6 +28,8 @@ def build(
 
     `switch_on` must change the topic's setting, and call its argument in the same transaction: that writes the rows of
     the last records. Raises `TopicSettingsError` for a key in a partition that it does not belong to.
+
+    `partition_of` returns the partition that a key belongs to.
     """
     with TaskLock(engine.current_location().file, INDEXING, timeout=DEFAULT_TIMEOUT):
         if engine.current(topic).settings["key_index"]:

@@ -34,5 +34,7 @@ def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState |
                 facts.append(catalog.start_fact(log_id, new_start))
         return catalog.appends_of(facts)
 
+    # The commit calls `decide` under the lock of all appends. A `Trim` wakes no readers, and `FREEING` lets it use the
+    # reserve of a full store.
     engine.commit(Trim(decide=decide, priority=Priority.FREEING))
     return removed_count

@@ -12,6 +12,9 @@ where to continue, and a copy is never merged again. These batches stay as they 
 
 Unless it is forced, merging also leaves the newest batches, and those that retention will remove soon. It runs under
 CLEANER, the lock that allows one cleaning at a time.
+
+The *ledger* is the cleaner's own tables in the index. Its *totals* of a log have the offset up to which the cleaner has
+counted the batches (`end`), and how many small ones it has counted since the last merging (`small`).
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -65,6 +68,7 @@ def max_bytes(topic: TopicState) -> int:
     """Return the uncompressed size of a topic's copies; 0 if it is not merged."""
     settings = topic.settings
     _, retention_bytes = retention.limits(topic)
+    # With `delete_finished`, a topic is a queue: its records are removed once all groups have finished them.
     if not settings["merge_batches"] or settings["delete_finished"] or topic.is_compacted:
         return 0
 
@@ -126,7 +130,9 @@ def merge(
     def save_progress(transaction: lmdb.Transaction) -> None:
         small_count = totals.small if is_stopped else 0  # With its old count, an unfinished log stays due.
         ledger.set_totals(transaction, log_id, merged=merged_end, small=small_count)
+        # Marking the log as changed makes the cleaner compute again when it is due.
         index.put_rows(transaction, ledger.mark(transaction, log_id))
+        # Recovery replays all merges since the last checkpoint of the index, so they make the next one due sooner.
         checkpoint.add_replaced(transaction, replaced_count)
 
     if merged_end > totals.merged or totals.small:

@@ -84,6 +84,7 @@ def _position_reached_by(engine: Engine, time_ms: int) -> int | None:
 
 def _created_ms(engine: Engine, number: int) -> int:
     """Return when a segment was created; for one that was freed, when the next existing one was."""
+    # The index has a row for each existing segment. This is the first one from `number` on.
     key, _ = next(published.table(engine, index.SEGMENTS, index.SEGMENT_KEY.pack(index.SEGMENT, number)))
     return engine.journal.header(index.segment_number(key)).created_ms
 

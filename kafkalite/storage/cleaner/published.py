@@ -2,6 +2,9 @@
 
 Rows are read in chunks, each in a snapshot of its own, because a long snapshot makes the index grow. No snapshot is
 open while the caller has a row, so it may write in between.
+
+The *ledger* is the cleaner's own tables in the index. `CHANGED` has a row for each log that the cleaner has yet to
+process. `DUE` has the logs in which it will have work, sorted by the time of that work.
 """
 
 from collections.abc import Iterable, Iterator

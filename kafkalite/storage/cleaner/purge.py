@@ -76,6 +76,7 @@ def progress_of(engine: Engine) -> tuple[int, int]:
 def is_pending(engine: Engine) -> bool:
     """Return whether this replica has yet to do its part of a purge."""
     last_requested, last_completed = progress_of(engine)
+    # `replica.id` is 0 in a store that is not replicated.
     return bool(engine.replica.id) and last_requested > last_completed
 
 
@@ -97,12 +98,15 @@ class Purge:
             engine.committer.leadership.check()
 
         with locked():
+            # `index.LOGS` has the log start offsets. The scan begins after the internal logs.
             for key, value in published.table(engine, index.LOGS, ledger.key_of(index.LOGS, FIRST_USER_LOG)):
                 log_start, _, _ = index.LOG_ROW.unpack(value)
                 self._trim_first_batch(index.log_id_of(key), log_start)
+            # `end` is the number of the new segment.
             end = segment_space.roll(engine)
             if self._has_removed_delayed_records():
                 self._rewrite_internal_logs([DELAYED_LOG])
+            # This subtracts the removed batches from the segments' live bytes, which `_empty_segments` relies on.
             changed_logs.update(engine)
 
         self._empty_segments(end, locked, progress or do_nothing)
@@ -154,6 +158,7 @@ class Purge:
         with self._engine.reading, self._engine.snapshot() as transaction:
             end, _ = index.log_end(transaction, DELAYED_LOG)
             start, _ = index.log_bounds(transaction, DELAYED_LOG)
+            # The index has one row for each pending record. The log also has those that were delivered or canceled.
             pending_count = sum(1 for _ in index.rows(transaction, index.STATE + bytes([DELAYED_LOG])))
         return end - start > pending_count
 
@@ -179,6 +184,7 @@ class Purge:
                 segments_to_empty[part.header.number] = live_bytes.total()
 
         with locked():
+            # `relocate` moves only the batches of topics. An internal log leaves a segment by being rewritten.
             internal_logs: set[int] = set()
             for number in segments_to_empty:
                 internal_logs.update(log_id for log_id in self._live_bytes_by_log(number) if log_id < FIRST_USER_LOG)
@@ -205,6 +211,7 @@ class Purge:
     def _live_bytes_by_log(self, number: int) -> Counter[int]:
         """Return the bytes of a segment's live frames, by log id."""
         live_bytes: Counter[int] = Counter()
+        # In the cleaner's tables of the index (the ledger), a *share* is the part of a segment that one log occupies.
         for key, value in published.table(self._engine, ledger.key_of(ledger.SHARES, number)):
             _, _, log_id, _ = ledger.SHARE_KEY.unpack(key)
             size, _ = ledger.SHARE_ROW.unpack(value)
@@ -251,6 +258,7 @@ class Purge:
 
     def _report_unfreed(self, place: Place, segments: set[int]) -> None:
         """Add a problem for each reason why these dead segments still exist."""
+        # With sizes of 0, no backup exceeds its limit of retained bytes, so this returns all segments that one needs.
         segments_to_upload = upload_state.retained(place, self._engine.journal.store_id, dict.fromkeys(segments, 0))
         if segments_to_upload:
             self.problems.append(

@@ -79,7 +79,11 @@ def limits(topic: TopicState) -> tuple[int, int]:
 
 
 def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, topic: TopicState) -> int:
-    """Return when a log's first record expires, unless the log changes: 0 for now, or `ledger.NEVER`."""
+    """Return when a log's first record expires, unless the log changes: 0 for now, or `ledger.NEVER`.
+
+    A log with records is always due if its topic has the setting `delete_finished`, which removes the records that all
+    groups have finished. The cleaner applies that setting only to logs that are due.
+    """
     retention_ms, retention_bytes = limits(topic)
     start, _ = index.log_bounds(transaction, log_id)
     first_row = index.batch_at(transaction, log_id, start)
@@ -87,6 +91,7 @@ def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, topic: To
         return ledger.NEVER
 
     if retention_bytes >= 0:
+        # The ledger, the cleaner's own tables in the index, has the total bytes of the log's batches.
         size_without_first = ledger.totals(transaction, log_id).size - first_row.length
         if size_without_first >= retention_bytes:
             return 0

@@ -69,8 +69,11 @@ class CleanerScheduler:
     def start(self, engine: Engine, groups: "Groups") -> None:
         """Clean regularly while the store is open. Call it again after the store's settings change."""
         self.groups = groups
+        # The engine calls these when a forked child reopens the store, and when a commit would leave less free space
+        # than its transaction requires.
         engine.hooks.on_reopen = self._start_timer
         engine.hooks.reclaim = self._reclaim
+        # The allocator calls these after it has tried to prepare the next segment, and when a commit finds no room.
         engine.allocator.on_new_segment = self._clean_for_space
         engine.allocator.on_full = self._make_room
         self._start_timer()
@@ -167,6 +170,7 @@ def _seconds_until_due(engine: Engine, own_ms: int = 0) -> float:
     `own_ms` is when this process last cleaned. The index does not record the cleanings of an idle store.
     """
     with engine.reading, engine.snapshot() as transaction:
+        # The row of the catalog's log has the time at which any process last cleaned the store, or 0.
         last_ms = max(own_ms, index.cleaned(transaction, CATALOG_LOG).time_ms)
         first_segment_key, _ = next(index.rows(transaction, index.SEGMENTS))
 

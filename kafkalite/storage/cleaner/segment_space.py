@@ -34,6 +34,12 @@ and the next cleaning tries again.
 
 Once nothing is left to free, all phases are skipped until a segment ends, the catalog changes, or batches are copied.
 A full store tries harder, with `squeeze_segments` and `merge_segments`.
+
+The ledger is the cleaner's own tables in the index. `SHARES` has the bytes of each log in each segment, and `LIVE`
+their sum by segment, without the internal logs. They reflect appends and removals only after `changed_logs.update`.
+
+A commit calls its `decide` function under the lock of all appends, perhaps more than once, and appends what that
+returns. `Priority.FREEING` lets it use the reserve of a full store. With `waits=False`, it does not wait for a flush.
 """
 
 import contextlib
@@ -205,6 +211,7 @@ def roll(engine: Engine) -> int:
     """Begin a segment of the smallest size, with a record that changes nothing; return its number."""
 
     def decide(snapshot: Snapshot) -> list[Append]:
+        # The catalog's record "next_log" has the next unused log id. It is written again with the same value.
         next_log = index.fact(snapshot.lmdb_transaction, "next_log") or FIRST_USER_LOG
         return catalog.appends_of([(("next_log",), next_log)])
 
@@ -359,6 +366,7 @@ def _delete_rows(engine: Engine, keys: Sequence[bytes]) -> None:
 
     def delete_chunk(transaction: lmdb.Transaction, start: int) -> None:
         index.put_rows(transaction, [(key, None) for key in keys[start : start + ROWS_PER_CHUNK]])
+        # Tests inject faults here. Otherwise the call does nothing.
         disk.fault_point("index commit")
 
     for start in range(0, len(keys), ROWS_PER_CHUNK):
@@ -384,6 +392,8 @@ def merge_segments(engine: Engine, target_room: float, problems: list[str]) -> I
 
     After each segment, yield how many batches were merged, so that the caller frees it. Merging one log after another
     would need room for all copies first, because the logs share their segments.
+
+    If a segment's copies do not fit, add a message to `problems`, and stop.
     """
     engine.flush()
     end = segment.number_of(engine.positions().published)
@@ -453,6 +463,7 @@ def _unchanged_copies(engine: Engine, segments: Collection[int]) -> Iterator[Cop
             except CorruptRecordError:
                 continue  # A damaged batch stays where it is, so that a repair may find it.
             header = envelope.parse(batch)
+            # `sealed` wraps the stored bytes for a commit, without encoding the records again.
             yield Copy(log_id, envelope.sealed(header, batch), header.base_offset, header.leader_epoch, [row])
 
 
@@ -540,6 +551,7 @@ def _trim_oldest_segment(engine: Engine, log_id: int, end: int) -> bool:
             value = old_state[key]
             if value is not None and value == index.get(transaction, key):
                 current_rows.append((key, value))
+        # `records_of` turns rows back into records. Only the journal has the values of scheduled records.
         return list(internal_logs.records_of(transaction, engine.journal, current_rows))
 
     def decide(keys: Sequence[bytes], snapshot: Snapshot) -> list[Append]:
@@ -673,6 +685,7 @@ def _free_dead_segments(engine: Engine, usage: SegmentUsage, *, evicts: bool) ->
         return space
 
     engine.flush()  # The copies must be durable before their originals are gone.
+    # `freeing` locks the segments, so that no reader begins to retain them, and provides those that must stay.
     with freeing(engine.current_location(), engine.journal.store_id, sizes, evicts=evicts) as retained:
         unretained_sizes = {number: sizes[number] for number in sorted(sizes) if number not in retained}
         if unretained_sizes:

@@ -24,6 +24,9 @@ mixed into a restored directory, come after the seal and do not count.
 
 The copy is not checked further: use `check` on the backup. The cleaner continues meanwhile, but keeps the segments
 that are still to be copied (`retained`).
+
+A *sealed* store is one that was closed cleanly: its superblock says where the journal ends. A *frame* holds one batch,
+and its *chain* is a checksum that also covers the frames before it.
 """
 
 import contextlib
@@ -137,7 +140,10 @@ def refuse_existing(place: Place, operation: str = "backup") -> None:
 
 @contextlib.contextmanager
 def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
-    """Provide an empty place for this backup alone, next to the target and in its layout. It is removed at the end."""
+    """Provide an empty place for this backup alone, next to the target and in its layout. It is removed at the end.
+
+    `access` has the permissions for the staging directory. With None, they stay as they are.
+    """
     directory = place.staging
     fd = _lock_staging(directory, place)
     unlock = disk.unlock_call(fd, 0)
@@ -165,6 +171,7 @@ def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
 def remove_staging(place: Place) -> None:
     """Remove what a killed backup or restore to this place has left. Raises `StoreBusyError` if one is running."""
     if os.path.lexists(place.staging / LOCK_NAME):
+        # Entering the block takes the lock, and leaving it removes the directory.
         with staging_for(place, None):
             pass
 
@@ -264,6 +271,7 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
 
         def write(transaction: lmdb.Transaction) -> None:
             index.write_positions(transaction, sealed_positions)
+            # Tests inject faults here. Otherwise the call does nothing.
             disk.fault_point("index commit")
 
         environment.write(write)
@@ -304,9 +312,12 @@ def _copy_journal(
     parts = retained.snapshot(positions.tail)
     total = sum(part.end for part in parts)
     copier = _Copier(engine.journal, progress, total)
+    # A durable store appends only over written zeros: after a failed write into space that was only allocated, ext4 may
+    # report a successful flush.
     writes_zeros = engine.settings()["durability"] != "none"
     for part, (path, start) in zip(parts, _layout(staging, parts), strict=True):
         copier.copy_segment(part, path, start, ends_journal=part is parts[-1], writes_zeros=writes_zeros)
+        # This lets the cleaner free the segment, and raises `EvictedError` if it has already freed a needed one.
         retained.release_oldest()
 
     # If a flush of the source has failed meanwhile, the page cache may have dropped its unflushed frames.

@@ -174,6 +174,7 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
             def switch_to_new_topic(snapshot: WritableSnapshot) -> list[Append]:
                 return [*groups.move(snapshot, new), *topic_appends]
 
+            # `DRAINING` may use more of a full store's reserve than `COPYING`, which the copies have used.
             engine.commit(InternalWrite((), switch_to_new_topic, Priority.DRAINING))
             engine.flush()
         finally:
@@ -202,6 +203,7 @@ def _exclusive_engine(place: Place) -> Iterator[Engine]:
         try:
             if not engine.locks.open.try_exclusive():
                 raise StoreBusyError(f"{place.path} was just opened by another process: close it there, then try again")
+            # The exclusive lock was only a test. Return to the shared one that every open engine holds.
             engine.locks.open.share()
             engine.flush()  # This makes the last commits of a killed process visible, so that they are copied too.
             yield engine
@@ -365,6 +367,7 @@ class _Source:
 
     def _is_committed(self, header: Envelope) -> bool:
         """Return whether a transactional batch was committed, by reading ahead to its marker."""
+        # `Markers` has the outcomes that were found at the offsets [start, end), so later batches can reuse the scan.
         markers = self._markers
         if markers is None or markers.count > MAX_MARKERS or not markers.start <= header.base_offset < markers.end:
             markers = Markers(header)
@@ -438,6 +441,7 @@ class _Target:
     def __init__(self, engine: Engine, old: TopicState, topic: TopicState) -> None:
         self._engine = engine
         self._name = topic.name
+        # `earlier_end_offsets` has a list for each time that partitions were added, with one offset per old partition.
         counts = {old.partition_count, *map(len, old.earlier_end_offsets)}
         self._old_partitions = [KeyPartitions(count) for count in counts]
         """How keys were placed with each earlier partition count. Empty after the warning that one was not."""
@@ -485,6 +489,8 @@ class _Target:
         for partition, batches in self._batches.items():
             for new_batch in batches:
                 columns = Columns(*zip(*new_batch.records, strict=True))
+                # This encodes a batch with the timestamp type of the original, and compresses it if that was
+                # compressed.
                 sealed = sealed_like(new_batch.header, columns)
                 operation = InternalWrite([Append(self._log_ids[partition], sealed)], priority=Priority.COPYING)
                 self._engine.commit(operation, waits=False)
@@ -602,6 +608,7 @@ class _Groups:
         # Records that wait for a retry are not in that state, but have rows in the log of delayed records.
         table = internal_logs.state_key(DELAYED_LOG, b"")
         for key, value in published.table(self._engine, table + delayed.RETRY + state.key()):
+            # A retry covers a range of offsets. Its key ends with the first, and its value begins with the last.
             first_offset = int.from_bytes(key[-OFFSET_BYTES:])
             last_offset = int.from_bytes(value[:OFFSET_BYTES])
             self._refuse_unfinished(group_id, source, first_offset, last_offset + 1)
@@ -670,6 +677,8 @@ class _Groups:
                 metadata.topics = [*other_topics, new_entry]
                 yield metadata.key(), metadata.value()
 
+        # These records have the ids of the topics that each group has joined. With the topic setting `delete_finished`,
+        # records are removed once all groups have finished them, and it must still wait for these groups.
         for key, value in snapshot.states(OFFSETS_LOG, JOINED_TOPICS_KIND.to_bytes(2)):
             if self._topic.topic_id in value:
                 yield key, value.replace(self._topic.topic_id, new.topic_id)

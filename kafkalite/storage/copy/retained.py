@@ -69,6 +69,8 @@ class RetainedJournal:
     """Retains all segments for a `with` block, in which the caller chooses a tail and then calls `snapshot`.
 
     A failure to read becomes an `EvictedError` if an eviction explains it.
+
+    `positions` returns the journal's current positions, of which only the tail is used.
     """
 
     def __init__(self, positions: Callable[[], Positions], journal: Journal, place: Place) -> None:
@@ -110,6 +112,7 @@ class RetainedJournal:
         last_number = segment.number_of(tail)
         self._needed_headers = [header for header in headers if header.number <= last_number]
         if not keeps_later:
+            # `retain(first, end)` replaces the retained range of segment numbers. So far, that had no end.
             self._locks.retain(0, last_number + 1)
         return parts_up_to(self._needed_headers, tail)
 
@@ -158,6 +161,7 @@ def freeing(place: Place, store_id: bytes, dead: Mapping[int, int], *, evicts: b
     """
     with contextlib.closing(SegmentLocks(place.file)) as locks:
         # The locks are tried before the files are read, because an uploader holds them until it has written its file.
+        # `exclude` locks the segments exclusively, and returns those that it cannot lock because a copy retains them.
         locked_numbers = locks.exclude(dead)
         retained_numbers = upload_state.retained(place, store_id, dead, has_room=not evicts)
         if not evicts:

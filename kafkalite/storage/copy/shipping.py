@@ -63,7 +63,10 @@ def used_bytes(engine: Engine) -> int:
 
 
 def all_spans(retained: RetainedJournal, end: JournalEnd) -> list[JournalSpan]:
-    """Return the whole journal up to `end`."""
+    """Return the whole journal up to `end`.
+
+    Later segments stay retained too, because the backup continues with the commits after `end`.
+    """
     parts = retained.snapshot(end.position, keeps_later=True)
     return _spans_of([part.header for part in parts], end)
 
@@ -105,6 +108,9 @@ def lacks_commits(journal: Journal, point: JournalEnd, era: int, end: JournalEnd
     """Return whether the journal up to `end` is known to lack the commits up to `point`, which are of at most `era`.
 
     It is not known if their segment was freed or is damaged, or if a vacuum or repair has rewritten the journal since.
+
+    `point` is a position and chain that a backup has reached. The uploader uses this to detect that a store is an
+    outdated or diverged copy, which must not continue that backup.
     """
     number = segment.number_of(point.position)
     with contextlib.suppress(CorruptRecordError):
@@ -246,6 +252,8 @@ class StoreBuilder:
         """Derive the index, check the store, and rename it into place; return the number of its records.
 
         The store is not a replica, and begins an era after `era`. Raises `CorruptRecordError`.
+
+        `end` is where the pieces end. The superblock records it, as it does when a store is closed cleanly ("sealed").
         """
         if not self._headers:
             raise CorruptRecordError("the backup's snapshot has no segment")

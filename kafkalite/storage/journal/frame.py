@@ -117,7 +117,11 @@ def encode_batch(
     previous: int,
     position: int,
 ) -> tuple[bytes, int]:
-    """Return the bytes of a BATCH frame at `position` before the payload, and its chain."""
+    """Return the bytes of a BATCH frame at `position` before the payload, and its chain.
+
+    A `SealedBatch` is encoded and checksummed, and lacks only its base offset and leader epoch. `durable` and
+    `previous` are the header's fields. The caller writes the payload and its `PADDING` after these bytes.
+    """
     # Unpacking the tuple costs half as much as reading five attributes.
     magic, checksum, fields, payload, digest, _, _, _, _, _, _ = batch
     length = BATCH_HEADER_SIZE + len(payload)

@@ -16,6 +16,9 @@ looks for. So bytes count only if `Segments.changes` is the same after they were
 
 Threads share the open segments without a lock. A thread that uses a descriptor holds its file, so it stays open even if
 the journal drops it. That is the purpose of the variables named `_keep_open`.
+
+A header names the end of the segment before it, its `predecessor`. If the cleaner has freed that segment, the header
+also has a *link* to the end of the last one that remains. `Header.previous` is the link, or else the predecessor.
 """
 
 import sys
@@ -121,7 +124,10 @@ class Journal:
         self.write(segment.position_of(header.number, 0), [header.encode()], segment.LINK_AT)
 
     def next_header(self, size: int, era: int, tail: int, chain: int, *, number: int | None = None) -> Header:
-        """Return the header of the segment that follows the journal's end at `tail`."""
+        """Return the header of the segment that follows the journal's end at `tail`.
+
+        `chain` is the chain at `tail`. `era` is the store's current leader epoch.
+        """
         if number is None:
             number = segment.number_of(tail) + 1
         return Header(self.store_id, number, size, era, clock.now_ms(), tail, chain)
@@ -146,6 +152,7 @@ class Journal:
         """
         root = self.segments.root
         if self.segments.is_single_file:
+            # `is_linked` is a cheap test that only the accelerator on Linux has. Its False may mean "unknown".
             if disk.is_linked is not None:
                 file = root.file()
                 if disk.is_linked(file.fd):
@@ -198,7 +205,10 @@ class Journal:
                 position = header.start
 
     def copy_over(self, start: int, end: int) -> None:
-        """Write the bytes of [start, end), within one segment, over themselves."""
+        """Write the bytes of [start, end), within one segment, over themselves.
+
+        That makes their pages dirty, so that the next flush writes them to disk.
+        """
         while start < end:
             size = min(end - start, COPY_BYTES)
             self.write(start, [self.read(start, size)], size)
@@ -277,6 +287,7 @@ class Journal:
             self._maps.clear()
             segment_map = self._map(position)
 
+        # `file` is a weak reference. If the file was closed, the map's own descriptor provides the size.
         file = segment_map.file()
         file_size = disk.map_of(segment_map.data).size() if file is None else disk.file_size(file.fd)
         if file_size < segment_map.end:
@@ -432,6 +443,9 @@ class Journal:
         """Return the highest `durable` position of whatever looks like a frame in a range, or 0.
 
         The frames are not verified, because that would require the number of their segment.
+
+        Each frame states how far the journal was on disk when it was written. If that is after the end that a recovery
+        has found, durable records are missing.
         """
         data = self._map_extent(extent)
         max_durable = 0
@@ -466,7 +480,10 @@ class Journal:
         return self.segments.remove(numbers)
 
     def share(self, changes: memoryview) -> None:
-        """Use the counter that the store's processes share, before anything is read; see `Segments.changes`."""
+        """Use the counter that the store's processes share, before anything is read; see `Segments.changes`.
+
+        Each process increments it when it removes a segment, which invalidates the maps and files of all others.
+        """
         self._changes = self.segments.changes = changes
 
     def close(self) -> None:

@@ -36,6 +36,7 @@ def locate(target: str | os.PathLike[str], *, may_be_shared: bool = False) -> Pl
 
     Every use of a store begins here. One that needs no locks, such as writing a backup, passes `may_be_shared`.
     """
+    # If descriptors 0 to 2 were free, a file of the store could get one of them, and receive the process's output.
     descriptors.fill_standard()
     while True:
         place = resolve(target)
@@ -104,7 +105,10 @@ def _has_intent(place: Place) -> bool:
 
 @contextlib.contextmanager
 def _locked_intent(place: Place, *, create: bool | FileAccess) -> Iterator[bool]:
-    """Lock the intent file for a block, and provide True. Without `create`, provide False if the file is gone."""
+    """Lock the intent file for a block, and provide True. Without `create`, provide False if the file is gone.
+
+    `create` is False, or the permissions with which to create the file.
+    """
     while create or _has_intent(place):
         try:
             fd = disk.open_file(place.intent, write=True, create=create)

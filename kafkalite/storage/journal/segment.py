@@ -231,6 +231,8 @@ class Segments(Protocol):
         """Durably make room for a segment of `size` bytes that reads as zeros, instead of an unfinished one.
 
         With `zeros`, they are written; otherwise the space is only allocated. If the disk is full, it is freed again.
+
+        Zeros are safer: after a failed write into space that was only allocated, ext4 may report a successful flush.
         """
 
     def remove(self, numbers: Collection[int]) -> set[int]:

@@ -41,6 +41,7 @@ def is_readable(place: Place) -> bool:
 
 def why_locks_are_needed(fd: int) -> str:
     """Say why a store that is not sealed cannot be read without locks. The caller shares the RECOVER lock."""
+    # Each process that has the store open shares the lock OPEN, which is a byte of the superblock's file, `fd`.
     if disk.is_locked(fd, FIRST_BYTE + OPEN, also_shared=True):
         return "another process has it open, and reading a store that is in use requires write permission for its locks"
     return "it was not closed cleanly, so a user with write permission must open and close it first"

@@ -1,13 +1,18 @@
 """Check: prove that a store's index matches its journal, even while the store is in use.
 
-It verifies invariants 1 to 3 of docs/reading-the-source.md. It reads the journal from end to end, derives the tables
-again into a temporary index, and compares both row by row. Offsets without a batch must be known as lost: a repair
-leaves the record `["lost", log]` in log 0, the catalog. A *log* is the batches of one partition.
+It verifies invariants 1 to 3 of docs/reading-the-source.md: published data is intact, offsets are dense, and the index
+follows from the journal. It reads the journal from end to end, derives the tables again into a temporary index, and
+compares both row by row. Offsets without a batch must be known as lost: a repair leaves the record `["lost", log]` in
+log 0, the catalog. A *log* is the batches of one partition.
 
 Other processes continue, and so does the cleaner. The check compares a temporary copy of the index, because a long
 snapshot would make the store's index grow, and retains the segments of that moment (`storage.copy.retained`).
 
 `check_journal` does the same for a closed store, without its index, as a rebuild would read it.
+
+A *frame* is a batch as the journal stores it. The *path* is the sequence of the segments that make up the journal. A
+row is *stale* if it describes removed records or a deleted topic, and the cleaner has not deleted it yet. A parameter
+named `environment` is the store's own index, or a copy of it.
 """
 
 import contextlib
@@ -220,6 +225,7 @@ class _Replay:
         for frame in scan.frames():
             self._add(frame)
 
+        # `entered` has each segment that the scan has read, with the position at which it ends.
         self.headers += [header for header, _ in scan.entered]
         self._report.segments = len(self.headers)
         self._report_progress(self._total_bytes)
@@ -271,6 +277,7 @@ class _Replay:
             report.problems.append(f"{offsets}, {location}: {problem}")
 
         for offsets in self._empty_ranges:
+            # A gap needs no record if its topic was deleted, or if it lies before the log start offset.
             if stale_rows.is_deleted(offsets.log_id) or offsets.last < stale_rows.starts.get(offsets.log_id, 0):
                 continue
             losses = recorded_losses.get(offsets.log_id, [])
@@ -332,7 +339,10 @@ class _Comparison:
                 self._check_ledger(stored)
 
     def _check_ledger(self, stored: lmdb.Transaction) -> None:
-        """Compare the cleaner's totals with the rows of batches."""
+        """Compare the cleaner's totals with the rows of batches.
+
+        These totals, the *ledger*, are not derived from the journal, so `_compare` cannot verify them.
+        """
         ledger_rows: dict[bytes, bytes] = {}
         for table in ledger.TABLES:
             ledger_rows.update(index.rows(stored, table))
@@ -347,6 +357,7 @@ class _Comparison:
         number = int.from_bytes(key.removeprefix(index.SEGMENTS))
         headers = self._replay.headers
         next_index = bisect_right(headers, number, key=lambda header: header.number)
+        # Freeing a segment writes a link into the next remaining header, which then `skips` its number.
         is_freed = next_index < len(headers) and headers[next_index].skips(number)
         return not is_freed
 
@@ -392,6 +403,7 @@ class _Comparison:
     def _compare(self, table: bytes, stored: lmdb.Transaction) -> None:
         """Compare a table's rows that have an effect. The cleaner deletes those of removed batches only later."""
         if table == index.KEYS:
+            # The replay has not built the key index. The empty mapping says that no log has valid rows of it yet.
             key_index.derive(self._derived, self._journal, {})
 
         with self._derived.begin() as derived:

@@ -224,7 +224,10 @@ def _find_anchors(data: memoryview | bytes, hints: Sequence[int]) -> list[_Ancho
 
 
 def _anchor_of_frame(data: memoryview | bytes, byte: int, min_start: int, hints: Sequence[int]) -> _Anchor | None:
-    """Return the segment in which the data at `byte` would be a valid frame, or None if no likely one fits."""
+    """Return the segment in which the data at `byte` would be a valid frame, or None if no likely one fits.
+
+    The segment starts at byte `min_start` of `data` or later. `hints` has likely numbers, the likeliest first.
+    """
     batch_start = byte + frame.HEADER_SIZE
     head = bytes(data[byte:batch_start])
     if len(head) < frame.HEADER_SIZE:
@@ -264,7 +267,10 @@ def _anchor_of_frame(data: memoryview | bytes, byte: int, min_start: int, hints:
 def find_segment_path(
     segments: dict[int, FoundSegment], sealed_at: JournalEnd | None
 ) -> tuple[list[PathSegment], list[int]]:
-    """Return the path, oldest first, and the numbers of its missing segments."""
+    """Return the path, oldest first, and the numbers of its missing segments.
+
+    `segments` is keyed by number. `sealed_at` is where the journal ends, or None if that is not known.
+    """
     numbers, missing_numbers = _candidates(segments, sealed_at)
     path: list[PathSegment] = []
     end = sealed_at
@@ -318,6 +324,7 @@ def is_empty(extent: FoundSegment) -> bool:
 
 def _is_orphan(segments: dict[int, FoundSegment], newest: FoundSegment) -> bool:
     """Return whether a segment was begun, but never committed: the end that its header names was overwritten since."""
+    # A header has a link if the cleaner has freed its predecessor. Then there is no end to compare.
     if newest.header is None or newest.header.link or not newest.header.predecessor:
         return False
     end = JournalEnd(newest.header.predecessor, newest.header.predecessor_chain)

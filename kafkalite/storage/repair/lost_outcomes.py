@@ -163,6 +163,7 @@ class LostOutcomes:
             if entry.batch.count and not entry.is_copy:
                 self._add_states(entry.batch)
             else:
+                # A filler has no states, and those of a copy are out of order. Each offset counts as a missing state.
                 self.add_missing_states(entry.batch.last_offset_delta + 1)
 
         for entry in commit:
@@ -209,6 +210,8 @@ class LostOutcomes:
         if state.status in (COMPLETE_COMMIT, COMPLETE_ABORT):
             epoch = state.producer_epoch - 1 if state.is_renewed else state.producer_epoch
             self._epoch_outcomes.setdefault((state.producer_id, epoch), set()).add(is_commit and state.is_renewed)
+        # A transactional id gets a new producer id when its epochs are exhausted, so the transaction may have the old
+        # one.
         for producer_id in (state.producer_id, state.previous_producer_id):
             self._end_transaction(producer_id, is_commit=is_commit)
 
@@ -219,6 +222,7 @@ class LostOutcomes:
         owners: list[Owner] = []
         for topic, partitions in (state.partitions or {}).items():
             owners += [(topic, partition) for partition in partitions]
+        # A partition that the transaction has added, but not written to yet, begins at `NO_BATCH`.
         begins = dict(zip(owners, state.begins, strict=True))
 
         # Two transactions may start in the same millisecond. Within one, partitions are only added, and begun once.

@@ -155,7 +155,10 @@ def _describe_holders(place: Place) -> str:
 
 
 def _examine(place: Place, progress: Progress | None) -> RepairReport:
-    """Read the store as a rebuild does, to find out whether its journal or only its index is damaged."""
+    """Read the store as a rebuild does, to find out whether its journal or only its index is damaged.
+
+    The report's `outcome` names what must be rebuilt: "journal" or "index". Otherwise it is "healthy".
+    """
     stored_superblock, superblock_problem = read_superblock(place)
     try:
         if stored_superblock is None:
@@ -191,6 +194,7 @@ def _examine(place: Place, progress: Progress | None) -> RepairReport:
 
 def _count_salvageable_batches(place: Place) -> int:
     salvage = Salvage(place)
+    # Iterating the commits makes the salvage count their batches.
     for _ in salvage.commits():
         pass
     return salvage.batches
@@ -296,6 +300,9 @@ def build(
     """Write the salvaged batches as a new store at `new_place`, sealed, without an index.
 
     Segments get smaller near the expected `size` of all frames, so that little of the last one stays empty.
+
+    `is_kept` selects the batches to write: a vacuum omits the removed ones. This iterates `salvage`, which has its
+    findings afterward.
     """
     with contextlib.closing(_Builder(new_place, salvage, size)) as builder:
         for commit in salvage.commits():
@@ -364,6 +371,7 @@ class _Builder:
         start = self._tail
         durable = self._header.start
         for number, entry in enumerate(commit, 1):
+            # `NEW_EPOCH` marks the batches of the repair's own last commit. All others keep their leader epoch.
             epoch = self._era if entry.leader_epoch == NEW_EPOCH else entry.leader_epoch
             flags = entry.flags
             if number == len(commit):

@@ -31,6 +31,9 @@ journal.
 
 A marker of a Kafka client's transaction may be lost while the records before it survive. `lost_outcomes` finds such
 batches. If they were committed, they become plain ones. If not, they lose their records.
+
+An *envelope* is a batch's header. A `SealedBatch` has nothing to do with a sealed store: it is an encoded batch with
+its checksum, ready to be appended. `sealed` wraps stored bytes as one, and `seal` makes one with new header fields.
 """
 
 import contextlib
@@ -251,6 +254,7 @@ class Salvage:
 
         if superblock:
             self.store_id = superblock.store_id
+            # If a segment has lost its header, the numbers that the superblock mentions are tried for it.
             hints = [superblock.era_segment, segment.number_of(superblock.tail)]
             if superblock.state is SuperblockState.SEALED:
                 end = JournalEnd(superblock.tail, superblock.tail_chain)
@@ -275,6 +279,7 @@ class Salvage:
 
     def _is_on_path_or_freed(self, number: int) -> bool:
         for extent, _ in self.path:
+            # When the cleaner frees a segment, it records in the next remaining header that the path skips it.
             is_freed = extent.header is not None and extent.header.skips(number)
             if extent.number == number or is_freed:
                 return True
@@ -502,7 +507,10 @@ class Salvage:
     def _finish_commit(
         self, commit: list[SalvagedBatch], position: int, may_be_torn: bool, is_certain: bool
     ) -> list[SalvagedBatch]:
-        """Apply the facts of a commit that ends at `position`, record it if it may be torn, and return it."""
+        """Apply the facts of a commit that ends at `position`, record it if it may be torn, and return it.
+
+        `is_certain` tells the report that the commit is known to have lost frames.
+        """
         for envelope, data in self._pending_facts:
             self._read_facts(envelope, data)
         self._pending_facts.clear()
@@ -873,7 +881,10 @@ class Salvage:
             yield ("lost", log_id), sorted(old_ranges + new_ranges)
 
     def _restore_restriction(self) -> Iterator[Fact]:
-        """Yield the fact that the store is restricted, if it was lost with the first ACL and other ACLs remain."""
+        """Yield the fact that the store is restricted, if it was lost with the first ACL and other ACLs remain.
+
+        In a restricted store, anything that no ACL allows is denied. Without this fact, the ACLs would not be enforced.
+        """
         may_be_lost = RESTRICTED not in self._facts and self._has_catalog_losses()
         if may_be_lost and any(key[0] == "acl" and value for key, value in self._facts.items()):
             yield RESTRICTED, True
@@ -899,6 +910,7 @@ def salvage_whole(place: Place, progress: Progress | None = None) -> Salvage:
     for commit in first_pass.final_commits():
         lost_outcomes.add(commit)
     if first_pass.has_unknown_losses:
+        # The unknown losses may include any number of records that began or ended a transaction.
         lost_outcomes.add_missing_states(NO_LIMIT)
 
     salvage.outcomes = lost_outcomes.decide(first_pass.owners.of, first_pass.lost_after)

@@ -52,6 +52,7 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
 
     try:
         with repair.exclusive_access(place):
+            # This deletes the index and its checkpoint, which may still have removed keys, and derives a new index.
             opening.rebuild_sealed(place)
     except StoreBusyError:
         # A new file has no index, so the process that has opened it meanwhile has built a new one.
@@ -98,6 +99,7 @@ def _purge(place: Place, groups: Groups, *, may_exceed_bound: bool = False) -> S
 
         # The purge must also free the segments that the cleaner would keep for a continuous backup.
         upload_state.release(place, engine.journal.store_id)
+        # The scheduler was not started for this engine, so the cleaner has no access to the groups yet.
         scheduler_of(engine).groups = groups
         engine.space.may_exceed_bound = may_exceed_bound
         return cleaner_of(engine).clean(force=True, purges=True).problems
@@ -110,7 +112,9 @@ def _damage_error(place: Place, problem: object) -> CorruptRecordError:
 def _shrink(place: Place, progress: Progress | None) -> bool:
     """Replace a single file by a copy of its contents, if that is shorter; return whether it is."""
     with _opened(place) as engine, engine.reading, engine.snapshot() as transaction:
+        # `StaleRows` remembers the deleted topics and the log start offsets, which stay readable after the snapshot.
         stale_rows = StaleRows(transaction)
+        # `ledger.LIVE` has the cleaner's count of the topics' live bytes in each segment.
         live_bytes = sum(int.from_bytes(value) for _, value in index.rows(transaction, ledger.LIVE))
 
     with repair.exclusive_access(place) as release, repair.new_store(place) as new_place:
@@ -126,7 +130,10 @@ def _shrink(place: Place, progress: Progress | None) -> bool:
 
 
 def _rewrite(place: Place, new_place: Place, salvage: Salvage, stale_rows: StaleRows, live_bytes: int) -> None:
-    """Write the store's live batches to another path, and read them back."""
+    """Write the store's live batches to another path, and read them back.
+
+    `live_bytes` is an estimate of their size, from which the sizes of the new segments are chosen.
+    """
 
     def is_live(entry: SalvagedBatch) -> bool:
         if stale_rows.is_deleted(entry.log_id):
