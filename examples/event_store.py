@@ -117,6 +117,7 @@ def main() -> None:
         print("balances:", database.execute("SELECT * FROM balances ORDER BY account").fetchall())
 
         events.delete_key("b2")
+        # Deleted records can no longer be read, but their bytes are still in the file. The purge erases the values.
         store.compact(purge=True)
         with database:  # The projection has its own copy of the account, which must be erased too.
             database.execute("DELETE FROM balances WHERE account = 'b2'")

@@ -47,6 +47,8 @@ def main() -> None:
         with kafkalite.connect(path) as store:
             store.topic("failed", value=int)
             store.topic("done", key=str, value=int)
+            # `delete_finished` removes a job once all groups have finished it. Naming "workers" makes the topic wait
+            # for that group even before it has joined.
             jobs = store.topic("jobs", partitions=2, value=int, delete_finished=["workers"])
             jobs.append_many(range(JOBS))
 

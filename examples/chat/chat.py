@@ -21,6 +21,8 @@ User = Annotated[str, Depends(current_user)]
 
 @dataclass
 class Event:
+    """The browser replaces its text with that of a "reset", appends a "token", and disconnects at the "end"."""
+
     type: Literal["reset", "token", "end"]
     text: str = ""
 
@@ -31,6 +33,7 @@ async def open_streams() -> aio.Topic[str, Event]:
 
 @tasks.task(takes_context=True, retries=2, timeout=600)
 async def answer(context: TaskContext, user: str, prompt: str) -> None:
+    """Append the answer's tokens to its stream. Each attempt starts over, with a "reset"."""
     streams = await open_streams()
     key = f"{user}/{context.id}"
     latest = await streams.get(key)
@@ -45,6 +48,7 @@ async def answer(context: TaskContext, user: str, prompt: str) -> None:
             sent = await streams.append(Event("token", token), key=key, expected_key_offset=sent.offset)
     except OffsetConflictError:
         # The user has stopped the stream, or another attempt has replaced this one.
+        # Run again without using up a retry, to look at the stream's latest event.
         raise Defer(0) from None
 
     # The end marker commits with the task's result. That transaction needs a blocking topic.
@@ -57,6 +61,7 @@ async def start(user: User, prompt: Annotated[str, Body(embed=True, max_length=1
     async with tasks.astore.transaction() as tx:
         result = await answer.using(transaction=tx).aenqueue(user, prompt)
         streams = await open_streams()
+        # This first event creates the stream, so that a browser can follow it before the task starts.
         await tx.send(streams, Event("reset"), key=f"{user}/{result.id}")
     return result.id
 
@@ -84,7 +89,9 @@ async def stop(latest: Latest) -> None:
 async def follow(
     chat_id: str, latest: Latest, last_event_id: Annotated[int, Header()] = -1
 ) -> AsyncIterator[ServerSentEvent]:
+    """Send a stream's events until its end. A browser that reconnects resumes after its `Last-Event-ID`."""
     streams = await open_streams()
+    # An event's ID is its offset in partition 0, the topic's only one.
     first_id = (await streams.beginning_offsets())[0]
     last_id = latest.offset
     if latest.value.type == "end":
@@ -94,10 +101,12 @@ async def follow(
     if first_id <= last_event_id <= last_id:
         position = last_event_id + 1
     else:
+        # The browser is new, or cannot resume, so replace its text. `retry` is its delay before reconnecting, in ms.
         # The stream's own reset replaces the "…", unless its beginning has expired.
         yield ServerSentEvent(data=Event("reset", "…"), id="-1", retry=500)
 
     assert latest.key is not None  # The record was looked up by its key.
+    # The iteration stops after two seconds without a record. Iterating again continues where it stopped.
     records = streams.read(key=latest.key, start=position, until=None, timeout=2)
     try:
         while True:

@@ -18,6 +18,7 @@ log = logging.getLogger("shop")
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, Any]]:
     """Connect to the store for as long as the web server runs."""
     async with aio.connect(os.environ["KAFKALITE_STORE"]) as store:
+        # FastAPI makes the entries of this dict available to each request as `request.state`.
         yield {"orders": await store.topic("orders", partitions=4, value=kafkalite.JSON)}
 
 

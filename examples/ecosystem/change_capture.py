@@ -139,6 +139,8 @@ def main(database: str) -> None:
         worker.terminate()
         worker.wait()
 
+        # In Debezium's records, "op" is "r" for a row of the initial snapshot, or "c", "u" or "d" for an insert, update
+        # or delete.
         operation_counts = Counter(record.value["op"] for record in changes.read())
         print("changes:", dict(operation_counts))
         print("lines in the file:", count_distinct_lines(sink_path))

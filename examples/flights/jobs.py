@@ -40,6 +40,7 @@ def work(path: Path, flights: Sequence[int]) -> Worked:
                 results.append(enqueue(flight, fault))
 
         started = perf_counter()
+        # With `burst`, this returns once no task is due or waits for a retry. Each worker calls `begin` first.
         # The failures are intended, so the workers do not log them.
         app.run(workers=WORKERS, burst=True, begin=logging.disable)
         seconds = perf_counter() - started

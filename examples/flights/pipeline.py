@@ -128,10 +128,12 @@ def run_member(path: str, fatal_flight: int) -> None:
             for record in group:
                 if record.key == fatal_flight:
                     _die_once(store)
+                # No flush is needed: the group commits no offset before the earlier sends of this process are stored.
                 producer.send(origins, origin_of(record.value), key=record.key)
 
 
 def _stop_at_end_of_input(group: kafkalite.ConsumerGroup[int, bytes]) -> None:
+    """Stop the group's loop when the parent process closes this one's standard input."""
     os.read(sys.stdin.fileno(), 1)
     group.stop()
 

@@ -16,6 +16,7 @@ def notify(context: TaskContext, flight: int, fault: Literal["kill", "error"] | 
     """Send a notice, which commits with the task's result. The first attempt then has the given fault."""
     context.transaction.send(notices, flight)
 
+    # Each attempt adds its worker's id to the task's state, even if that worker is then killed.
     is_repeated_attempt = len(context.state.worker_ids) > 1
     if is_repeated_attempt:
         return

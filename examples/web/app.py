@@ -72,6 +72,7 @@ async def resume_offset(shop: ShopDep, last_event_id: Annotated[int | None, Head
 
     This is a dependency, because the status code can no longer change once the stream has started.
     """
+    # A browser that reconnects sends the ID of its last event in the header `Last-Event-ID`. IDs are offsets.
     if last_event_id is None:
         return "earliest"
     start = last_event_id + 1

@@ -41,4 +41,5 @@ if __name__ == "__main__":
         jobs = store.topic("jobs", value=Job)
         dead_letters = store.topic("jobs.failed")
         group = store.share_group("workers", jobs, dead_letter=dead_letters)
+        # Each worker enters `open_shop` once, and passes the shop to `handle` as its second argument.
         group.run(handle, lifespan=open_shop, concurrency=20)

@@ -5,6 +5,9 @@ in C, so that no Python code runs for each record. A *run* is the consecutive re
 
 The iterators can be used again after an error: the next `next()` continues after what could not be read. That is why
 they are not generators, which end with their first exception.
+
+A backend's `Reader` has one method, `take(decode, timeout)`. It passes the next serialized records of one partition (a
+`Fetched`) to `decode`, and returns the result. At the end, or after the timeout, it raises StopIteration.
 """
 
 from bisect import bisect_left
@@ -119,6 +122,7 @@ def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:
     values = columns.values
 
     try:
+        # A serde that `is_identity` would return the bytes unchanged.
         if not source.key.is_identity:
             keys = source.key.deserialize_many(keys)
         if not source.value.is_identity:
@@ -216,6 +220,7 @@ class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
     def __repr__(self) -> str:
         return f"<iterator of record batches from {self._owner!r}>"
 
+    # `resumable` lets a signal handler's `close()` end the wait for records. The method then runs again from its start.
     @lifecycle.resumable
     def __next__(self) -> RecordBatch[K, V]:
         self._owner._handle.check_open()

@@ -65,6 +65,7 @@ def connect(
         with Extra("connecting to kafka://", "kafka"):
             from kafkalite.network.client.backend import open_remote  # noqa: PLC0415  (needs an extra)
 
+        # Here `config` has the connection's settings, so no store setting is taken from it.
         store_settings = given_store_settings(durability, settings, None)
         connection_settings = resolved("cluster", {}, config)
         return Store(open_remote(target, connection_settings, store_settings), read_only=read_only)

@@ -20,6 +20,14 @@ interrupts the run, and applies the change before the next one. It identifies ea
 After a transaction that failed, or a commit whose outcome is unknown, the positions in memory mean nothing. The member
 must *rewind* to the committed offsets. Until that has succeeded, it delivers nothing, commits nothing and applies no
 change of the group.
+
+No offset may be committed before the earlier sends of this process's producers are stored, or a crash would lose the
+output for records that count as processed. `_sends.flush()` stores those sends. `_sends.check()` does not wait: it
+raises `DeliveryError` if a send has failed, and the program has ignored its error.
+
+`calls.within(deadline, work, ...)` applies the deadline to every request that `work` makes to a server. A signal
+handler's `close()` is deferred while a call is running. So that it need not wait for a record,
+`lifecycle.before_waiting()` then unwinds the `@lifecycle.resumable` method, which runs again after the close.
 """
 
 import contextlib
@@ -145,8 +153,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._subscription = subscription
         self._on_assigned, self._on_revoked, self._on_lost = callbacks
         self._wait = wait
+        """asyncio's replacement for sleeping, or None in the blocking API."""
         self._is_worker = is_worker
+        """Whether this member runs in a worker process of a pool."""
         self._forks = lifecycle.forks
+        """`lifecycle.forks` is higher in a forked child, so a difference means that this object was inherited."""
 
         self._member: Member[Any] | None = None
         self._sends = SendBarrier(f"group {group_id!r}")
@@ -164,9 +175,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         """None unless the member has to rewind. Then these are the offsets that its last commit may have stored."""
         self._rewind_attempt = 1
         self._resolve_call = calls.Resumable()
+        """Continues a rewind's wait for a commit in a thread if its caller times out, for the next attempt to use."""
         self._rewind_outage = Outage("rewinding a member of a consumer group")
 
         self._closer = Closer(group_id, threading.current_thread)
+        """As a context manager, it suppresses the errors that another thread's `close` causes in a request."""
         self._has_left = False
         self._callback_depth = 0
         self._lock = threading.RLock()
@@ -191,6 +204,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
+        # The block's exception may be that of a failed send. So only after a clean exit may the last commit pass a
+        # failed send whose error the program has received.
         self._sends.is_exit_clean = error is None
         with noted_on(error, f"leaving group {self.group_id!r}"):
             self.close()
@@ -228,6 +243,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             self._member = member = self._backend.member(config)
             try:
                 self._sends.open(self._wake)
+                # `sync` applies the group's assignment, and runs the rebalance callbacks.
                 member.sync()
             except BaseException:
                 self._leave(member, is_final=True)
@@ -482,6 +498,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 return None
 
             fetched, batch = next_records
+            # The run passes each offset to this function before it delivers the record, which confirms the earlier
+            # records.
             store_offset = self._checked_member().tracker(self._taking_from)
             self._in_flight = run = InFlight(self._taking_from, fetched, batch, store_offset)
 
@@ -528,6 +546,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         if until is None:
             return None
 
+        # `patiently` allows a few seconds even if `timeout` is shorter.
         end_offsets = calls.patiently(timeout, self._checked_member().end_offsets)
         return MovingEnds(self._backend.topics, end_offsets)
 
@@ -563,6 +582,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             if partition is not None:
                 return partition
 
+            # At the ends or the deadline, `wait` makes the automatic commit, and returns False.
             if member.wait(ends, deadline):
                 continue
 
@@ -580,6 +600,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         if self._wait is None or self._backend.is_remote:
             clock.sleep(seconds)
         if self._wait is not None:
+            # No append and no condition ends this wait, only the time.
             self._wait(NO_LOGS, never, Deadline(seconds))
 
     def _take(
@@ -617,6 +638,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 raise
             valid_count = bisect_left(fetched.columns.offsets, error.record.offset)
             if not valid_count:
+                # `shorten` keeps the first record, and puts the others back to be taken next.
                 invalid_record = member.shorten(partition, fetched, 1)
                 calls.within(deadline, self._handle_undecodable, partition, invalid_record, error)
                 return None
@@ -660,6 +682,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         member = self._checked_member()
         topics = self._backend.topics
         letter_topic = topics.get(self.settings["dead_letter"])
+        # The letter copies the serialized key and value, so the encoder gets the serdes for plain bytes.
         encoder = TopicEncoder(letter_topic, resolve_key(None), resolve(None), topics.current)
         source = (fetched.source.topic.name, fetched.partition)
         letter = dead_letter_append(encoder, source, fetched.columns, 0, self.group_id, delivery_count, reason)
@@ -667,6 +690,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         # The offset also passes all earlier records, so whatever was sent for those must be stored first.
         self._sends.flush()
 
+        # A `LetterCommit` is exempt from the limits on a user's records. The priority lets it use a part of a full
+        # store's reserve.
         commit = LetterCommit([letter], priority=Priority.COPYING)
         next_offset = fetched.columns.offsets[0] + 1
         commit.member_offsets = MemberOffsets(member, {partition: next_offset})
@@ -690,6 +715,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             member.confirm_up_to(partition, member.positions[partition], is_consumed=False)
         if member is not None and in_flight is not None and in_flight.partition in member.positions:
             position = in_flight.position(confirms=confirms)
+            # Unless all records that were taken are consumed, the member reads again from `position`.
             member.confirm_up_to(in_flight.partition, position, is_consumed=position > in_flight.offsets[-1])
 
         # These are cleared last, so that the next call repeats the work if Ctrl-C interrupts this one.
@@ -741,6 +767,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 return
 
             member.commit(self._delivered_offsets(member), {}, is_explicit=False)
+            # The member sets this flag when it loses a partition with uncommitted records. If it stayed set, the next
+            # transaction would fail.
             member.has_forfeited = False
             if self._in_flight is not None:
                 self._in_flight.commit()
@@ -813,6 +841,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             key = self._key_of(partition)
             first, end = member.bounds(key)
             if offset == "latest" and self.settings["isolation_level"] == "read_committed":
+                # `end` is the high watermark. This member may read only up to the last stable offset.
                 topic, number = member.owned[key]
                 _, end = self._backend.topics.stable_bounds(topic, [number])[number]
 
@@ -940,6 +969,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         """Return the offsets for the transaction to commit, if any. Raises `FencedMemberError`, `ClosedError`."""
         with _Call(self):
             member = self._checked_member()
+            # `has_forfeited` means that a partition was revoked while delivered records were uncommitted.
             if member is not self._transaction_member or member.has_forfeited:
                 raise FencedMemberError(
                     f"this member was removed from group {self.group_id!r}, or lost partitions after their records "
@@ -1010,6 +1040,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         try:
             if offsets:
+                # The committed offsets are reliable only once the last commit is visible, or can no longer be stored.
                 wait_for_outcome = partial(self._store._handle.writer.resolve_in_doubt, timeout)
                 self._resolve_call.run(wait_for_outcome, is_repeatable=True)
 
@@ -1165,6 +1196,7 @@ class _Listener:
         member = group._member
         group._callback_depth += 1
         try:
+            # The deadline of the enclosing poll must not apply to the requests that the user's callback makes.
             calls.unlimited(callback, group, partitions)
         finally:
             group._callback_depth -= 1

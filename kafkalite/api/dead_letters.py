@@ -330,6 +330,7 @@ class _Resender:
 
             clock.sleep(RETRY_SECONDS)
             if unseen_letter is None:
+                # Only an open transaction in `TOPIC.skipped` is left to wait for.
                 continue
             if backlog.is_skipped(unseen_letter):
                 self._consume_skipped()
@@ -379,6 +380,7 @@ class _Resender:
     @cached_property
     def _listings(self) -> Topic[Any, Any]:
         """The topic of skipped offsets, created when it is first needed."""
+        # With unlimited retention, no listing expires while its letters still wait to be resent.
         return self._store.topic(f"{self._letters.name}.skipped", value=JSON, retention_ms=-1)
 
     def _fill(
@@ -391,6 +393,7 @@ class _Resender:
         Returns the numbers of letters sent by destination, the number of lost letters, and whether there may be more.
         """
         # The last letter crosses `max_bytes`, so the commit needs room for one more of the largest size.
+        # A letter can exceed its topic's limit by the headers that describe its failure (`MAX_ADDED_BYTES`).
         max_commit_bytes = transaction._writer.max_commit_bytes()
         usable_bytes = max_commit_bytes - self._letters._state.max_record_bytes - MAX_ADDED_BYTES
         max_bytes = min(MAX_BYTES, max(0, usable_bytes // 2))

@@ -12,6 +12,10 @@ its partitions. Instead it is closed, and its followers join a new one. That hap
 - it meets damaged or removed records. Each follower's own read then shows whether they concern it.
 
 Any other error is passed to all followers. The scan refers to them weakly, and ends after the last one.
+
+A `Source` is a topic with the offsets to read. If it `grows`, partitions that are added later are followed too. A
+`Wait` is a function `(logs, is_ready, deadline)` that does a reader's sleeping; asyncio passes its own. Followers wait
+for `NO_LOGS`, because it is the scan that wakes them, and not an append.
 """
 
 import copy
@@ -87,6 +91,7 @@ class Scan:
         wait = self._between_reads if self._backend.is_remote else None
         reader = self._backend.reader([source], follow=True, wait=wait)
 
+        # Closing the store closes its children, which ends the scan.
         handle.children.add(self)
         thread = background.BackgroundThread("kafkalite-scan", lingers=False)
         thread.after(0, lambda: self._run(reader))
@@ -122,6 +127,7 @@ class Scan:
         if self._next_refresh.passed():
             # A timeout is no error: followers wait for a server, however long it is down.
             with suppress(errors.KafkaTimeoutError):
+                # This updates `_topic` in place, and raises `UnknownTopicError` if the topic was deleted.
                 self._backend.topics.current(self._topic)
             self._next_refresh = clock.Deadline(REFRESH_SECONDS)
 
@@ -224,6 +230,7 @@ class Follower:
         self._due_ends: dict[int, int] = {}
         """For each followed partition, the end of the offsets that are due or were already read."""
         for partition, start, _ in source.ranges:
+            # `history` returns the records up to the `end` of its page, so only later ones can become due.
             self._due_ends[partition] = start if history is None else history.page.end
         self._initial_ends: dict[int, int] = {}
         """Where each partition ended when following began.
@@ -348,6 +355,7 @@ class Follower:
 
         # The deadline limits this reader's requests, but not those that a user's serde makes.
         decode_without_deadline: Callable[[Fetched], T] = partial(calls.unlimited, decode)
+        # `following` repeats the call while the server is down, and raises StopIteration at the deadline.
         return calls.following(deadline, partial(self._take, decode_without_deadline, deadline))
 
     def _take(self, decode: Callable[[Fetched], T], deadline: clock.Deadline) -> T:
@@ -438,6 +446,7 @@ class Follower:
         sleep_lock = threading.Lock()
         sleep_lock.acquire()
         self.wakers = [sleep_lock.release]
+        # If a signal handler calls `close()`, this lets it end the sleep.
         lifecycle.before_waiting(self.wake)
 
         # The main thread sleeps only briefly, because on Windows, Ctrl-C does not interrupt the wait for a lock.

@@ -42,6 +42,7 @@ class KeyReader:
             raise ForkedError("this iterator belongs to the parent process: read again in the child")
 
         while not self._pending:
+            # `damage` says why the records between this page and `start` cannot be read.
             partition, _, start, end, damage = self.page
             if damage:
                 # Report the damage only once, so that the next call continues after it.

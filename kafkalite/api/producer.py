@@ -15,6 +15,11 @@ Until a batch is stored, it holds back the progress of this process's groups (`c
 
 A signal handler must not enter kafkalite while that lock is held, which `@lifecycle.call` prevents. `send` is too hot
 for that guard, and `send_many` may run indefinitely. So the methods that they call are guarded instead.
+
+A topic's *encoder* serializes and validates its records, and chooses their partitions. Its checks take `_max_block`
+because they may refresh the topic's state before they refuse a record. The *formats* of a topic are its settings
+`key_format` and `value_format`, such as "json", which a handle's serdes must match. A record with a delay is
+*scheduled*: it is committed now, but appended to its topic only when it is due.
 """
 
 import threading
@@ -231,7 +236,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             self.close()
 
     def _claim(self) -> None:
-        """Claim the transactional id, if there is one."""
+        """Claim the transactional id, if there is one. That fences the earlier producers with this id (KIP-98)."""
         try:
             self._writer.claim(self._max_block)
         except BaseException:
@@ -343,6 +348,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
         if partition is not None:
             try:
+                # This lookup only checks that the partition exists.
                 target.buffer.topic.log_id(partition)
             except UnknownPartitionError:
                 # The partition may be a NumPy integer, or newer than the topic's state, which this check refreshes.
@@ -458,6 +464,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     def _checked_size(self, target: _SendTarget, size: int, timestamp_ms: int, headers: HeaderTuple | None) -> int:
         """Validate a record of this size, and return what it adds to the size of its batch."""
+        # The writer refuses timestamps and headers that its backend cannot represent. False means that the record has
+        # no expected offset.
         self._writer.validate((timestamp_ms,), (headers or (),), False)
         target.encoder.check_size(size, self._max_block)
         target.max_bytes = target.buffer.topic.max_record_bytes  # `check_size` may have refreshed the topic's limit.
@@ -478,6 +486,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
             expires = clock.monotonic() + self._delivery_timeout
             batch = PendingBatch(self._queue, partial(self._deliver, buffer), buffer.topic, partition, expires)
+            # With `acks=0`, the batch's deliveries are done at once, although it has yet to be committed.
             batch.is_done = not self._waits_for_acks
             batch.is_scheduled = batches is buffer.scheduled
             self._open_batches[batch] = buffer
@@ -490,6 +499,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
     def _hold_back_groups(self, buffer: _Buffer, batch: PendingBatch) -> None:
         """Keep the groups of this process from storing any later progress until a new batch is stored."""
         if self._waits_for_acks:
+            # If the batch fails, a group in the sender's thread raises an ignored error at once, while other groups
+            # first allow time to handle it. The tasks of an event loop share a thread, so they name no sender.
             sender = None if self._is_async else threading.get_ident()
             batch.send = BatchSend(batch, self._backend, partial(self._seal, buffer, batch), sender)
             unstored_sends.add(batch.send)
@@ -833,6 +844,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
         try:
             self._seal_all()
+            # Only the queue of a remote store has a thread of its own to start.
             if not self._queue.start():
                 self._commit(Deadline(None))
         except Exception:
@@ -912,6 +924,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
         for batch in self._queue.failed:
             if batch.send is not None:
+                # The failure holds back this process's groups until the program has its error. If this thread sent the
+                # batch, the error below lets the groups of other threads continue.
                 batch.send.mark_raised_by_close()
         raise DeliveryError(_describe_failures(failures), tuple(failures))
 

@@ -8,6 +8,9 @@ An acquired record is *ready* until it is delivered to the application, and then
 
 An iteration with `until="end"` reads in *laps*. The first lap goes to the end offsets at its start. If compaction has
 meanwhile replaced unread records with later ones, another lap goes to those (`catch_up`).
+
+A record is *finished* once it is accepted or *archived*, that is, rejected or out of deliveries. A signal handler's
+`close()` ends the wait of a `@lifecycle.resumable` method, which then runs again from its start.
 """
 
 import threading
@@ -105,6 +108,8 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        # The block's exception may be that of a failed send. So only after a clean exit may the last acknowledgements
+        # pass a failed send whose error the program has received.
         self._acquisitions.sends.is_exit_clean = error is None
         with noted_on(error, "leaving the share group"):
             self.close()
@@ -201,6 +206,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         """
         check_reading(until, max_records, timeout)
         self._closer.check_open()
+        # The timeout also limits the lookup of the end offsets, but `patiently` allows that at least a few seconds.
         iteration = calls.patiently(timeout, self._begin_iteration, until, max_records)
 
         # Unlike a generator, this iterator can continue after an error. It ends when `_next` returns None.
@@ -254,6 +260,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
 
         with self._closer, self._exclusive():
             acquisitions.confirm(is_poll=True)
+            # Records that an iterator has left in flight become ready again, so this poll returns them first.
             acquisitions.switch_to(Unacknowledged(is_poll=True))
 
             records: list[ShareRecord[K, V]] = []
@@ -313,6 +320,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         iteration.is_over = True
         acquisitions.is_stopped = False
         acquisitions.exchange_within(acquisitions.return_ready, deadline)
+        # This raises `DeliveryError` if a send of this process has failed, and the program has ignored its error.
         acquisitions.sends.check()
 
     def _next_ready(self, iteration: "IterationState") -> ShareRecord[K, V] | None:
@@ -322,6 +330,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         """
         acquisitions = self._acquisitions
         if acquisitions.in_flight is not iteration.in_flight:
+            # This iterator takes over, and first gets the records that another iterator or a poll has left in flight.
             acquisitions.switch_to(iteration.in_flight)
         acquisitions.confirm(is_poll=False)
 
@@ -337,6 +346,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         record: ShareRecord[K, V] = acquired.record
         # Deliveries matter only in compacted topics. Testing for those here saves a call for each record.
         if iteration.laps is not None and iteration.laps.compacted_topics:
+            # If compaction removes this record later, that is no reason for another lap.
             iteration.laps.record_delivery(record.topic, record.partition, record.offset)
         return record
 
@@ -357,6 +367,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         if deadline.passed() and self._backend.is_remote:
             # The server may be down, so do not ask it whether another lap is needed.
             return False
+        # This moves the ends and returns True only if compaction has replaced unread records.
         return iteration.laps.begin_next()
 
     def _exclusive(self) -> threading.Lock:
@@ -439,6 +450,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
                 return
 
         if kind is AcknowledgeType.RETURN:
+            # Without any delay, the deferred record would come next again, and starve the others.
             seconds = max(seconds, MIN_DEFERRAL)
         acquisitions.acknowledge(record, kind, seconds)
 

@@ -114,6 +114,7 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
             lifecycle.leaked(self, self.close, warns=self._warns_if_leaked)
 
     def __reduce__(self) -> tuple[Any, ...]:
+        # The opener is a function that can be pickled, and opens the same store in another process.
         return _unpickled, (self._backend.opener(), self._handle.read_only)
 
     # Topics
@@ -184,6 +185,7 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
         if partitions is not None:
             check_partitions(partitions)
         topics = self._backend.topics
+        # This refuses settings that need a feature which the backend lacks, such as `key_index` on Apache Kafka.
         topics.validate(requested_settings)
 
         try:

@@ -7,6 +7,11 @@ may share it.
 A key or value is *raw* once its serde has turned it into bytes. A *log* is a partition as the backend knows it, by its
 log id. The *history* of a key is all its records, found through the key index.
 
+A record with a delay is *scheduled*: it is committed to the store's schedule, and gets an offset only when it is due.
+Its *schedule id* identifies it for `cancel`. An *expectation* is a precondition of a commit: the offset of a key's
+latest record, or the end of a log. The writer stores the outcome in the `Commit`: its `error`, or in `offsets` the base
+offset of each append.
+
 `aio.Topic` shares the private methods. That is why an append has three phases: prepare a `Commit`, pass it to the
 writer, and read its outcome. Likewise, asyncio passes its own `wait` to the readers, so that they do not sleep.
 """
@@ -310,6 +315,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
     ) -> tuple[Commit, int]:
         """Validate the arguments of `append`, after the serdes. Return its commit, and the record's partition."""
         state = self._state
+        # A handle with formats, such as "json", is checked against the topic's `key_format` and `value_format`.
         if self._backend.is_remote or self._encoder.has_formats:
             self._refresh_before_append()
 
@@ -352,6 +358,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         timestamp_ms = append.batch.max_timestamp
         metadata: RecordMetadata = _new_tuple(RecordMetadata, (self.name, partition, offset, timestamp_ms))
         if commit.schedule_ids:
+            # `RecordMetadata` is a subclass of a named tuple. The id is an ordinary attribute, so the tuple keeps its
+            # four fields.
             metadata.schedule_id = commit.schedule_ids[0].hex()
         return metadata
 
@@ -452,6 +460,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             commit.expectations = self._encoder.expectations_without_records(
                 partition, expected_end, expected_key_offset
             )
+            # This raises `UnsupportedError` if there is an expectation, and the backend cannot check one.
             self._handle.writer.validate((), (), bool(commit.expectations))
         elif expected_key_offset is not None:
             commit.expectations = (self._encoder.expectation(appends[0].log_id, keys, expected_key_offset),)
@@ -531,6 +540,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         try:
             for commit in commits:
                 if not stored_count:
+                    # Store the columns' SQL types in the topic `_sql` before the first rows.
                     rows.store_types(self._store, self)
                 # The rows count as sent before their commit, because an interrupted commit may still complete.
                 sent_count += sum(append.batch.count for append in commit.appends)
@@ -645,6 +655,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         if partition is not None and type(partition) is not int:
             return None
 
+        # The epoch is the version of the catalog against which `_state` was last validated.
         # Read the epoch before choosing the partition, so that the lookup notices if partitions are added in between.
         state = self._state
         epoch = state.epoch
@@ -829,6 +840,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         start = page.records[0].columns.offsets[0] if page.records else page.start
         source = self._topic_source._replace(ranges=[Range(page.partition, start, page.end)], only_key=history.key)
+        # If compaction replaces unread records with ones after the end, these readers continue to the replacements.
         if max_records is not None:
             return catching_up_tail(self._backend, history, source, max_records, wait)
         return catching_up(self._backend, history, [source], wait)
@@ -843,6 +855,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             return None
 
         raw_key = self._encoder.raw_key(key)
+        # The fields are the key, the function that finds its partition, the start, the end (None for the current one),
+        # and the count.
         key_range = _new_tuple(KeyRange, (raw_key, self._encoder.partition_of, start, None, last_count))
         try:
             return KeyReader(self._backend, self._topic_source, key_range)

@@ -15,6 +15,10 @@ resolved the commit. The keys that `get` has read are preconditions (*expectatio
 
 A *log id* is the store's number for one partition. A record with a delay is *scheduled*: it is appended to its topic
 only when it is due. To *seal* a batch is to close it to further records.
+
+`due_ms` is None for a record without a delay, 0 if it is already due, and otherwise its due time. Only the last kind is
+scheduled. `MAX_OVERHEAD` is the most bytes that the journal adds to a batch. `calls.within(deadline, work, ...)`
+applies the deadline to every request that `work` makes to a server.
 """
 
 import threading
@@ -211,6 +215,7 @@ class _Batches:
             if not batch.is_sealed:
                 batch.seal(batch.columns)
                 if batch.count:
+                    # This encodes the records, and keeps the result in `batch.append`.
                     batch.to_append(encoder, codec, expected_offset)
         return [batch.append for batch, _, _ in self.all if batch.append is not None]
 
@@ -313,6 +318,7 @@ class Transaction:
                     f"group {self._group.group_id!r} belongs to another store: a transaction is for one store"
                 )
 
+            # The first claim of a transactional id fences its earlier producers. Later claims do nothing.
             self._writer.claim(self._max_block)
             if self._backend.is_remote:
                 # Asking a server for its limit may block, which `send` must not.
@@ -416,7 +422,7 @@ class Transaction:
             return any(view.is_outdated() for view in self._views.values())
 
     def _has_read(self, topic: Any, key: Any, partition: int | None) -> bool:
-        """Return whether `get` can return this key from memory."""
+        """Return whether `get` can return this key from memory. `aio.Transaction` then calls it without a thread."""
         encoder = self._encoders.get(topic)
         if encoder is None or encoder.state not in self._views or not isinstance(partition, int | None):
             return False
@@ -511,6 +517,7 @@ class Transaction:
             else:
                 timestamp_ms = clock.now_ms()
             is_conditional = expected_end_offset is not None or expected_key_offset is not None
+            # The writer refuses what its backend cannot represent, such as an expected offset on Apache Kafka.
             self._writer.validate((timestamp_ms,), (header_pairs or (),), is_conditional)
 
             size = record_size(raw_key, raw_value, header_pairs)
@@ -537,6 +544,7 @@ class Transaction:
             batch.rows += (raw_value, raw_key, timestamp_ms, header_pairs, token)
             self._batches.record_added(batch, size)
             if state in self._views and not due_ms:
+                # A later `get` of this transaction must see the record.
                 self._views[state].write(partition, raw_key, (raw_value, timestamp_ms, header_pairs))
         return delivery_of(batch, token)
 
@@ -885,6 +893,7 @@ class Transaction:
 
         try:
             if self._group is not None:
+                # This also waits until the earlier sends of this process's producers are stored, if there are offsets.
                 commit.member_offsets = calls.within(deadline, self._group._transaction_offsets)
             if self._group_offsets:
                 # No offset may be committed before the earlier sends of this process's producers are stored.
@@ -901,10 +910,12 @@ class Transaction:
             commit.min_free = self._min_free
 
             has_state = commit.member_offsets or commit.group_offsets or self._has_transactional_id
+            # The priority decides how much of a full store's reserve the commit may use. It is lowest with records.
             commit.priority = Priority.of_transaction(has_records=commit.appends, has_state=has_state)
             if commit.appends or commit.expectations or commit.cancellations or has_state:
                 calls.within(deadline, self._writer.commit_transaction, commit, seconds)
         except BaseException as failure:
+            # The writer sets `is_done` once it has processed the commit, and `error` if that has failed.
             is_untouched = not commit.is_done and commit.error is None
             if may_try_again and isinstance(failure, StoreBusyError) and is_untouched:
                 self._phase = TransactionPhase.OPEN
@@ -916,6 +927,9 @@ class Transaction:
 
     def _handle_failed_commit(self, commit: Commit, failure: BaseException, may_try_again: bool) -> None:
         """End or reopen a transaction whose commit raised, by the rules of `Writer.commit_transaction`.
+
+        The commit may be stored if `failure` or its cause is an `OutcomeUnknownError`. It is stored if an interrupt
+        came after the writer had set `is_done` without an error. In all other cases, nothing is stored.
 
         If this returns, the caller raises `failure` again. An interrupt, such as Ctrl-C, is never replaced.
         """

@@ -21,17 +21,21 @@ def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, unti
     raw_topic = store.topic(topic.name, create=False)  # This handle has no serdes.
     _ = topic.partition_count  # raises UnknownTopicError if the name now belongs to another topic
 
+    # A chunk has serialized records that become one Arrow batch. A `ChunkFollower` waits for new records.
     chunks: Iterable[Chunk]
     if until is None:
         chunks = ChunkFollower(raw_topic, start)
     else:
         chunks = from_batches(raw_topic.batches(start=start, until=until))
 
+    # The declaration has the column types that are stored for the topic, if any. The layout maps the records' fields to
+    # columns. Where the handle has no serde, the topic's recorded format decides how they are decoded.
     declaration = read_declaration(store, topic.name, topic.topic_id)
     serdes = table_serdes(topic.key_serde, topic.value_serde, topic.formats, declaration)
     layout = Layout(store, topic.name, serdes, declaration)
 
     # A stream's schema cannot change, so the records that already exist are read twice: first to learn their fields.
+    # The sample adds the first and last records of the partitions, even if they are outside the range.
     sample_chunks = sample(raw_topic)
     existing_until: Until = "end" if until is None else until
     existing_chunks = from_batches(raw_topic.batches(start=start, until=existing_until))
@@ -39,5 +43,7 @@ def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, unti
         layout.learn(chunk)
     layout.freeze()
 
+    # The layout is frozen, so a new field that `find_fields` detects sets the row's `_error` instead of adding a
+    # column.
     batches = (layout.read(chunk, layout.schema.names, find_fields=True).batch for chunk in chunks)
     return pa.RecordBatchReader.from_batches(layout.schema, batches)

@@ -13,6 +13,9 @@ needs few commits. Ready records that were never delivered return to the group, 
 An acknowledgement that finishes a record waits for the earlier sends of this process (`common.unstored_sends`). The
 member acquires no records meanwhile.
 
+Sends are numbered in order. `sends.holds_back(number)` tells whether any up to that number is unstored or has failed,
+and `sends.check()` raises `DeliveryError` if the program has ignored the error of a failed one.
+
 `_exchange_lock` lets one thread at a time exchange with the backend: an application thread or the background thread.
 `_lock` briefly guards the ready, in-flight and pending records, and is acquired second.
 """
@@ -290,6 +293,7 @@ class Acquisitions:
     ) -> None:
         """Acknowledge an in-flight record whose lock has not expired. `message` goes into its dead letter."""
         if delay:
+            # This raises `UnsupportedError` if the backend cannot delay a record.
             self.member.check_delay()
 
         with self._lock:
@@ -394,6 +398,7 @@ class Acquisitions:
             return True
 
         self.sends.check()
+        # If a signal handler has called `close()`, this unwinds the current request, so that the close can run.
         lifecycle.before_waiting()
         # Another thread may be about to take the error of its send.
         clock.sleep(POLL_SECONDS)
@@ -440,7 +445,11 @@ class Acquisitions:
         is_last: bool = False,
         send_timeout: float = SEND_WAIT_SECONDS,
     ) -> Exchange | None:
-        """Write the acknowledgements, and acquire records. Returns None if earlier sends still prevent that."""
+        """Write the acknowledgements, and acquire records. Returns None if earlier sends still prevent that.
+
+        `ends` has the offsets before which records are acquired, or is None for no limit. With `is_last`, the member
+        leaves the group afterward. `send_timeout` is how many seconds to wait for the earlier sends.
+        """
         self.sends.try_flush(send_timeout, self._last_send)
         with self._exchange_lock:
             if self._is_closed and not is_last:
@@ -452,10 +461,12 @@ class Acquisitions:
                 # One statement moves the acknowledgements, so that an interrupt finds them in exactly one place.
                 exchange, self._pending = Exchange(self._pending, max_records, ends, is_last), {}
             try:
+                # The member writes the outcome into `exchange` as it proceeds, so that is valid after an error too.
                 self.member.exchange(exchange)
             finally:
                 self._apply_outcome(exchange)
 
+        # If earlier writes have failed, this logs that they work again.
         self._outage.end()
         return exchange
 
@@ -472,6 +483,8 @@ class Acquisitions:
 
         reason = "the connection was lost" if exchange.has_lost_locks else "the lock was no longer held"
         for partition, acknowledgement in exchange.refused:
+            # Neither of these has a result to lose: a returned record is to be delivered again anyway, and a skipped
+            # offset has no record.
             if acknowledgement.type not in (AcknowledgeType.RETURN, AcknowledgeType.SKIP):
                 self._report_refusal(partition, acknowledgement, reason)
 

@@ -38,6 +38,7 @@ class BatchTimer:
         for partition, deadline in self._deadlines.items():
             backlog = backlogs[partition]
             position = member.positions[partition]
+            # A backlog is complete if waiting would not enlarge the batch: it is full, or reaches the end of the read.
             if backlog.is_complete or deadline.passed():
                 self._due_ends[partition] = position + min(backlog.size, self.max_records)
             if position < self._due_ends.get(partition, 0):

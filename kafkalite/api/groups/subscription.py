@@ -87,6 +87,8 @@ def check_dead_letter(backend: Backend, name: str, sources: Collection[str]) -> 
     for topic_name in (name, *sources):
         try:
             topic = backend.topics.get(topic_name)
+            # `overrides` has the settings that were set explicitly. If there are none, they may just be hidden from
+            # this user, so the backend is asked.
             if topic.overrides:
                 # A kafkalite server reveals these settings to every client of the topic.
                 settings_by_topic[topic_name] = topic.settings
@@ -102,6 +104,7 @@ def check_dead_letter(backend: Backend, name: str, sources: Collection[str]) -> 
 
     if name in settings_by_topic:
         target_settings = settings_by_topic.pop(name)
+        # This refuses a topic that is compacted, retains nothing, or has a lower `max_message_bytes` than a source.
         check_target(name, target_settings, settings_by_topic)
 
 

@@ -42,6 +42,8 @@ class Callbacks:
         Raises:
             KafkaTimeoutError: A callback has not returned.
         """
+        # `finish` waits for the tasks that the thread has so far, and returns False after the timeout. It does not stop
+        # the thread.
         timed_out = self._thread is not None and not self._thread.finish(deadline.timeout())
         # With a short timeout, even an idle thread may not respond in time. That alone is no error.
         has_running_callback = timed_out and bool(self._unfinished)

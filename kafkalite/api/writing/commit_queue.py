@@ -82,6 +82,7 @@ class CommitQueue:
 
         self._callbacks = Callbacks()
         self._outage = Outage("committing a producer's records")
+        """Logs failed commits at a limited rate (`fail`), and the first success after them (`end`)."""
 
         # A `close()` from a finalizer or a signal handler is deferred while its thread holds one of these locks.
         lifecycle.register_lock(self.lock)
@@ -114,6 +115,8 @@ class CommitQueue:
             return self._error
 
         try:
+            # `holding` calls the function under the lock, and raises `StoreBusyError` if it cannot get the lock in
+            # time.
             return self._committing.holding(deadline.timeout(), self._commit_queued)
         except StoreBusyError:
             return KafkaTimeoutError("another thread is still committing this producer's batches: allow more time")
@@ -196,6 +199,7 @@ class CommitQueue:
 
         try:
             if operations:
+                # The allowance is the time that the enclosing call, such as a group's poll, has left for a request.
                 timeout = min(self._max_block, calls.allowance())
                 self._writer.commit_all(operations, timeout)
         except InterruptedCallError:
@@ -224,6 +228,7 @@ class CommitQueue:
     def _create_operation(self, batch: PendingBatch) -> Commit:
         """Encode a batch, and set and return its `operation`. Retries reuse that, so that it is appended only once."""
         operation = Commit()
+        # A producer's batch need not be atomic, which saves a transaction on Apache Kafka.
         operation.is_atomic = False
         try:
             encoder = self._encoder_of(batch.topic)

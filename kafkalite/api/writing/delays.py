@@ -86,9 +86,11 @@ def cancellation(topic: TopicState, schedule_id: object, writer: Writer, *, miss
 
 def scheduled_records(encoder: TopicEncoder[Any, Any], rows: Sequence[Row]) -> Iterator[ScheduledRecord[Any, Any]]:
     """Deserialize rows of scheduled records. Raises `DeserializationError`."""
+    # A row is the stored form of a scheduled record: a key that has its due time, and a value that has the record.
     source = Source(encoder.state, encoder.key_serde, encoder.value_serde)
     for row_key, row_value in rows:
         raw = Scheduled.decode(row_value)
+        # Unless the row names a partition, the record's key selects one of the topic's current partitions.
         partition = raw.partition_in(encoder.key_partitions())
 
         # Deserialize the record as a batch of one. It has neither an offset nor a leader epoch yet.

@@ -348,7 +348,11 @@ class PendingBatch:
         return self.columns
 
     def to_append(self, encoder: TopicEncoder[Any, Any], codec: int, expected_end: int | None = None) -> Append:
-        """Encode a sealed batch. Return the result, and also keep it in `append`."""
+        """Encode a sealed batch. Return the result, and also keep it in `append`.
+
+        `codec` is the compression, unless the topic specifies one. With `expected_end`, the commit fails unless the
+        partition ends at that offset. The encoder's `seal` and `seal_one` build the batch in its stored format.
+        """
         if self.count == 1 and self.columns is None and not self.is_scheduled:
             # A single record is faster to encode without building columns.
             value, key, timestamp_ms, headers = self.rows[:_TOKEN]
@@ -396,10 +400,12 @@ class PendingBatch:
         offset = self.offsets[index] if self.offsets else NO_OFFSET
         timestamp_ms = self.rows[index * ROW + _TIMESTAMP]
         if self.append is not None and self.topic.settings["message_timestamp_type"] == "LogAppendTime":
+            # In such a topic, the time of the append has replaced the sender's timestamp.
             timestamp_ms = self.append.batch.max_timestamp
 
         metadata = RecordMetadata(self.topic.name, self.partition, offset, timestamp_ms)
         if isinstance(token, bytes):
+            # The token is a schedule id. `RecordMetadata` has it as an ordinary attribute, outside its tuple.
             metadata.schedule_id = token.hex()
         return metadata
 
@@ -483,6 +489,7 @@ class BatchSend:
         return f"topic {self._batch.topic.name!r} of {self._backend.location}"
 
     def is_abandoned(self) -> bool:
+        """Return whether nobody will commit the batch anymore, so that a new member must not wait for it."""
         return not self._backend.is_open
 
     def wait(self, deadline: Deadline) -> None:
@@ -492,6 +499,7 @@ class BatchSend:
         """Record that deliveries have given these records' errors to the program."""
         self._taken.update(indexes)
         if len(self._taken) == self._batch.count:
+            # Wake the group members that this failure holds back, so that they check it again.
             unstored_sends.alert_members()
 
     def mark_raised_by_close(self) -> None:

@@ -111,6 +111,7 @@ class TableRows:
         return raw_keys
 
     def _key_from_text(self, key: Any) -> bytes:
+        """Encode a key as if a user had typed its text. Raises `SerializationError` unless that fits the format."""
         return recorded.from_text(self._topic_name, "key", self._key_format, as_text(key).encode())
 
     def _values(self, columns: dict[str, list[Any]]) -> Sequence[Any]:
@@ -125,6 +126,7 @@ class TableRows:
         if is_raw and self._value_format == "msgpack":
             return recorded.serde_of("msgpack").serialize_many(_as_rows(columns))
         if is_raw:
+            # The rows will be JSON. This raises `TopicSettingsError` if the topic's format does not accept that.
             recorded.check_format(self._topic_name, "value", self._value_format, "json")
 
         # JSON has no NaN. Searching the name of a type also finds the floats inside lists and structs.
@@ -153,6 +155,7 @@ class TableRows:
             if types.get(name, UNKNOWN_TYPE) == UNKNOWN_TYPE:
                 types[name] = _sql_type(arrow_type)
 
+        # `imported` records that `append_table` has written to the topic.
         declaration = declared.Declaration(topic.topic_id, types, fixed=False, imported=True)
         if old_declaration is not None and (old_declaration.fixed or old_declaration == declaration):
             return

@@ -113,6 +113,7 @@ class TopicView:
 
     def is_outdated(self) -> bool:
         """Return whether a key that was read has changed."""
+        # Only offsets are compared, so the serdes for plain bytes will do.
         source = Source(self._topic, resolve_key(None), resolve(None))
         for (partition, key), record in self._reads.items():
             latest_record = self._look_up(source, key, partition)
