@@ -121,6 +121,7 @@ class Resumable:
             self._outcomes = outcomes
 
         if not outcomes:
+            # `finish` waits for the scheduled work, and returns False at the timeout. It does not stop the thread.
             timeout = min(allowance(), threading.TIMEOUT_MAX)
             if not self._thread.finish(timeout):
                 raise timed_out("the server has not responded yet")

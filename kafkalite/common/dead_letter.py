@@ -37,5 +37,6 @@ def dead_letter(
         partition = target.partition_of(key)
         keys = [key]
 
+    # `seal` encodes the record as a batch, without checking it against the topic's limits.
     batch = target.seal(RawColumns([value], keys, [headers]))
     return Append(target.state.log_ids[partition], batch, target.state)

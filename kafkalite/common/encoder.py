@@ -9,6 +9,10 @@ checks a whole column; only if that fails, a loop looks for the invalid record.
 A topic's partition count is checked per batch, not per record. All threads share its `TopicState`, which is updated
 when one of them reads the index. So after another process adds partitions, this process may still route its next record
 by the old count.
+
+A *format* names the encoding that a serde writes. A topic records one for keys and one for values, and accepts only
+those, unless either side is `RAW`. `due_ms` is when a scheduled record is to be delivered: 0 means at once, and None
+that it is not scheduled. Its *schedule id* is the handle with which it can be canceled.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -102,6 +106,7 @@ def _has_lone_surrogate(text: str) -> bool:
 def _valid_timestamp(timestamp_ms: Any) -> int:
     """Check a record's timestamp: milliseconds since 1970 UTC, not negative. Raises `ConfigError`."""
     if type(timestamp_ms) is not int:
+        # `plain` converts a NumPy scalar to the equal Python value.
         timestamp_ms = plain(timestamp_ms)
     if type(timestamp_ms) is not int or not 0 <= timestamp_ms < INT64_LIMIT:
         raise ConfigError(
@@ -255,6 +260,7 @@ class TopicEncoder(Generic[K, V]):
         ahead_ms = valid_ms - max(now_ms, due_ms or 0)
 
         # Up to `safe_ahead_ms`, the timestamp is accepted without refreshing the topic's state.
+        # `max_future_ms` is `message_timestamp_after_max_ms` if that limit applies to the topic, and else unlimited.
         state = self.state
         safe_ahead_ms = state.max_future_ms
         if not self._is_remote:
@@ -319,6 +325,7 @@ class TopicEncoder(Generic[K, V]):
         """
         state = self.state
         settings, max_bytes, attributes, codec = self._plan
+        # A change of the topic replaces its `settings` object, so identity shows whether the plan is current.
         if settings is not state.settings:
             self.check_formats((raw_key,), (raw_value,))
             settings, max_bytes, attributes, codec = self._update_plan()
@@ -371,7 +378,10 @@ class TopicEncoder(Generic[K, V]):
         return raw_key
 
     def expectation(self, log_id: int, keys: Iterable[K | None] | None, offset: int) -> Expectation:
-        """Return the commit's precondition on the single key of its records; raise `ConfigError` if it is invalid."""
+        """Return the commit's precondition on the single key of its records; raise `ConfigError` if it is invalid.
+
+        The commit then fails unless that key's last record is at `offset`. `NO_RECORD` requires that it has none.
+        """
         raw_keys = set()
         for key in keys or ():
             raw_key = None if key is None else self.serialize_key(key)

@@ -67,6 +67,7 @@ def check_row(key: bytes, value: bytes) -> None:
     has_valid_name = topic_name.isascii() and topic_name.endswith(b"\0")
     require("key of a scheduled record", has_valid_name and due_of(key) <= MAX_DUE_MS)
 
+    # This unpacks untrusted MessagePack. No valid array has more items than the value has bytes.
     fields = arrays_of(value, len(value))
     require("scheduled record", fields, tuple)
     require("scheduled record", fields[:_FIELD_COUNT], _SHAPE)

@@ -77,6 +77,7 @@ def check_description(name: str, value: Mapping[str, Any]) -> None:
         previous_end = first + count
     require("log ids", previous_end <= _LOG_ID_END)
 
+    # "grown" has the end offsets of all partitions for each time that more were added.
     earlier_end_offsets = value.get("grown", [])
     require("offsets", earlier_end_offsets, [[NATURAL]])
     require("offsets", value.get("added_start", 0), NATURAL)
@@ -130,11 +131,13 @@ class TopicState:
         settings = _DEFAULTS | config.normalized(self.overrides)
         self.max_record_bytes: int = min(settings["max_message_bytes"], config.MAX_RECORD_BYTES)
         self.max_future_ms = config.max_future_ms(settings)
+        """How far a timestamp from the Python API may be ahead of the clock."""
         # The settings are replaced after the limits, because an encoder in another thread that sees new settings
         # caches the limits for them.
         self.settings: dict[str, Any] = settings
 
         self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
+        """Whether the topic overrides a setting that `storage.append_rules` enforces. If not, appends skip those."""
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
         self.was_compacted |= self.is_compacted
         self.log_ids = log_ids_of(self.extents)

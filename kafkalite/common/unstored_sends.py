@@ -148,6 +148,7 @@ class SendBarrier:
         self.is_exit_clean = False
         """Whether the member's block has ended without an exception. A plain `close()` cannot tell."""
         self.is_leaving = False
+        """Whether the member is leaving its group. The API sets this before the last `on_revoked` callback."""
         self.is_call_canceled: Callable[[], bool] = never
         """With asyncio: returns whether the task that made the running call has been canceled."""
 
@@ -194,6 +195,7 @@ class SendBarrier:
 
     def add(self, send: Send, number: int) -> None:
         """Track a send. Until it is stored, commits from the member's file stop at the current positions."""
+        # As a limit, `NO_POSITIONS` lets nothing be committed.
         positions = NO_POSITIONS if self._file is None else self._file.copy_positions()
         self._sends[send] = number, positions
         # The file's flag decides, rather than the number of sends, because Ctrl-C may have interrupted an earlier call.
@@ -272,7 +274,11 @@ class SendBarrier:
         return not self.is_call_canceled()
 
     def forget_failures_after(self, number: int) -> None:
-        """Forget the failures of the sends after this one, because the work that made them has failed as a whole."""
+        """Forget the failures of the sends after this one, because the work that made them has failed as a whole.
+
+        `number` is `unstored_sends.last_number` from before that work. A pool's worker calls this after a failed
+        attempt at a record, whose retry or dead letter makes up for the lost sends.
+        """
         if self._error is not None or unstored_sends.last_number <= number:
             return
 
@@ -334,6 +340,7 @@ class SendBarrier:
             return
 
         sends = self._sends_up_to(math.inf)
+        # `allowance` is the time that the enclosing public call has left. It is infinite if that has no timeout.
         allowance = calls.allowance()
         timeout = FLUSH_SECONDS if allowance == math.inf else allowance
         deadline = Deadline(timeout)
@@ -403,6 +410,7 @@ class SendBarrier:
 
         for send in sends:
             while send in unstored_sends.numbers:
+                # `within` applies the deadline to any request that `wait` makes to a server, too.
                 calls.within(deadline, send.wait, deadline)
                 if deadline.passed() and send in unstored_sends.numbers:
                     raise self._timeout_error(send)

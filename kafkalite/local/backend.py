@@ -64,6 +64,7 @@ def open_local(
         if not read_only:
             start_cleaner(engine)
             if not engine.is_read_only:
+                # Deliver the scheduled records that are already due, and set the timer for the others.
                 timer_of(engine).catch_up()
     except BaseException:
         engine.close()
@@ -114,6 +115,7 @@ class LocalBackend:
                 disk.remove_files(Path(self.location))
 
     def opener(self) -> Callable[[], Backend]:
+        # `place` is where the store was opened. It may have been moved since, which an open engine can find out.
         place = self._engine.current_location() if self._engine.is_open else self._engine.place
         path = place.path
         # A trailing separator marks the target as a directory, not a single file.
@@ -124,6 +126,7 @@ class LocalBackend:
         if isinstance(source, LocalBackend) and not (source.is_private or self.is_private):
             place = self._engine.place
             permissions.apply_access(place.path, source.identity.current_location().access())
+            # This covers the store's other files, such as the index, which may be next to its path.
             place.correct_access(place.access())
 
     def writer(self, settings: Mapping[str, Any]) -> Writer:
@@ -142,6 +145,8 @@ class LocalBackend:
         return table.latest_of_all(self._engine, source)
 
     def get(self, source: Source, key: bytes, partition_of: Callable[[bytes], int]) -> Fetched | None:
+        # `flushes` and the unlimited end include a record that is appended, but not yet visible to readers. `latest`
+        # returns None for a tombstone.
         # The last three fields are `start`, `end` and `last`. Keyword arguments would slow down this hot path.
         last_record = KeyRange(key, partition_of, None, INT64_MAX, 1)
         return table.history(self._engine, source, last_record, flushes=True).latest()
@@ -177,6 +182,7 @@ class LocalTopics:
     def current(self, topic: TopicState) -> TopicState:
         return self._engine.current(topic)
 
+    # `recent` may return a slightly outdated state, which only a remote backend makes use of.
     recent = current
 
     def settings(self, topic: TopicState) -> dict[str, Any]:
@@ -203,6 +209,8 @@ class LocalTopics:
             from kafkalite.storage.cleaner.key_rows import build
 
             # The existing records are indexed first. The setting changes in the transaction that indexes the last ones.
+            # `build` passes that last piece of work as `also`. The encoder only maps keys to partitions, so that
+            # `build` can refuse a key that is in the wrong one.
             encoder = TopicEncoder(topic, resolve_key(None), resolve(None), self.current)
             build(self._engine, topic, encoder.partition_of, lambda also: alter(also=also))
         else:
@@ -212,6 +220,7 @@ class LocalTopics:
         from kafkalite.local.groups.admin import forget_topic
 
         topic_id = self.get(name).topic_id
+        # `forget_topic` removes the groups' offsets and delivery state in the same commit.
         catalog_changes.delete_topic(self._engine, name, lambda snapshot: forget_topic(snapshot, name, topic_id))
         cleaner_of(self._engine).free_space()
 
@@ -242,6 +251,7 @@ class LocalTopics:
         return log_reader.replacement_ends(self._engine, topic, starts)
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:
+        # Scheduled records wait in one queue for each topic. `after` is the key of the previous page's last row.
         return delayed.page(self._engine, delayed.queue_of(self.current(topic)), after)
 
     def scheduled_count(self, topic: TopicState) -> int:
@@ -263,6 +273,7 @@ class LocalAdmin:
 
     def alter(self, settings: Mapping[str, Any]) -> None:
         catalog_changes.alter_store(self._engine, settings)
+        # This applies the new settings to the cleaner, even if it is already running.
         start_cleaner(self._engine)
 
     def flush(self, timeout: float | None) -> None:
@@ -285,11 +296,13 @@ class LocalAdmin:
     def partition_stats(self, names: Sequence[str]) -> "list[PartitionStats]":
         from kafkalite.storage.stats import PartitionWatch
 
+        # The watch is kept, because it caches its tallies between calls.
         if self._watch is None:
             self._watch = PartitionWatch(self._engine)
         return self._watch.poll(names)
 
     def ping(self) -> None:
+        # This raises `StoreGoneError` if the store was moved, or replaced as by a restore.
         self._engine.refuse_replaced()
 
     # Groups
@@ -322,6 +335,7 @@ class LocalAdmin:
         delete_group(self._engine, group_id)
 
     def renew_members(self, member_ids: Collection[str]) -> None:
+        """Write heartbeats into the shared files of members whose own processes are too busy to do so."""
         for member_id in member_ids:
             file = self._engine.member_files.find(member_id)
             # A heartbeat of 0 marks a member that is away or was removed, which must stay inactive.

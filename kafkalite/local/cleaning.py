@@ -23,16 +23,22 @@ class LocalGroups:
     """
 
     def delete_unused(self, engine: Engine, oldest_ms: int) -> int:
+        """Delete the consumer groups that are unused since `oldest_ms`. Return how many keys all groups had before."""
         from kafkalite.local.groups.admin import delete_unused  # noqa: PLC0415
 
         return delete_unused(engine, oldest_ms)
 
     def finished(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> dict[int, int]:
+        """Return the offset before which all groups have finished, for the partitions that have such records."""
         from kafkalite.local.groups.finished import finished  # noqa: PLC0415
 
         return finished(engine, topic, partitions)
 
     def forget_retries(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> None:
+        """Remove the retries of deleted records from all share groups of a topic.
+
+        A *retry* is the stored offset of a record that a share group will deliver again after a delay.
+        """
         if group_ids := engine.read(lambda snapshot: snapshot.share_groups_of(topic.topic_id)):
             from kafkalite.local.share_groups.retries import forget_deleted  # noqa: PLC0415
 
@@ -41,7 +47,10 @@ class LocalGroups:
 
 
 def delete_key(engine: Engine, topic: TopicState, key: bytes, charge: Callable[[int], None] | None = None) -> int:
-    """Delete all records of a key, and then their retries; return the number of records."""
+    """Delete all records of a key, and then their retries; return the number of records.
+
+    The affected batches are replaced by copies without the key. `charge` is called with the size of those, in bytes.
+    """
     from kafkalite.storage.cleaner import key_deletion  # noqa: PLC0415  (slow to import)
 
     count = key_deletion.delete_key(engine, topic, key, charge)

@@ -44,8 +44,10 @@ class LocalWriter:
 
             # Decode the records now, so that this work is not done under the write lock.
             commit.appends = prepare_all(commit.appends)
+            # Only scheduled records have `schedule_ids`. Either all appends of such a commit have them, or none has.
             has_delays = commit.cancellations or (commit.appends and commit.appends[0].schedule_ids)
             if has_delays:
+                # The engine leaves the preconditions of a commit that has a `decide` function to that function.
                 commit.decide = partial(
                     _check_and_schedule, self._engine, commit.expectations, commit.appends, commit.cancellations
                 )
@@ -53,6 +55,7 @@ class LocalWriter:
         self._engine.commit_all(commits, timeout)
 
     def claim(self, timeout: float) -> None:
+        """Claim the writer's transactional id, if it has one. That fences the other handles that have claimed it."""
         if self._id_claim is not None:
             self._id_claim.claim(timeout)
             # The producers of a handle share one claim, so a new producer does not fence the commits of earlier ones.

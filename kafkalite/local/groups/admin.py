@@ -6,6 +6,14 @@ This is decided under the write lock, so no member can join in between. These ca
 has died: if all members have crashed, no other process would.
 
 A function passed to `engine.decide` runs under that lock, perhaps more than once, and returns the appends to commit.
+
+With `waits=False`, the call returns before the commit is flushed. `Priority.FREEING` lets a deletion use the space that
+a full store keeps in reserve.
+
+The topic setting `delete_finished` removes records once all groups of the topic have finished them. A group *counts*
+for it if it has offsets or delivery state in the topic, or if the topic is in its record of `joined_topics`.
+
+A *classic* group has Kafka clients with the protocol from before KIP-848. `KINDS` are a consumer group's record types.
 """
 
 import contextlib
@@ -139,7 +147,10 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
 
 
 def record_join(engine: Engine, group_id: str, names: Iterable[str], may_read: Callable[[str], bool]) -> None:
-    """Make a group that a client has joined count for `delete_finished`, in the topics that this client may read."""
+    """Make a group that a client has joined count for `delete_finished`, in the topics that this client may read.
+
+    Otherwise, records could be removed before the group's first commit. `names` are the client's subscribed topics.
+    """
     topics = engine.read(lambda snapshot: [snapshot.topic(name) for name in set(names)])
     readable_topics = [topic for topic in topics if topic is not None and may_read(topic.name)]
 
@@ -184,6 +195,7 @@ def read_offsets(
         offsets = {}
         for commit in filter(None, commits):
             topic = topics.named(commit.topic)
+            # `belongs_to` rejects an offset that was committed for a deleted topic with the same name.
             if topic is not None and belongs_to(commit, topic):
                 partition = TopicPartition(commit.topic, commit.partition)
                 offsets[partition] = Committed(commit.offset, commit.metadata, commit.leader_epoch)
@@ -320,6 +332,8 @@ def _offset_deletion(snapshot: Snapshot, group_id: str, topic_partitions: Iterab
     if group_keys == topic_names_by_key.keys():
         return _group_deletion(snapshot, group_id)
 
+    # Without its offsets, the group might stop counting for `delete_finished`, which could then remove records that it
+    # has not read. Recording the topics as joined prevents that.
     topics = map(snapshot.topic, set(topic_names_by_key.values()))
     join_records = joined_topics.add(snapshot, group_id, topics)
     tombstones = [(key, None) for key in topic_names_by_key]
@@ -336,6 +350,7 @@ def _share_state_deletion(
     topics = TopicLookup(snapshot)
     partitions = [(existing_topic(topics, name).topic_id, number) for name, number in topic_partitions]
 
+    # The topics are recorded as joined, so that `delete_finished` keeps the records that the group has not finished.
     topic_ids = dict.fromkeys(topic_id for topic_id, _ in partitions)
     topics_with_state = [
         topics.identified(topic_id) for topic_id in topic_ids if group_id in snapshot.share_groups_of(topic_id)

@@ -6,6 +6,9 @@ records are delivered (`has_rest`). A partition that was read to its end has no 
 
 A partition is identified by its log id, and an `Owner` is its topic and partition number. Where a method takes `ends`,
 these are the offsets at which the read stops, by log id. None means that it follows the partitions forever.
+
+The caller *confirms* records once they are processed. The member's *file* shows these positions to other processes. A
+*step* is one change of the group, which any of them may make, and the member applies it in its next *sync*.
 """
 
 from bisect import bisect_left
@@ -93,6 +96,7 @@ class OwnedPartitions:
             for log_id, offset in new_starts.items():
                 member.record_seek(log_id, offset)
             if new_starts:
+                # This fails if the group's offsets are no longer those in `committed`.
                 member.commit_starts(new_starts, committed)
         except KafkaliteError:
             self.drop(logs)
@@ -104,6 +108,7 @@ class OwnedPartitions:
         log_start, _ = self.bounds(log_id)
         offset = self._reset_offset(log_id, log_start)
         self.go_to(log_id, offset)
+        # `record_seek` moves the position in the member's file too, and lets later commits be below the last one.
         member.record_seek(log_id, offset)
         member.commit({log_id: offset})
 
@@ -193,7 +198,10 @@ class OwnedPartitions:
         return -1 if since is None else since.catalog
 
     def interest(self, ends: Mapping[int, int] | None, group_slot: int) -> Interest:
-        """Return what to wait for: the group, and the partitions that are neither paused nor at their end in `ends`."""
+        """Return what to wait for: the group, and the partitions that are neither paused nor at their end in `ends`.
+
+        `group_slot` is the number by which other processes wake the members of this group.
+        """
         excluded = self.paused.copy()
         if ends is not None:
             excluded.update(log_id for log_id in self.positions if self._is_at_end(log_id, ends))
@@ -238,6 +246,7 @@ class OwnedPartitions:
             if reader.has_rest or reader.log.has_looked_up():
                 return log_id  # the current turn continues, without reading the index
 
+        # This gives a turn to each partition that has changed since the last update.
         self._engine.read(self._pending.update)
         for _ in range(len(turns)):
             log_id = next(iter(turns))
@@ -337,6 +346,7 @@ class OwnedPartitions:
                     columns = self.next_columns(log_id, capacity, end)
                     if columns is None:  # a transaction marker, for example
                         continue
+                    # One result has a single leader epoch and timestamp type.
                     if not first.is_joinable(self.readers[log_id].wrap(columns)):
                         break
                     parts.append(columns)

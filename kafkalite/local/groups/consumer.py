@@ -22,6 +22,9 @@ Three rules keep the commits correct:
 3. None of these commits moves an offset back.
 
 `tests/unit/local/groups/test_confirmed_positions.py` tries all orders of events.
+
+The `listener` is the API's side of the member: it runs the user's rebalance callbacks, and can interrupt a delivery.
+`ends` are the offsets at which reading stops, by log id. With None, it never stops.
 """
 
 import contextlib
@@ -50,7 +53,9 @@ class LocalMember:
     def __init__(self, engine: Engine, config: MemberConfig) -> None:
         self.group_id = config.group_id
         self.has_forfeited = False
+        """Whether the member has lost a partition with uncommitted records. The API then refuses a transaction."""
         self.busy: set[int] = set()
+        """The partitions whose records a pool's worker is still processing. The worker changes this set."""
         self._postponed: frozenset[int] = frozenset()
         """The revoked partitions that the member keeps for as long as they are `busy`."""
         self._engine = engine
@@ -78,6 +83,7 @@ class LocalMember:
         try:
             membership.join(tuple(sorted(subscription.serdes)), subscription.patterns)
         except BaseException:
+            # Unlike `leave`, `end` writes nothing to the group. It only deletes and unlocks the member's file.
             membership.end()
             raise
 
@@ -114,6 +120,7 @@ class LocalMember:
     # Rebalancing
 
     def sync(self) -> None:
+        """Apply the group's latest assignment, if it has changed or a postponed partition is no longer busy."""
         membership = self.membership
         if self._is_synced and not membership.has_changed() and self._postponed <= self.busy:
             return
@@ -159,6 +166,7 @@ class LocalMember:
             possibly_stale = [log_id for log_id, epoch in position_epochs.items() if epoch != membership.epoch]
             if possibly_stale:
                 self._assignment.catch_up(membership, possibly_stale)
+            # This writes the positions to the member's file, from which the automatic commits take them.
             membership.file.keep(self._assignment.positions)
             self._reset_commit_limit()
 
@@ -185,6 +193,7 @@ class LocalMember:
         """Join again after the group has removed this member."""
         lost = self._names(self.positions)
         if self.membership.is_held:
+            # An open transaction holds this member's offsets, and must not commit them now.
             self.has_forfeited = True
         rarely.warning(
             "group %r has removed this member, which is rejoining; its unconfirmed records are redelivered. If one "
@@ -195,6 +204,7 @@ class LocalMember:
 
         heartbeat_service(self._engine).remove(self.membership)
         self._reset_assignment()
+        # There is no group to leave anymore, so only the old member's file is deleted and unlocked.
         self.membership.end()
         self._listener.on_lost(lost)
         self._join()
@@ -246,6 +256,10 @@ class LocalMember:
                 self._assignment.reset(self.membership, log_id)
 
     def wait(self, ends: Mapping[int, int] | None, deadline: Deadline) -> bool:
+        """Wait for records or a change of the group, and return True so that the caller checks for both.
+
+        At `ends` or at the deadline, commit the confirmed positions and return False instead.
+        """
         membership = self.membership
         # A member that still waits for its first partitions is not at the end.
         has_assignment = bool(membership.owned) or membership.is_reconciled
@@ -263,6 +277,7 @@ class LocalMember:
 
         def is_ready() -> bool:
             try:
+                # `needs_check` means that a send has failed, whose error the caller may have to raise.
                 if self._listener.is_stopping() or self._sends.needs_check:
                     return True
                 if membership.has_changed() or self._assignment.ready(ends) is not None:
@@ -288,6 +303,7 @@ class LocalMember:
         self._engine.wakeup.notify_groups([self.membership.slot])
 
     def take(self, partition: int, max_records: int | None, ends: Mapping[int, int] | None) -> Fetched | None:
+        """Return a partition's next records and mark it as in flight, or return None if there are none to deliver."""
         membership = self.membership
         assignment = self._assignment
         end = None if ends is None else ends.get(partition)
@@ -319,12 +335,17 @@ class LocalMember:
         return shortened
 
     def tracker(self, partition: int) -> Callable[[int], None]:
+        """Return a function to call with each offset before its delivery. That confirms all earlier records."""
         # The file is a memory map, so the offset outlives this process. The tracker is called for each record, and in
         # this form it runs no Python code.
         file = self.membership.file
         return partial(setitem, file.words, file.in_flight_index)
 
     def confirm_up_to(self, partition: int, position: int, *, is_consumed: bool) -> None:
+        """Confirm the records before `position`, and mark the partition as no longer in flight.
+
+        `is_consumed` means that all records that were taken have been delivered. Otherwise the reader must move back.
+        """
         if is_consumed:
             self._assignment.positions[partition] = position
         else:
@@ -348,6 +369,7 @@ class LocalMember:
         return self.membership.uncommitted(offsets)
 
     def commit(self, offsets: Mapping[int, int], metadata: Mapping[int, str], *, is_explicit: bool) -> None:
+        """Commit offsets that the user has passed (`is_explicit`), or else the member's own positions."""
         self.membership.commit(offsets, metadata, is_delivered=not is_explicit, is_explicit=is_explicit)
 
     def commit_confirmed(self) -> bool:
@@ -367,9 +389,11 @@ class LocalMember:
         self.membership.record_commit(offsets)
 
     def hold(self, is_held: bool) -> None:
+        """Postpone rebalances while a transaction holds this member's offsets, or stop doing so."""
         self.membership.is_held = is_held
 
     def rewind(self, timeout: float) -> None:
+        """End the delivery, and return each partition to its last uncommitted seek, or else to its committed offset."""
         self.membership.file.end()
         for log_id in list(self.positions):
             offset = self.seek_offsets.get(log_id)

@@ -2,6 +2,8 @@
 
 A group counts from the time it joins, not from its first commit: another group may finish every record before that.
 The groups that the setting names count even earlier.
+
+With that setting, the cleaner removes those records. Its value is a bool, or group ids separated by commas.
 """
 
 from collections.abc import Iterable
@@ -24,6 +26,7 @@ def finished(engine: Engine, topic: TopicState, partitions: Iterable[int]) -> di
     group_ids = engine.read(_groups_of_topic, topic)
     if isinstance(setting, str):
         group_ids.update(config.items(setting))
+    # `OffsetCommits` encodes the keys of one group's offsets, and decodes their values.
     consumer_groups = {
         group_id: OffsetCommits(group_id) for group_id in group_ids if not engine.read(is_share_group, group_id)
     }
@@ -32,6 +35,7 @@ def finished(engine: Engine, topic: TopicState, partitions: Iterable[int]) -> di
         """Return the slowest group's offset in a partition, or 0 if no record before it is left."""
         share_groups = set(snapshot.share_groups_of(topic.topic_id))
         share_groups |= group_ids - consumer_groups.keys()
+        # A group that has no progress in this partition counts as offset 0, and so keeps all of its records.
         offsets = [first_unfinished(snapshot, SharePartitionKey(group_id, topic, number)) for group_id in share_groups]
         offsets += [committed_offset(snapshot, commits, topic, number) or 0 for commits in consumer_groups.values()]
         slowest_offset = min(offsets, default=0)

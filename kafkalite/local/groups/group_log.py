@@ -7,6 +7,9 @@ is loaded as a whole, changed by the state machine, and only its changed records
 partitions are new to the group. Each is read from its start, whichever member gets it first and however late. A missing
 committed offset could not identify them: it is also missing for a partition that its first owner has not read yet.
 `auto_offset_reset` applies only to the partitions that existed before.
+
+Each member also has a small *file* that all processes map (`system.member_file`). A member is *away* if it is static
+(KIP-345) and its process has exited, but it still has its place in the group.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -159,6 +162,7 @@ class LoadedGroup:
         group = self.group
         records: list[InternalRecord] = []
         deleted_keys: list[bytes] = []
+        # `changed` has the ids of the changed members, and `GROUP_ITSELF` if the group's own records have changed.
         if GROUP_ITSELF in group.changed:
             self._record_new_topics()
             records += self._group_records()
@@ -177,6 +181,8 @@ class LoadedGroup:
                 changes.append((key, value))
 
         if GROUP_ITSELF in group.changed:
+            # The topic setting `delete_finished` removes the records that all groups have finished. Recording the
+            # topics as joined makes it wait for this group even before its first commit.
             # The server records the topics of Kafka clients itself, after it has checked their right to read them.
             local_members = [member for member in group.members.values() if not member.is_client]
             names = {name for member in local_members for name in member.topics}
@@ -315,6 +321,7 @@ def _read_times(member: ConsumerGroupMember, files: MemberFiles) -> None:
     file = files.find(member.member_id)
     if file is not None:
         member.session_timeout_ms = file.words[TIMEOUT]
+        # Only a member that is away or must revoke partitions has `allowed_ms`. For others, the deadline is stale.
         if member.allowed_ms is not None:
             member.deadline_ms = file.words[DEADLINE] or None  # the file has 0 for no deadline
 

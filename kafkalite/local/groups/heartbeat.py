@@ -16,6 +16,10 @@ member.
 These rounds pause while all members wait for records, unless one of their groups has a member whose death only a round
 would notice. The death of a pool's worker is noticed by its supervisor instead. A slow round, twice a second, always
 continues. It also checks the ring of all files, for the members of groups that have no other member left.
+
+A member *confirms* an offset by writing it to its file once the earlier records are processed. While a producer of this
+process has *unstored sends*, the file is *limited*: only offsets confirmed before those sends may be committed. The
+*shared page* is memory that all processes map. A group's *slot* there has an epoch that grows with each change.
 """
 
 import contextlib
@@ -178,6 +182,7 @@ class HeartbeatService:
     def _maintain(self, member: Membership, now_ms: int, catalog: int, *, is_late: bool) -> None:
         """Do one round's work for a member. `catalog` is the current version of the store's catalog of topics."""
         if catalog not in (member.catalog, member.announced_catalog):
+            # Topics have changed. The announcement makes `has_changed` true, so that the member checks its topics.
             member.announced_catalog = catalog
             self.engine.wakeup.notify_groups([member.slot])
         if member.has_changed():
@@ -187,6 +192,7 @@ class HeartbeatService:
         if member.needs_refresh:
             self._refresh(member)
         if member.deadline_ms is not None and member.deadline_ms <= now_ms:
+            # A member is overdue to revoke partitions or to return, or the group still lacks a target assignment.
             member.tick(is_late=is_late)
 
         if now_ms >= member.commits_at_ms:
@@ -194,6 +200,7 @@ class HeartbeatService:
             # A member that waits for records has its last positions committed as soon as their sends are stored.
             file = member.file
             awaits_sends = member.is_waiting and file.is_limited() and _is_held_back(file)
+            # `commit_confirmed` returns False if the member has yet to apply a change of the group.
             if not member.commit_confirmed() or awaits_sends:
                 member.commits_at_ms = 0  # the next round tries again
 
@@ -216,6 +223,7 @@ class HeartbeatService:
 
     def _check_poll_interval(self, member: Membership, now_ms: int, *, is_late: bool) -> None:
         """Fence a member that has not polled for too long. Time spent waiting for records does not count."""
+        # This value changes with each record that the application requests, which counts as a poll.
         progress = member.file.progress()
         max_interval_ms = member.settings["max_poll_interval_ms"]
         if member.is_waiting or is_late or member.progress != progress:
@@ -267,7 +275,10 @@ class HeartbeatService:
                 must_check = not self._probe_member(name, now_ms, quiet_ms)
 
     def _probe_member(self, name: str, now_ms: int, quiet_ms: int) -> bool:
-        """Return whether a member monitors its successors. Remove it if it is dead, or was stopped for too long."""
+        """Return whether a member monitors its successors. Remove it if it is dead, or was stopped for too long.
+
+        A member does so if its last heartbeat is less than `quiet_ms` old.
+        """
         files = self.engine.member_files
         file = files.find(name)
         if file is None or not file.words[HEARTBEAT]:
@@ -305,7 +316,11 @@ class HeartbeatService:
     def _remove(
         self, names: Container[str], event: Callable[[str], Removal], timeout: float = DEFAULT_TIMEOUT
     ) -> set[str]:
-        """Remove the members whose files have these names from their groups. Return the names that were found."""
+        """Remove the members whose files have these names from their groups. Return the names that were found.
+
+        `event` is `Gone` for a process that has exited, whose static members keep their place until their sessions
+        expire. `Fence` removes static members too.
+        """
         results_by_group: dict[str, StepResult] = {}
         files = self.engine.member_files
         page = self.engine.wakeup.page
@@ -316,6 +331,7 @@ class HeartbeatService:
             for group_id, member_ids in members_of(snapshot, names).items():
                 loaded = load(snapshot, group_id, files)
                 events = [event(member_id) for member_id in member_ids]
+                # The step's records also commit the offsets that these members had confirmed.
                 result = step(loaded, events, files, page, epoch_slot(group_id))
                 results_by_group[group_id] = result
                 records += result.records
@@ -326,6 +342,7 @@ class HeartbeatService:
         if not members_by_group:
             return set()
 
+        # This does not wait for a flush, and its priority lets it use the reserve of a full store.
         self.engine.decide(decide, timeout, waits=False, priority=Priority.DRAINING)
         for result in results_by_group.values():
             result.deactivate_files(files)

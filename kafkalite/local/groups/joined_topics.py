@@ -3,6 +3,9 @@
 Kafka's records cannot express this: subscribing needs no READ permission, and they are replaced when a group changes
 its type. So each group has one more record, which only its deletion removes. The key is the record's kind (2 bytes),
 the length of the group id (2 bytes), and that id. The value is a version (2 bytes), and topic ids (16 bytes each).
+
+`delete_finished` is the topic setting that removes records once all groups have finished them. Without this record, it
+would not know of a consumer group before its first commit, and could remove records that the group has not read.
 """
 
 from collections.abc import Iterable

@@ -20,6 +20,9 @@ Terms:
   processed all records before that offset.
 - A *passive* member commits automatically and has no callbacks. Any step may take its idle partitions.
 - A partition is identified by its log id. An `Owner` is its topic and partition number.
+
+A *static* member has a `group_instance_id`. After its process exits, it is *away*: it keeps its partitions until its
+session expires. A server runs a `Membership` for each Kafka client in the group, and passes its `member_id` and `host`.
 """
 
 import contextlib
@@ -152,6 +155,7 @@ class Membership:
         """The targets of seeks since the last commit. An aborted transaction restarts there."""
 
         self._initial_topics: Mapping[bytes, TopicMetadata] = {}
+        """The topics by id, with their partition counts when the group first subscribed to them."""
         self._patterns: tuple[str, ...] = ()
         self._matches: dict[tuple[str, ...], tuple[int, tuple[str, ...]]] = {}
         """For each member's patterns: the log id from which to search for new topics, and the names that matched."""
@@ -370,13 +374,17 @@ class Membership:
             self.seek_offsets.pop(log_id, None)
 
     def leave(self, *, is_final: bool = True) -> None:
-        """Leave the group; does nothing if the group has removed this member."""
+        """Leave the group; does nothing if the group has removed this member.
+
+        Unless `is_final`, a static member only becomes away.
+        """
         try:
             group = self._step(lambda _: [Leave(self.member_id, is_final=is_final)])
         except FencedMemberError:
             self.end()
             return
         finally:
+            # This only unlocks the file. A successful step has deleted it, unless the member is now away.
             self._engine.member_files.release(self.file)
 
         # The member has left even if this fails. The remaining members then compute the target.
@@ -384,7 +392,10 @@ class Membership:
             self._ensure_target(group)
 
     def end(self) -> None:
-        """Clean up a member that was removed or never joined. Its own thread calls this."""
+        """Clean up a member that was removed or never joined. Its own thread calls this.
+
+        Unlike `leave`, this writes nothing to the group. It only deletes and unlocks the member's file.
+        """
         self._engine.member_files.end(self.file)
 
     def remove(self) -> None:
@@ -405,7 +416,11 @@ class Membership:
         self.on_activity()
 
     def tick(self, *, is_late: bool) -> None:
-        """Have the group check its deadlines."""
+        """Have the group check its deadlines.
+
+        That removes the members that did not revoke partitions or return in time. `is_late` means that the calling
+        thread was itself delayed, and extends their deadlines instead.
+        """
         group = self._step(lambda _: [Tick(is_late=is_late)])
         self._ensure_target(group)
 
@@ -423,6 +438,7 @@ class Membership:
         def decide(snapshot: Snapshot) -> list[Append]:
             nonlocal group, result, version
             loaded = self._load(snapshot)
+            # This raises `ConfigError` for a share group, or a classic group that cannot become a consumer group.
             refuse_other_type(self._engine, snapshot, self.group_id, may_upgrade=True)
             try:
                 result = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self.slot)
@@ -501,6 +517,7 @@ class Membership:
         if not patterns:
             return ()
         first_log_id, old_matches = self._matches.get(patterns, (0, ()))
+        # Log ids only increase, so they show which topics are new. The old matches that still exist are included.
         next_log_id, candidates = snapshot.topics_since(first_log_id, old_matches)
         matches = matching(candidates, patterns)
         self._matches[patterns] = next_log_id, matches
@@ -638,6 +655,7 @@ class Membership:
             nonlocal is_current
             # The member updates its positions before it marks an epoch as applied, so the epoch must be read first.
             is_current = bool(self._applied_page_epoch == self.page.epochs[self.slot])
+            # These positions stop before any record whose output may still be in a producer's buffer.
             positions = self.file.committable() if is_current else {}
             return {log_id: position for log_id, position in self.uncommitted(positions).items() if log_id in logs}
 
@@ -652,6 +670,8 @@ class Membership:
         selected: dict[int, int] = {}
 
         def decide(snapshot: Snapshot) -> list[Append]:
+            # The engine may call this again. `selected` is not cleared, because `select` may then omit the offsets that
+            # the first call has added to `_committed`.
             selected.update(select(snapshot))
             if not selected:
                 return []

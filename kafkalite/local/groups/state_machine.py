@@ -113,6 +113,7 @@ class GroupStateMachine:
         group.target = {member_id: partitions for member_id, partitions in target.items() if member_id in group.members}
 
         for member in group.members.values():
+            # `allowed_ms` is the time for revoking partitions or for returning. It is None if neither is due.
             if member.deadline_ms is None and member.allowed_ms is not None:
                 member.deadline_ms = now_ms + member.allowed_ms
         if target_epoch < epoch and group.members:

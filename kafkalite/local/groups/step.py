@@ -52,7 +52,10 @@ class StepResult:
     away: list[str] = field(default_factory=list)
 
     def deactivate_files(self, files: MemberFiles) -> None:
-        """Mark the files of removed and away members as inactive, and delete the former. Call this after the commit."""
+        """Mark the files of removed and away members as inactive, and delete the former. Call this after the commit.
+
+        A heartbeat of 0 stops further heartbeats, and keeps other processes from reporting the member as dead.
+        """
         for member_id in [*self.gone, *self.away]:
             file = files.find(member_id)
             if file is not None:
@@ -100,6 +103,7 @@ def step(loaded: LoadedGroup, events: Sequence[Event], files: MemberFiles, page:
     result.records += loaded.changes()
     result.gone = sorted(members_before - group.members.keys())
     result.away = [member_id for member_id, member in group.members.items() if member.is_away]
+    # The group's records have no field for deadlines, so those go into the members' files.
     store_deadlines(group, files)
     return result
 
@@ -138,6 +142,7 @@ def _revoke_idle_partitions(group: GroupStateMachine, files: MemberFiles, now_ms
         file = files.find(member.member_id) if member.revoking else None
         if file is None or not file.words[PASSIVE]:
             continue
+        # `IN_FLIGHT` has one log id. `Owns` is a heartbeat, which releases the revoked partitions that it omits.
         in_flight = member.revoking & {file.words[IN_FLIGHT]}
         if in_flight != member.revoking:
             group.step(Owns(member.member_id, member.epoch, member.assigned | in_flight), now_ms)
@@ -156,6 +161,7 @@ def confirmed_offset_records(
         return []
 
     records: list[KeyedRecord] = []
+    # `committable` lowers the confirmed positions to those whose sends are stored.
     for log_id, offset in file.committable().items():
         owner = loaded.topics.owner(log_id) if log_id in logs else None
         if owner is None:

@@ -12,6 +12,8 @@ is undecided: Kafka's last stable offset. On the first such batch it reads ahead
 once (`Markers`), so the index needs no record of them. Embedded transactions need none of this: their batches have the
 bit clear, which costs one test. If a damaged batch may have been its marker, a batch is reported as damaged too.
 A transaction is *abandoned* if it is still open after its timeout.
+
+`snapshot.refresh(topic)` updates a topic's state in place, and raises `UnknownTopicError` if the topic was deleted.
 """
 
 from bisect import bisect_left, bisect_right
@@ -151,6 +153,7 @@ def ending_transactions(
     published state in the transaction log. Take the snapshot within `retrying`.
     """
     if snapshot.positions.published >= snapshot.positions.tail:
+        # `tail` is the end of the journal, so everything is published.
         return
 
     # Find the producers of the unpublished markers.
@@ -358,6 +361,7 @@ class LogReader:
         end = min(start + runs.MAX_RECORDS, end)
         if first is None or not self._rows:
             return first
+        # `can_begin` refuses a large batch, and one with special attributes, such as those of a transaction.
         if self._rows[-1].last_offset >= end or not runs.can_begin(first.envelope):
             return first
 
@@ -449,6 +453,7 @@ class LogReader:
 
         is_committed = self.markers.is_committed(envelope)
         if is_committed is None:
+            # The scan has ended at a damaged batch that has the size of a marker.
             marker = self.markers.damage_after(envelope)
             problem = f"the outcome of their transaction is unknown: offset {marker} is damaged, and may be its marker"
             raise damaged(self._topic, self.partition, envelope.base_offset, envelope.last_offset, problem)
@@ -643,6 +648,7 @@ def first_since(engine: Engine, topic: TopicState, partition: int, timestamp_ms:
     if row is None:
         return end, None
 
+    # A row has only its batch's last offset. A reader that starts there still returns the whole batch.
     reader = LogReader(engine, topic, partition, max(row.last_offset, start), end=row.last_offset + 1)
     # This search need not stop at an open transaction: a reader that starts at its result waits for that.
     reader.reads_committed = False

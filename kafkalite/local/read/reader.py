@@ -77,6 +77,7 @@ class LocalReader:
         self._forks = lifecycle.forks
         self._follow = follow
         self._wait = wait
+        """Replaces the engine's way to sleep. asyncio passes a function that raises instead of blocking."""
         self._select = select
 
         self._readers: dict[int, PartitionReader] = {}
@@ -97,6 +98,7 @@ class LocalReader:
             self._pending.add((reader.log.log_id,))
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        """Return `decode` of the next records. Raises StopIteration at the end, or after the timeout."""
         self._taken = None
         try:
             return decode(self._next(timeout))
@@ -158,6 +160,7 @@ class LocalReader:
             # The lookups of `_first_ready` may have found new partitions.
             if self._growing and self._has_new_partitions():
                 continue
+            # `logs` has all unfinished partitions, whether or not they have a turn.
             if not self._pending.logs or (deadline is not None and deadline.passed()):
                 raise StopIteration
 
@@ -200,6 +203,7 @@ class LocalReader:
         """Follow new partitions from their beginning."""
         for index, (source, old_count) in enumerate(self._growing):
             new_count = source.topic.partition_count
+            # This is 0, unless a repartition has removed partitions, whose offsets must not be reused.
             start = source.topic.added_start_offset
             self._add(PartitionReader(self._engine, source, number, start) for number in range(old_count, new_count))
             self._growing[index] = (source, new_count)

@@ -5,6 +5,9 @@ snapshot finds the batches for a page. On a server, a page also ends when the re
 
 The index names a record as soon as it is appended, but the record is *published* to readers only when it is flushed. So
 a lookup of the last record flushes it if necessary.
+
+Decoding a batch charges that budget implicitly, through a context variable. A page's `start` and `end` are the range
+that remains to be read after it.
 """
 
 from bisect import bisect_left, insort
@@ -72,6 +75,8 @@ def _history_in_c(engine: Engine, source: Source, key_range: KeyRange, includes_
         return None
     locations, next_start, range_end, _ = lookup
 
+    # The C code does not see the budget, so it gets the limits, and is charged afterward. Entries are records and
+    # headers.
     max_bytes = budget.decompressed_bytes if budget else inf
     max_entries = budget.entries if budget else inf
     try:
@@ -117,6 +122,7 @@ def _history_in_python(engine: Engine, source: Source, key_range: KeyRange, flus
         return _read(engine, source, page, batches)
 
     try:
+        # The cleaner may move a batch after its lookup, so `retrying` repeats until one position has failed twice.
         return retrying(attempt)
     except UnreadableBatchError:
         row, offsets = batches[0]
@@ -140,6 +146,7 @@ def _find(snapshot: Snapshot, topic: TopicState, key_range: KeyRange, includes_u
         log_end = INT64_MAX
     else:
         log_start, log_end = next(snapshot.bounds((log_id,)))
+        # `bounds` ends at the published records. `tail` is the end of the journal, including unpublished ones.
         if includes_unpublished and snapshot.positions.published < snapshot.positions.tail:
             log_end = snapshot.log_end_offset(log_id)
 
@@ -180,6 +187,8 @@ def _read(engine: Engine, source: Source, page: KeyPage, batches: Sequence[tuple
     """Fill a page with the records of the first batches, at least one. The page ends before an unreadable batch.
 
     Raises `UnreadableBatchError` if that is the first one.
+
+    `batches` has each batch's row in the index, and the offsets of the key's records in it.
     """
     log_id = source.topic.log_id(page.partition)
     size = 0
@@ -194,11 +203,13 @@ def _read(engine: Engine, source: Source, page: KeyPage, batches: Sequence[tuple
             next_start = min(next_start, offsets[0])
             break
         try:
+            # This decodes the whole batch, and charges it to the budget that is checked above.
             envelope, records = batch.records_at(batch_reads.read(engine.journal, log_id, row), offsets)
         except CorruptRecordError as error:
             if parts:
                 next_start = offsets[0]
                 break
+            # This error makes the caller look the batch up again, in case the cleaner has moved it.
             raise batch_reads.unreadable(log_id, row) from error
 
         kind = (envelope.leader_epoch, envelope.attributes & LOG_APPEND_TIME)
@@ -276,6 +287,7 @@ class _LatestRecords:
         """Return the records of a batch that are the last of their keys, and move the reader to the next such one."""
         unread = self.unread[reader.log.partition]
         offsets = columns.offsets
+        # The reader has already moved past this batch, so all unread offsets before `end` should be in it.
         end = min(reader.log.offset, reader.end or 0)
 
         indexes: list[int] = []

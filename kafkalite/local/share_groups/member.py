@@ -5,6 +5,10 @@ offsets that cannot be delivered, and for the dead letters of records that the m
 
 Each commit is one *step* of the partitions' state machines (`state`). Before it, a *scan* without the write lock finds
 the *candidates*: the partitions that seem to have work. A *gap* is a range of offsets without records to deliver.
+
+A *retry* is a record that was released with a delay. A record that is rejected or reaches the delivery limit is
+*archived*, after its *dead letter*, a copy, is written to the group's dead letter topic, if there is one. `ends` are
+the offsets before which the member acquires records. With None, there is no limit.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -92,6 +96,7 @@ class LocalShareMember:
         self._keys_with_locks: set[SharePartitionKey] = set()
         """The partitions in which the member may hold locks."""
         self._held = HeldRecords()
+        """The unacknowledged records, kept for their dead letters: the log may lose one while it is processed."""
         self._keys_with_batches: set[SharePartitionKey] = set()
         """The partitions whose readers may have a batch."""
         self._watched_count = 0
@@ -116,6 +121,7 @@ class LocalShareMember:
         try:
             self._engine.decide(enter)
         except BaseException:
+            # `end` deletes and unlocks the file.
             self._engine.member_files.end(file)
             raise
         self._file = file
@@ -148,6 +154,7 @@ class LocalShareMember:
         """Do nothing: a local store supports delays."""
 
     def renew(self, member_ids: Collection[str], timeout: float) -> None:
+        """Extend the unexpired locks of other members. Locks are only in the index, so nothing is appended."""
         keys = self._all_keys()
 
         def decide(snapshot: WritableSnapshot) -> Sequence[Append]:
@@ -187,6 +194,7 @@ class LocalShareMember:
         self._add_partitions()
         if self._watched_count != len(self._readers):
             keys = list(self._readers)
+            # `start` stores start offsets according to `share_auto_offset_reset`. `watch` sets what the scans cover.
             self._state.start(keys)
             self._state.watch(keys)
             self._watched_count = len(keys)
@@ -204,6 +212,7 @@ class LocalShareMember:
             self._partition_counts[index] = count
 
     def _has_new_partitions(self) -> bool:
+        """Return whether a topic has grown. Reads of the index update `source.topic` in place."""
         counts = zip(self._config.sources, self._partition_counts, strict=True)
         return any(source.topic.partition_count > count for source, count in counts)
 
@@ -254,6 +263,8 @@ class LocalShareMember:
         """Sleep until a record is appended or released, a lock or delay expires, or a lock's owner may have exited.
 
         Returns False, without sleeping, if all records before `ends` are finished or the deadline has passed.
+
+        A caller with its own way to sleep, such as asyncio, passes that as `sleep`.
         """
         self._watch()
         scan = self._engine.read(self._scan, ends)
@@ -351,6 +362,7 @@ class LocalShareMember:
             self._keys_with_locks.update(step.candidates)
 
         if exchange.is_last:
+            # In these partitions, the step releases all records that the member still holds.
             step.leaves = list(self._keys_with_locks)
 
     def _commit(self, step: ShareStep, exchange: Exchange, *, waits: bool = True) -> None:
@@ -358,6 +370,7 @@ class LocalShareMember:
 
         Without `waits`, this does not wait for the commit to be flushed.
         """
+        # An `InternalWrite` is exempt from `max_commit_bytes`.
         operation = InternalWrite(decide=self._state.decide(step))
         try:
             self._engine.commit(operation, self._timeout, waits=waits)
@@ -373,6 +386,7 @@ class LocalShareMember:
                 ]
 
                 if self._charge and step.letters:
+                    # Only dead letters have a topic. The other appends go to internal logs.
                     letter_bytes = sum(stored_bytes(append) for append in operation.appends if append.topic is not None)
                     self._charge(letter_bytes)
                 exchange.archived_count += report_archived(self._config.group_id, step)
@@ -395,6 +409,7 @@ class LocalShareMember:
         self._held.trim()
 
         for key, acquired in step.taken:
+            # On a server, each `read` below also charges what it decodes to the budget of the current request.
             is_response_full = max_bytes is not None and (max_bytes <= 0 or is_budget_spent())
             if is_response_full and exchange.acquired:
                 acknowledgement = Acknowledgement(acquired.first, acquired.last, AcknowledgeType.RETURN)
@@ -417,6 +432,7 @@ class LocalShareMember:
                 kind = AcknowledgeType.RETURN if result.error is None else AcknowledgeType.RELEASE
                 acknowledgements.append(Acknowledgement(result.unread_from, acquired.last, kind))
                 if result.is_undecided:
+                    # The record belongs to an open transaction. `_readable_ends` stops before it for a while.
                     self._open_transactions[key] = (result.unread_from, clock.awake_ms() + UNDECIDED_MS)
             if acknowledgements:
                 undelivered.setdefault(key, []).extend(acknowledgements)
@@ -459,6 +475,7 @@ class LocalShareMember:
 
         # The topic may have been deleted and created again. If it was only deleted, `current` raises the error.
         topic = self._engine.read(Snapshot.topic, topic.name) or topic
+        # The serdes for None pass bytes through, so a letter has the original key and value.
         return TopicEncoder(self._engine.current(topic), resolve_key(None), resolve(None), self._engine.current)
 
     def _add_letters(self, step: ShareStep) -> None:
@@ -495,6 +512,8 @@ class LocalShareMember:
                     target, _topic_partition(key), columns, 0, self._config.group_id, delivery_count, message
                 )
 
+                # An entry has the first and last offset that it finishes. With the delivery count, the step writes the
+                # letter even if the record has been removed from the log.
                 step.letters.setdefault(key, []).append((offset, offset, prepare_all([letter])))
                 step.delivery_counts[key, offset] = delivery_count
                 size += letter_size(letter, columns, 0)

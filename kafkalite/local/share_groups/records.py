@@ -54,7 +54,9 @@ class ReadResult(NamedTuple):
 def max_letter_bytes(engine: Engine) -> int:
     """Return the size at which a commit takes no more letters. A small one also fits the reserve of a full store."""
     space = engine.space
+    # `segment_limit` is the size of the largest journal segment that the cleaner could still move.
     segment_limit = space.segment_limit() // 2
+    # `room` is the number of bytes that ordinary appends may still take.
     free_space_limit = max(MIN_LETTER_BYTES, space.room(Priority.APPEND) // 8)
     return min(MAX_LETTER_BYTES, segment_limit, free_space_limit)
 
@@ -180,6 +182,7 @@ class SharePartitionReader:
                 record_bytes = max(header.batch_length // header.count, len(columns.values[0] or b""))
                 batches.append(AcquiredBatch(fetched, acquired.delivery_count, acquired.until_ms, record_bytes))
 
+                # On a server, decoding a batch charges the budget of the current request. Elsewhere there is none.
                 is_response_full = max_bytes is not None and (size >= max_bytes or is_budget_spent())
                 if is_response_full and next_offset <= last:
                     return ReadResult(batches, gaps, size, unread_from=next_offset)

@@ -6,6 +6,9 @@ The records stay in their topic.
 
     key      RETRY, the key of the share partition's state, then the due time and the first offset (`SUFFIX`)
     value    the last offset (8 bytes) and the delivery count (2)
+
+The *window* is the range of offsets whose delivery state a share partition tracks. A member *resumes* a retry that is
+due: it moves the records back into the window, and deletes the row.
 """
 
 from bisect import bisect_left
@@ -88,6 +91,7 @@ def forget_deleted(
 ) -> None:
     """Remove deleted records from a share partition's retries, or only from the rows with these `keys`."""
     state_key = ShareSnapshot.key_of(group_id=group_id, topic_id=topic.topic_id, partition=partition)
+    # `waiting` searches by prefix, so the whole key of a row selects just that row.
     prefixes = [key.removeprefix(RETRY) for key in keys] if keys else [state_key]
 
     def read_retries(snapshot: Snapshot) -> list[Retry]:
@@ -112,6 +116,8 @@ def forget_deleted(
                 changes += rows
         return delayed.appends_of(changes)
 
+    # The commit is exempt from `max_commit_bytes`, and may use the reserve of a full store. `keys` come from a member
+    # that has just released these records, and it does not wait for this flush.
     engine.commit(InternalWrite((), decide, Priority.DRAINING), waits=not keys)
     # A member that reads to the end may be waiting only for these retries.
     engine.wakeup.notify([topic.log_id(partition)])

@@ -28,6 +28,9 @@ first retry is due: a lock or a new retry needs an unfinished record, and only a
 
 Every load reads the partition's rows. It decodes them only if they differ from those that the member last loaded or
 saved. The state is a function of these rows alone, so it does not matter who wrote them, or whether a save committed.
+
+A *span* is a range of the window's records that are in one state. A *Kafka client* is a share consumer of one of
+Kafka's client libraries. Unlike kafkalite's own members, it has a `client.host`.
 """
 
 import struct
@@ -321,6 +324,8 @@ class ShareState:
 
         def replace(snapshot: Snapshot) -> None:
             progress = {log_id: self._progress_of(snapshot, key) for log_id, key in watched.items()}
+            # `first_turns` shuffles the partitions with the progress as its seed. In a fixed order, short jobs would
+            # all read the same partition first.
             pending.add(first_turns(progress))
 
             # No scan sees only some of these changes: the threads of a process take their snapshots one at a time.
@@ -346,6 +351,7 @@ class ShareState:
 
         `with_retries` includes the partitions whose retries are not due yet.
         """
+        # `_pending.turns` has the active logs. `update` adds those that have changed since the last call.
         self._pending.update(snapshot)
 
         retry_due_ms = self._retry_due_ms
@@ -576,6 +582,7 @@ class ShareState:
         retry_records = [
             retries.record_of(key.state_key, output) for output in outputs if isinstance(output, Postponed)
         ]
+        # If batches were ever rewritten, these records may be deleted. The member checks that after the commit.
         if retry_records and snapshot.rewrite_count(key.log_id):
             step.retries[key] = [retry_key for retry_key, _ in retry_records]
 
@@ -620,9 +627,11 @@ class ShareState:
             return []
 
         self._has_retried.add(key.state_key)
+        # `retry.records` is a `Resume` event, which makes the records available with their earlier delivery count.
         partition.step(retry.records, _BEFORE_ALL_EXPIRIES_MS)
         # The records may have been removed from the log while they waited.
         partition.step(LogStart(snapshot.log_start_offset(key.log_id)), _BEFORE_ALL_EXPIRIES_MS)
+        # A commit that removes state, here the retry's row, may use more of a full store's reserve.
         snapshot.priority = Priority.DRAINING
         return [(retry.key, None)]
 
@@ -688,6 +697,7 @@ class ShareState:
                 trigger = Trigger.ABANDON if owner in dead_owners else output.cause
                 text = CAUSES[trigger]
                 if trigger is Trigger.ABANDON and not owner.startswith(LOCAL_PREFIX):
+                    # The owner was a server's client, so only the end of its connection is known.
                     text = "the connection to " + text
                 causes.append(_cause(output.first, output.last, text))
 
@@ -865,6 +875,8 @@ def first_unfinished(snapshot: Snapshot, key: SharePartitionKey) -> int:
     """Return the offset before which the group has finished all records, and none waits for a retry."""
     stored = _decode(key.state_key, snapshot.state(SHARE_LOG, key.state_key))
     start_offset = stored.start_offset if stored else 0
+    # Records that wait for a retry have left the window, so the start offset may have passed them. Besides their
+    # number, `count` returns the lowest of their offsets that is not before the log start offset.
     _, first_retry_offset = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
     if first_retry_offset is None:
         return start_offset

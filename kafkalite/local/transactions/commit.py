@@ -43,7 +43,11 @@ class TransactionCommit:
         self._is_withdrawn = False
 
     def run(self, writer: Writer, timeout: float) -> None:
-        """Commit, with the outcomes of `Writer.commit_transaction`."""
+        """Commit, with the outcomes of `Writer.commit_transaction`.
+
+        A normal return means that the transaction is stored. `OutcomeUnknownError` means that it may be, and any other
+        error that it is not. After an interrupt, it is stored if the commit `is_done` and has no `error`.
+        """
         commit = self._commit
         if commit.member_offsets or commit.group_offsets or self._id_claim or any(map(_schedule_ids, commit.appends)):
             # What the commit needs from the records is decoded now, before the write lock is held.
@@ -94,6 +98,8 @@ class TransactionCommit:
         for expectation in commit.expectations:
             check_expectation(snapshot, expectation)
 
+        # `group_offsets` come from `send_offsets`, and `member_offsets` from a member in this process. Both raise
+        # `FencedMemberError` if their consumer may have lost its partitions.
         offset_records: list[internal_logs.KeyedRecord] = []
         for group_offsets in commit.group_offsets:
             offset_records += sent_offset_records(self._engine, snapshot, group_offsets)
@@ -102,15 +108,18 @@ class TransactionCommit:
             assert isinstance(member, LocalMember)
             offset_records += member.offset_records(snapshot, offsets)
 
+        # `schedule` diverts scheduled records to the log in which they wait, and adds tombstones for canceled ones.
         appends = list(delayed.schedule(self._engine, snapshot, self._appends, commit.cancellations, replicas=1))
         if offset_records:
             appends.append(internal_logs.append_of(OFFSETS_LOG, offset_records))
         if self._id_claim is not None:
+            # This records the commit under the transactional id, or raises if a newer producer has claimed that.
             appends += self._id_claim.committed(snapshot)
         return appends
 
     def _withdraw(self, failure: BaseException) -> bool:
         """Withdraw a commit that another thread may be working on. Return whether its outcome is known now."""
+        # If the engine leaves the commit in its queue, it raises `OutcomeUnknownError` or sets that as the cause.
         if not isinstance(failure, OutcomeUnknownError) and not isinstance(failure.__cause__, OutcomeUnknownError):
             return True
 

@@ -22,6 +22,7 @@ def sent_offset_records(engine: Engine, snapshot: Snapshot, group_offsets: Group
     Raises `FencedMemberError`, `UnknownTopicError`, `UnknownPartitionError`.
     """
     for topic in group_offsets.topics.values():
+        # This raises if the topic was deleted, even if a new one has the same name.
         snapshot.refresh(topic)
     _refuse_stale(engine, snapshot, group_offsets.group)
 
@@ -34,6 +35,7 @@ def sent_offset_records(engine: Engine, snapshot: Snapshot, group_offsets: Group
 
 def _refuse_stale(engine: Engine, snapshot: Snapshot, group: GroupMetadata) -> None:
     """Raise `FencedMemberError` if a member is named and is not in the group at this epoch."""
+    # This raises `ConfigError` for a share group, or a group whose members use Kafka's classic protocol.
     refuse_other_type(engine, snapshot, group.group_id)
     if group.member_id == "" and group.epoch == -1:
         # As in Kafka, these values stand for a consumer that is not a member of the group.

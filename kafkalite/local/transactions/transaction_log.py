@@ -60,6 +60,7 @@ def _ending_appends(engine: Engine, snapshot: Snapshot, ended: EndedTransaction,
     """Return a transaction's markers, and its offsets if it is committed. Deleted partitions are omitted."""
     topics = TopicLookup(snapshot)
     marker_type = control.COMMIT if ended.is_commit else control.ABORT
+    # With `fences`, the marker gets the next epoch, which fences late batches of this transaction.
     marker = control.encode(
         marker_type,
         producer_id=ended.producer_id,
@@ -118,6 +119,7 @@ def abort_abandoned(engine: Engine) -> bool:
     Also returns False if the store cannot be written now. The caller tries again later.
     """
     now_ms = clock.now_ms()
+    # A follower of a replicated store may not append.
     if engine.is_read_only or engine.is_following:
         return False
 
@@ -134,6 +136,7 @@ def abort_abandoned(engine: Engine) -> bool:
 
     try:
         for name in names:
+            # The priority lets the abort use the space that a full store keeps in reserve.
             engine.decide(partial(expire, name), ABORT_TIMEOUT, priority=Priority.DRAINING)
     except KafkaliteError:
         return False

@@ -28,6 +28,7 @@ class TransactionalIdClaim:
         self._forks = -1
         """The value of `lifecycle.forks` in the process that has claimed the id, or -1 before the claim."""
         self._lock = greenlets.late_lock()
+        """A function that returns the lock. It returns a new one once gevent has patched `threading`."""
         self.producer_id = NO_PRODUCER
         self.epoch = -1
         lifecycle.reset_in_child(self._reset_in_child)
