@@ -9,6 +9,9 @@ no other cleaning from here, and gets `StoreFullError` instead.
 A *roll* is the journal's move to its next segment, and the *spare* is that segment while it is unused. SPARE, WRITE and
 CLEANER are the locks, across processes, for preparing segments, for changing the index, and for cleaning. The *reserve*
 is the space that appends must leave for operations of a higher priority (`storage.space`).
+
+The lowest priority is APPEND, for new records. The highest is FREEING, for operations such as deletions. A *claim*
+counts a segment's space as used until the segment exists, so that no other process is granted the same bytes.
 """
 
 import contextlib
@@ -157,7 +160,11 @@ class Allocator:
         ]
 
     def clean_for_followers(self, effort: Effort | None, needed: int, deadline: Deadline) -> None:
-        """Clean a leader whose followers are full. Raises `StoreFullError` if `effort` is None: all were tried."""
+        """Clean a leader whose followers are full. Raises `StoreFullError` if `effort` is None: all were tried.
+
+        A follower's journal repeats the leader's, so only the leader can move the batches that keep its segments in
+        use.
+        """
         if effort is None or self.cleaning_thread == threading.get_ident():
             raise StoreFullError(
                 "the followers are full, by their disks or by max_store_bytes: free space or delete records, then try "
@@ -227,6 +234,7 @@ class Allocator:
         store.compact_index()
         if store.index.map.length() < length:
             self._tail_at_last_shrink = tail
+        # Give the freed space to the reserve's file, before another program takes it.
         store.locks.write.holding(TIMEOUT, store.space.refill)
 
     # Preparing segments
@@ -246,6 +254,7 @@ class Allocator:
         """Prepare the next segment in the background thread. If that fails, the commit that needs it retries."""
         try:
             self.prepare(0, Deadline(TIMEOUT))
+            # The journal has grown, so a new checkpoint (a copy of the index that shortens recovery) may be due.
             self._store.check_checkpoint()
         except Exception as error:
             # `is_preparing` stays set for a while, or every commit would schedule another attempt.
@@ -263,6 +272,7 @@ class Allocator:
     def prepare(self, needed: int, deadline: Deadline, priority: Priority = Priority.APPEND) -> None:
         """Make sure that the next segment is prepared, with room for `needed` bytes."""
         self._store.locks.spare.holding(deadline.timeout(), self._prepare_next, needed, deadline, priority)
+        # A commit sets this flag to request the next segment. While it is set, commits call `prepare_later`.
         self._store.committer.wants_segment = False
 
     def _prepare_next(self, needed: int, deadline: Deadline, priority: Priority) -> None:
@@ -273,6 +283,7 @@ class Allocator:
 
         # Read under WRITE: next to a fast writer, even a short snapshot makes the index grow by megabytes.
         positions = store.locks.write.holding(deadline.timeout(), store.index.positions)
+        # Each segment keeps room for the END frame that a roll writes, which is only a frame header.
         needed_with_end_frame = needed + frame.HEADER_SIZE
         if positions.spare_size >= segment.HEADER_SIZE + needed_with_end_frame:
             return
@@ -324,10 +335,12 @@ class Allocator:
     def create(self, number: int, min_size: int, max_size: int, priority: Priority) -> int:
         """Create an empty segment, as large as there is room for, and return its size. The caller holds SPARE."""
         store = self._store
+        # A spare that was withdrawn may still exist. Its space is freed before the room is measured.
         store.journal.remove([number])
 
         size = store.locks.write.holding(TIMEOUT, store.space.claim_segment, min_size, max_size, priority)
         try:
+            # With `zeros`, the whole segment is written now. Otherwise its space is only allocated.
             zeros = store.is_following or store.settings()["durability"] != "none"
             store.journal.segments.prepare(number, size, zeros=zeros)
         finally:

@@ -43,11 +43,13 @@ def check_native(topic: TopicState, append: Append, replicas: int | None) -> Non
         return
 
     # Schedule ids sort by their due times. Without any, the due time is 0.
+    # `overrides` has only the settings that were set explicitly, so the default limit is not applied here.
     if AFTER in topic.overrides:
         last_due_ms = due_of_id(max(append.schedule_ids, default=b""))
         check_latest(topic, batch.max_timestamp, last_due_ms)
 
     if topic.settings[BEFORE] < INT64_MAX:
+        # A batch's header has no minimum timestamp. Decode the records, unless `storage.prepared` has done so.
         if append.prepared is not None:
             timestamps_ms = append.prepared.timestamps_ms
         else:

@@ -208,7 +208,10 @@ def topics_in(columns: Columns) -> list[TopicState]:
 
 
 def revalidate(transaction: lmdb.Transaction, topic: TopicState, epoch: int) -> None:
-    """Update a topic's state to the catalog of `epoch`; raises `UnknownTopicError` if the topic was deleted."""
+    """Update a topic's state to the catalog of `epoch`; raises `UnknownTopicError` if the topic was deleted.
+
+    With `NO_EPOCH`, the state is updated too, but its next user reads it again.
+    """
     row = index.get(transaction, index.topic_key(topic.name))
     value = None if row is None else msgpack.unpackb(row)
     if value is None:

@@ -3,6 +3,10 @@
 Each change passes a function to `Engine.decide`, which calls it under the write lock, and commits the *facts* (records
 of the catalog) that it returns. So no other process can come between a check and the change that depends on it.
 Deletions and changes of settings have the priority FREEING, because they must work in a full store.
+
+A `TopicState` is this process's cached description of a topic. `catalog.revalidate` and `Engine.current` both update it
+in place: the first so that a change starts from the stored topic, the second so that the caller sees the result. A
+topic is *unchosen* while it has one partition only because no caller has asked for a number.
 """
 
 from collections.abc import Mapping
@@ -163,7 +167,7 @@ def _topic_change_appends(
         extents = catalog.extended(extents, first_log, added)
         log_facts.append(next_log_fact)
 
-        # After a repartition has removed partitions, new ones do not start at offset 0.
+        # If a repartition has removed partitions, new ones start above offset 0, so that no offset is used twice.
         if topic.added_start_offset:
             new_log_ids = range(first_log, first_log + added)
             log_facts += [catalog.start_fact(log_id, topic.added_start_offset) for log_id in new_log_ids]

@@ -97,6 +97,8 @@ class Changes:
             return None
 
         logs: list[int] = []
+        # A row of `LOGS` trims the log in its key: it raises its start offset. A row of `TOPICS` describes a topic, or
+        # deletes it. "next_log" only counts the allocated log ids, and so changes no log.
         for key, value in internal_logs.rows(CATALOG_LOG, catalog_frame.batch):
             table = key[:1]
             if table == index.LOGS:

@@ -30,6 +30,11 @@ have confirmed are final: then only the LMDB transaction is repeated.
 
 Ctrl-C is raised only once it is known whether the transaction committed. An operation is marked as done before it
 leaves the queue, so committing it again after an error appends it only once.
+
+An operation's `decide` is a function that computes its batches from the index, under WRITE. The logs before
+`FIRST_USER_LOG` are *internal*: their records also set rows of the index. One of them is the *catalog* of topics and
+settings. The *ledger* is the part of the index that tells the cleaner which logs have changed, and which bytes are
+live. The *shared page* is memory that all processes map. A store's *bound* is its `max_store_bytes`.
 """
 
 import contextlib
@@ -404,6 +409,7 @@ class Committer:
                     candidates = operations
                 self._append_group([operation for operation in candidates if not operation.is_done])
             except NeedsSpace as need:
+                # Only an operation with `decide` may overtake the queue, and never a barrier, which waits for it.
                 if need.operation in operations or last_operation.decide is None or isinstance(last_operation, Barrier):
                     raise
                 # Another thread's operation needs the space. These may be the ones that free it, so they go first.
@@ -449,6 +455,7 @@ class Committer:
         try:
             is_appended = None
             if accelerator.is_enabled and suits_c:
+                # C does the work of `_append_in_python`, or declines and returns None.
                 is_appended = accelerator.c.append(self, operations)
             if not is_appended:
                 self._append_in_python(operations)
@@ -474,6 +481,7 @@ class Committer:
         transaction_id, batches_before, batches, tail, segment_size, spare_size = progress
 
         if not transaction_id % index.READER_CHECK_INTERVAL:
+            # LMDB cannot reuse pages that a reader may see. This removes dead readers, and finds a stopped one.
             self._stopped_reader = self._index.check_readers(transaction_id)
         if batches // checkpoint.CHECK_BATCHES != batches_before // checkpoint.CHECK_BATCHES:
             self.wants_checkpoint = True
@@ -562,6 +570,7 @@ class Committer:
                 raise lmdb.MapResizedError("the map may be larger than the bound allows")
 
         group = _Group(positions)
+        # A successful flush is recorded only in the shared page. This commit carries it over into the index.
         if self._page.flush_count[0] != group.flushes:
             group.merge_flushed(self._page.flushed())
         return group
@@ -589,6 +598,7 @@ class Committer:
                     if isinstance(operation, Relocation):
                         add = self._add_copies
                     elif isinstance(operation, Rewrite) and operation.rolls:
+                        # The size is nominal: the purpose is a new segment, however much room this one has.
                         self._roll(group, segment.UNIT, operation)
                 else:
                     for expectation in operation.expectations:
@@ -672,6 +682,7 @@ class Committer:
                 raise NeedsSpaceOnFollowers(needed, operation)
 
         try:
+            # A write to a deleted file would succeed, so first check that the segment still exists.
             self._journal.check_linked(segment.number_of(group.tail))
             end_frame, chain = frame.encode_end(group.durable, group.chain, group.tail)
             self._journal.write(group.tail, [end_frame], len(end_frame))
@@ -693,6 +704,7 @@ class Committer:
     def _apply_rules(self, operation: Operation, topic: TopicState, append: Append, offset: int, position: int) -> None:
         """Apply a topic's `append_rules` to a batch. A server has checked those of its clients; copies are exempt."""
         if operation.is_local_producer:
+            # Without replication there is one replica. None skips the check of `min_insync_replicas` here.
             replica_count = 1 if self.leadership is None else None
             append_rules.check_native(topic, append, replica_count)
         if append_rules.needs_flush(topic, offset, append.batch.count, self.settings):
@@ -727,9 +739,11 @@ class Committer:
 
         for append in operation.appends:
             log_id, batch, topic, expected_end, schedule_ids, prepared = append
+            # `delayed.schedule` must have diverted scheduled records from their topic to an internal log.
             assert not schedule_ids or topic is None
             remaining_appends -= 1
             if topic is not None and topic.epoch != group.catalog:
+                # The catalog has changed since the topic was read. Update it in place, or raise if it was deleted.
                 catalog.revalidate(transaction, topic, group.catalog)
 
             # Unpacking the batch is cheaper than reading five attributes.
@@ -772,6 +786,7 @@ class Committer:
                 else:
                     record_rows = internal_logs.rows(log_id, head[frame.HEADER_SIZE :] + payload)
                 internal_rows += record_rows
+                # A new version makes all processes read their topics again. New log start offsets do not need one.
                 if log_id == CATALOG_LOG and not catalog.only_trims(record_rows):
                     catalog_end = last_offset + 1
             elif topic is not None and topic.settings["key_index"]:
@@ -830,11 +845,13 @@ class Committer:
             size = batch.size
             group.buffers += (head, batch.payload, frame.PADDING[size & _ALIGNMENT_MASK])
 
+            # The copy inherits the last offset and the log's maximum timestamp from the last batch that it replaces.
             row = replaced_rows[-1]._replace(position=group.position, length=size, is_copy=True)
             rows_by_log.setdefault(log_id, []).append((base_offset, row))
             group.position += frame.padded_size(size)
 
         def replace_rows(transaction: lmdb.Transaction) -> None:
+            # The key index comes first, because it may need the old rows to find the records that a copy omits.
             for copy in copies:
                 key_index.remove_dropped(
                     transaction, self._journal, copy.log_id, copy.batch, copy.base_offset, copy.dropped
@@ -909,6 +926,7 @@ class Committer:
             self._write_frames(group.start, group.buffers, end)
             group.bytes += end - group.start
             if self.leadership is not None:
+                # This returns once all in-sync replicas have the frames on disk, so no separate flush follows.
                 self.leadership.confirm(end, group.chain)
                 group.durable = end
                 group.published = end
@@ -918,7 +936,9 @@ class Committer:
         for entries in group.key_entries:
             key_index.add(transaction, entries)
         if group.internal_rows:
+            # Mark the logs whose topic or start changes, for the cleaner. That needs the old rows, so it comes first.
             ledger.mark_affected(transaction, group.internal_rows)
+            # This puts the rows themselves, and updates the secondary indexes and totals that depend on them.
             secondary.write(transaction, group.internal_rows)
 
         if self.publishes_at_once:

@@ -103,6 +103,7 @@ class DelayTimer:
     def _try_deliver_chunk(self) -> float:
         """Deliver some due records if possible. Return the seconds until the next attempt, which may be infinite."""
         engine = self._engine()
+        # A follower may not append. It gets the delivered records from its leader.
         if engine is None or not engine.is_active or engine.is_following:
             return math.inf
 
@@ -128,6 +129,9 @@ class DelayTimer:
         queues = engine.read(delayed.due_queues, now_ms, MAX_QUEUES_PER_CHUNK)
         if queues:
             deliver = partial(delayed.deliver, journal=engine.journal, now_ms=now_ms)
+            # Each operation calls `deliver` under WRITE to get its batches. The store has already accepted these
+            # records, so `InternalWrite` exempts them from `max_commit_bytes`. DRAINING lets them use a part of the
+            # space that a full store keeps in reserve.
             operations = [InternalWrite((), partial(deliver, queue=queue), Priority.DRAINING) for queue in queues]
             engine.commit_all(operations, BUSY_SECONDS)
             for operation in operations:

@@ -12,6 +12,8 @@ The values of scheduled records are read from the journal.
 `schedule` diverts appends into this log, and removes canceled records. `deliver` returns the commit that moves due
 records to their topic, and `delay_timer` decides when to make it. Both remove a row under WRITE, and only if it exists,
 so a record is either canceled or delivered. WRITE is the lock that all processes take to append.
+
+A *schedule id* is the name by which a user cancels a record. It begins with the due time, so ids sort by that.
 """
 
 from collections.abc import Iterator, Sequence
@@ -69,6 +71,7 @@ def next_due(snapshot: Snapshot, queue: bytes) -> int | None:
 
 def first_due(snapshot: Snapshot) -> int | None:
     """Return when the first scheduled record of any topic is due; 0 if some belong to a deleted topic."""
+    # This secondary index has a key for each queue, which begins with the queue's first due time.
     keys = secondary.keys(snapshot.lmdb_transaction, secondary.QUEUES_BY_DUE)
     return next((int.from_bytes(key[:_DUE_SIZE]) for key in keys), None)
 
@@ -114,6 +117,7 @@ def page(engine: Engine, queue: bytes, after: bytes = b"") -> list[Row]:
     def read_chunk(snapshot: Snapshot) -> list[Row]:
         return _take_chunk(queued(snapshot, engine.journal, queue, after))
 
+    # The cleaner may move a batch while it is read. `retrying` then reads the chunk again, in a new snapshot.
     return retrying(engine.read, read_chunk)
 
 
@@ -151,6 +155,7 @@ def schedule(
             final_appends.append(append)
             continue
 
+        # Update the topic's settings in place. This raises `UnknownTopicError` if the topic was deleted.
         snapshot.refresh(topic)
         if expected_end is not None and expected_end != end:
             raise conflict(topic, log_id, expected_end, end)
@@ -186,6 +191,7 @@ def _canceled_key(snapshot: Snapshot, cancellation: Cancellation, new_keys: dict
     snapshot.refresh(topic)
 
     full_id = topic.topic_id + schedule_id
+    # The number is the only part of the record's key that the topic and the schedule id do not determine.
     number = next(secondary.keys(snapshot.lmdb_transaction, secondary.SCHEDULE_IDS + full_id), None)
     if number is not None:
         return queue_of(topic) + due_of_id(schedule_id).to_bytes(_DUE_SIZE) + number
@@ -202,8 +208,11 @@ def _delayed_records(topic: TopicState, append: Append, first_number: int) -> It
     """Yield the keys and values that an append's records have in the log of delayed records.
 
     Raises `InvalidTimestampError` for a record that retention would remove as soon as it is delivered.
+
+    `first_number` is the offset that the first record will have in the log of delayed records.
     """
     queue = queue_of(topic)
+    # `prepare` decodes the batch unless that is done, and packs each record as a value of this log (`scheduled`).
     prepared = prepare(append).prepared
     assert prepared is not None
 
@@ -257,6 +266,7 @@ def deliver(snapshot: Snapshot, journal: Journal, queue: bytes, now_ms: int) -> 
             if age_ms + lateness_ms > retention_ms:
                 # The record is late by more than the time that it would still have in the topic.
                 record = record._replace(timestamp_ms=now_ms)
+        # A record without a stored partition goes to the one that its key maps to now.
         by_partition.setdefault(record.partition_in(encoder.partitions), []).append(record)
 
     for partition, records in by_partition.items():

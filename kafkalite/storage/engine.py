@@ -15,6 +15,10 @@ Terms:
     retired      A replica whose directory has been replaced, and must no longer be read (`storage.retirement`).
     WRITE        The lock, across processes, for every change of the index. RECOVER is the lock for opening and closing
                  the store. `system.locks` has all locks, and their order.
+
+The *superblock* is the store's header on disk. The *shared page* is memory that all processes map. The *catalog* has
+the topics and settings, and its version is called its *epoch*. The *reserve* is disk space that appends must leave, so
+that a full store can still be emptied. `is_free_within` waits until no other thread holds a lock, without keeping it.
 """
 
 import contextlib
@@ -164,6 +168,7 @@ class Engine:
 
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
         self._taking_checkpoint = threading.RLock()
+        # Registering the lock defers any `close()` in a thread that holds it, such as one that a finalizer calls.
         lifecycle.register_lock(self._taking_checkpoint)
 
         is_writable = not opened.is_read_only
@@ -181,10 +186,13 @@ class Engine:
         self._is_ready = is_writable
         """Whether a commit can start without further checks: this process has the store open for writing."""
 
+        # `copy` is the replica's id. A replica refuses appends until this process becomes its leader.
         is_replica = opened.superblock.copy != 0
         if is_replica and is_writable:
             self.follow()
         self._identity = disk.identity(opened.fd)
+        # If the journal finds its files closed or gone, it calls `explain`, which raises the error of a retired
+        # replica. The index may notice a retirement during a read, so the files are released in the background.
         self.journal.segments.root.explain = self.index.refuse_retired
         self.index.on_retired = partial(background.after, 0, self._weak_task(Engine.release_retired))
         if is_replica:
@@ -254,6 +262,7 @@ class Engine:
                 except (NeedsSpace, StoreFailedError) as error:
                     self._submit_again(operations, error, Deadline(timeout))
 
+            # The committer sets `flush_end` when a topic's settings demand a flush, whatever the store's durability.
             if committer.flush_end > self._flushed_end:
                 self._flush_for_topics(operations, Deadline(timeout))
 
@@ -278,6 +287,7 @@ class Engine:
         `accelerator/record.c` calls this too. Every commit passes through here, so the checks are inlined.
         """
         committer = self.committer
+        # Unless the durability is "commit", readers see a commit at once, and its flush can follow later.
         if committer.publishes_at_once or not waits:
             self._needs_flush = True
             if not self._flush_is_due and committer.settings["durability"] != "none":
@@ -312,6 +322,7 @@ class Engine:
     def _flush_for_topics(self, operations: Sequence[Operation], deadline: Deadline) -> None:
         """Flush for a topic's `flush_messages` or `flush_ms`. Appends to other topics do not wait for that."""
         topics = (append.topic for operation in operations for append in operation.appends)
+        # `has_append_rules` is true for a topic that sets either of them, or another rule of `storage.append_rules`.
         if any(topic and topic.has_append_rules for topic in topics):
             end = self.index.positions().tail
             self.flusher.wait(end, deadline)
@@ -333,9 +344,12 @@ class Engine:
         while True:
             # The first two errors are subclasses of `NeedsSpace`.
             if isinstance(error, NeedsReclaiming):
+                # The operation would leave less free space than it requires. The cleaner gets one attempt: with
+                # `has_reclaimed`, the committer refuses the operation if that is still so.
                 self.hooks.reclaim(deadline.left())
                 error.operation.has_reclaimed = True
             elif isinstance(error, NeedsSpaceOnFollowers):
+                # Each round cleans with a greater effort. After the last one, this raises `StoreFullError`.
                 self.allocator.clean_for_followers(next(efforts, None), error.needed, deadline)
             elif isinstance(error, NeedsSpace):
                 self.allocator.make_room(error.needed, error.operation.priority, deadline)
@@ -547,7 +561,10 @@ class Engine:
         self.later(0, partial(Engine.check_checkpoint, renews=renews))
 
     def check_checkpoint(self, *, renews: bool = False) -> None:
-        """Start taking a checkpoint in its own thread if one is due. With `renews`, also replace any existing one."""
+        """Start taking a checkpoint in its own thread if one is due. With `renews`, also replace any existing one.
+
+        The cleaner passes `renews` when it has probably freed the segment in which the existing checkpoint ends.
+        """
         with contextlib.suppress(KafkaliteError, OSError):
             uses_checkpoints = self.settings()["durability"] != "none"
             may_start = uses_checkpoints and is_free_within(self._taking_checkpoint, 0)
@@ -570,6 +587,7 @@ class Engine:
                         lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)),
                         self._room_for_checkpoint,
                     )
+                    # `checkpoint.is_due` counts the batches that are appended from this number on.
                     self.write_index(checkpoint.set_covered, covered_batches)
         except (KafkaliteError, OSError) as error:
             rarely.info("%s has no new checkpoint: %s", self.place.path, str(error))
@@ -654,6 +672,7 @@ class Engine:
         with contextlib.suppress(CorruptRecordError, NotAStoreError):
             if self.current_location() == self.place:
                 on_disk = superblock.read(self._opened.fd, str(self.place.path))
+                # A superblock has the inode of its index's file. If that differs, the store was overwritten.
                 if on_disk is not None and on_disk.index_inode == self._opened.superblock.index_inode:
                     return
         raise StoreGoneError(f"the store {self.place.path} was moved or replaced while it was open: open it again")
@@ -708,6 +727,7 @@ class Engine:
         environment = self.index
         flush_words = self._opened.page.flush_words
         log_id = topic.log_ids[partition]
+        # The key index stores a long key as its first bytes and a digest.
         token = key if len(key) <= key_index.MAX_KEY_BYTES else key_index.long_token(key)
 
         lookup: tuple[Any, ...] | None
@@ -801,6 +821,7 @@ class Engine:
 
             stored_state = catalog.read_topic(transaction, name, epoch)
             if stored_state is not None:
+                # All users of a topic share one state object. `keep` updates and returns it, if there is one already.
                 shared_state = self._topics.keep(stored_state)
                 cache[name] = shared_state
                 return shared_state
@@ -909,6 +930,7 @@ class Engine:
         if not self.is_read_only:
             index_locks.append(self.locks.write.threads)
         was_in_use = any(lifecycle.is_own(lock) or not is_free_within(lock, 0) for lock in index_locks)
+        # Closing LMDB would then wait for that thread or release its locks, so `is_in_use` leaves it open.
         self.index.abandon(is_in_use=was_in_use and lifecycle.was_fork_unprepared)
 
         # The child will reopen the store by its path. Only the open journal knows that path if the store was moved.
@@ -928,7 +950,9 @@ def open_engine(
 
     Raises `StoreSettingsError` when the store has other settings than the ones given.
     """
+    # A fork from C code skips Python's hooks. If this process is such a child, reset the inherited engines now.
     lifecycle.notice_fork()
+    # Besides resolving the path, this finishes a vacuum or repair that was interrupted while it replaced the store.
     place = locate(target)
 
     with _registry_lock():

@@ -143,6 +143,7 @@ class Flusher:
             if 0 < remaining_ns < MAX_TRUST_NS:
                 return remaining_ns * _SECONDS_PER_NS
         elif accelerator.is_enabled:
+            # No flush is announced. C takes FLUSH and does the work of `_lead`, or declines and returns None.
             is_flushed = accelerator.c.flush(self._fixed, self, end, deadline)
             if is_flushed:
                 return None
@@ -153,6 +154,7 @@ class Flusher:
         if flush_lock.is_held and not is_free_within(flush_lock.threads, min(pause, deadline.left())):
             return pause
         try:
+            # The result says whether `_lead` was called. It is False if another process holds FLUSH.
             is_durable = flush_lock.holding_if_free(self._lead, end, deadline)
         except ClosedError:
             # The thread that closes the store may have flushed this commit.
@@ -192,6 +194,7 @@ class Flusher:
             self._change_positions(deadline, _without_failure)
 
         took_ns = clock.awake_ns() - started_ns
+        # This publishes the commits for all processes, and clears the due time.
         self._page.set_flushed(positions.tail, took_ns // _NS_PER_US)
         disk.fault_point("published")
         self._average_ns += (took_ns - self._average_ns) // AVERAGED_FLUSHES
@@ -199,6 +202,7 @@ class Flusher:
     def copy_position_to_index(self, deadline: Deadline) -> None:
         """Copy the flushed position into the index: the page is about to be deleted, and no append will follow."""
         stored_positions = self._index.read(index.read_positions)
+        # The counts differ if a flush has followed the last append. `Positions.after` merges its result.
         if stored_positions.flushes != self._page.flush_count[0]:
             self._change_positions(deadline, Positions.after, self._page.flushed())
 

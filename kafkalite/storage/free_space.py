@@ -42,6 +42,9 @@ def refusal(
     """Return an error if an operation would leave less than its `min_free` of a bounded store free; otherwise None.
 
     `pending_bytes` are those of earlier operations in the same transaction, which the index does not show yet.
+
+    A store is *bounded* if it has `max_store_bytes`. `min_free` is a fraction of the space that appends could use if
+    the store were empty.
     """
     used = _used_bytes(transaction) + pending_bytes
     for append in operation.appends:
@@ -69,6 +72,7 @@ def _used_bytes(transaction: lmdb.Transaction) -> int:
 
     # Everything that was appended after the cleaner's count is assumed to be live.
     tail = index.read_positions(transaction).tail
+    # A position in the journal has its segment's number in the high bits, and the byte within it in the low ones.
     first_key = index.SEGMENT_KEY.pack(index.SEGMENT, counted_end >> NUMBER_SHIFT)
     for key, value in index.rows(transaction, index.SEGMENTS, first_key):
         _, number = index.SEGMENT_KEY.unpack(key)

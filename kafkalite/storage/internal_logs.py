@@ -106,6 +106,7 @@ def batch_of(records: Sequence[KeyedRecord]) -> SealedBatch:
     """Return records as a batch of one of the logs 1 to 4."""
     if len(records) == 1:
         key, value = records[0]
+        # This is a faster way to the same bytes. None and 0 are the record's headers and the batch's attributes.
         return native.encode_one(value, key, clock.now_ms(), None, 0, compression.NONE)
 
     keys = [key for key, _ in records]

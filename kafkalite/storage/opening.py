@@ -26,6 +26,10 @@ Terms:
     run/         The directory of volatile files, such as the page of memory that all processes share.
     RECOVER      The lock that a process holds while it opens or closes the store.
     OPEN         The lock that all processes share while they have the store open. To get it exclusively is to be alone.
+
+A vacuum or a repair *replaces* a store: it builds a new one, and renames that to the same path. A *checkpoint* is a
+copy of the index from which a rebuild can continue. The *reserve* is a file that holds disk space back, so that a full
+store can still be opened and emptied.
 """
 
 import atexit
@@ -100,6 +104,7 @@ def open_store(
     may_create = create and not read_only
     creation_settings = settings if may_create else None
 
+    # Both blocks only convert errors of the operating system. The second says which permission is missing.
     with disk.translated(f"cannot open {place.path}"), unwritable.explained(place, read_only=read_only):
         while True:
             fd = _find_file(place, create=may_create, read_only=read_only)
@@ -127,6 +132,7 @@ def _find_file(place: Place, *, create: bool, read_only: bool) -> int:
     """Open the store's file. It is missing for a moment while the store is replaced, and must not be created then."""
     while True:
         identity_before = disk.path_identity(place.file)
+        # `finish` waits for a replacement, or completes an interrupted one, and returns whether there was one.
         if replacement.finish(place):
             continue
 
@@ -179,6 +185,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
     The caller holds RECOVER. On return, this process also holds OPEN shared. Without `settings` no store is created.
     """
     block = superblock.read(fd, str(place.path))
+    # All files of a store get the same mode, owner and group, as far as this user may change them.
     access = place.access()
     if block is not None:
         place.correct_access(access)
@@ -202,14 +209,17 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
                     disk.unlink(index_file)
 
         is_index_trusted = is_trusted(place, fd, block)
+        # Shorten the reserve to make room for a rebuild, or for `run/` on a full disk.
         space.release_for_opening(place, needs_rebuild=not is_index_trusted)
 
         # The index of an unsealed store is trusted only if its processes died while the machine kept running.
         were_processes_killed = is_index_trusted and block.state is not SuperblockState.SEALED
         page = _new_page(place, is_same_boot=were_processes_killed)
+        # This creates the remaining locks, such as the write lock, which record their holders in the page.
         locks.attach(page)
         # The word `is_full` is the lowest priority whose operations are accepted.
         page.is_full[0] = Priority.FREEING if space.is_reserve_in_use(place) else Priority.APPEND
+        # A claim is disk space granted for a file that is being written. Any that is left is a dead process's.
         page.claims[space.SEGMENT] = 0
         page.claims[space.CHECKPOINT] = 0
 
@@ -220,7 +230,9 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
         environment = Index(place.index)
         environment.env.reader_check()  # LMDB forgets the readers of dead processes.
         positions = environment.positions()
+        # The page gets the index's flushed position, unless killed processes have left a later one in it.
         page.restore_flushed(Flushed(positions.durable, positions.flushes, positions.flush_us))
+        # Processes that join compare their LMDB lock file with this one.
         page.lock_file[0] = _inode(place.index_lock)
         environment.attach(page)
 
@@ -288,8 +300,10 @@ def _open_journal(place: Place, fd: int, block: Superblock, page: SharedPage) ->
 
     The path referred to this store before the other files were opened. If it still does, they all belong to this store.
     """
+    # Without holes, a memory map keeps the space of a removed segment, so the journal must drop its maps regularly.
     releases_maps = place.is_directory and disk.file_system_type(place.path) in disk.FILE_SYSTEMS_WITHOUT_HOLES
     journal = Journal(place.segments(block.store_id), block.store_id, releases_maps=releases_maps)
+    # This shared counter tells the journal when any process has removed a segment, or reused its space.
     journal.share(page.segment_changes)
     if disk.identity(fd) != disk.path_identity(place.file):
         raise StoreGoneError(f"{place.path} was moved or deleted while it was being opened: open it again")
@@ -373,7 +387,11 @@ def write_replica(place: Place, fd: int, copy: int, epoch: int) -> None:
 
 
 def adopt(place: Place, epoch: int) -> None:
-    """Turn a backup that was moved here into a replica, keeping the index that came with it."""
+    """Turn a backup that was moved here into a replica, keeping the index that came with it.
+
+    The index stays trusted because the store is sealed again with the device and inodes that its files have now.
+    `epoch` is the highest leader epoch that the replica knows.
+    """
     with disk.opened(place.file, write=True) as fd:
         block = superblock.read_existing(fd, str(place.path))
         sealed = _next_superblock(
@@ -418,6 +436,7 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
         journal.begin_segment(header)
         end = _write_settings(journal, header, settings)
         journal.flush(header.start, end.position)
+        # Create the index, by reading the journal that was just written.
         recovery.derive_first(journal, place.index, header, end)
     disk.flush_directory(place.directory)
     disk.flush_directory(place.directory.parent)
@@ -483,6 +502,7 @@ def _check_is_unfinished_store(place: Place, fd: int) -> None:
     is_too_long = disk.file_size(fd) > superblock.SIZE + segment.FIRST_SIZE
     first_segment = disk.read(fd, segment.FIRST_SIZE, superblock.SIZE)
     is_blank = not first_segment.strip(b"\0")
+    # In a single file, `VACANT` marks a range that is free, or only prepared for a segment.
     has_magic = first_segment.startswith((segment.MAGIC, segment.VACANT))
     if is_too_long or not (is_blank or has_magic):
         raise NotAStoreError(
@@ -832,6 +852,7 @@ def _seal(place: Place, opened: Opened) -> bool:
     if has_index:
         sealed = sealed._replace(index_size=disk.path_size(place.index), index_digest=_digest(place.index))
     else:
+        # No file has the inode 0, so the next opening rebuilds the index.
         sealed = sealed._replace(index_inode=0, index_size=0, index_digest=0)
     superblock.write(opened.fd, sealed)
     return has_index

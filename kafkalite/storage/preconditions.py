@@ -12,6 +12,7 @@ def check_expectation(snapshot: Snapshot, expected: Expectation) -> None:
     Raises `OffsetConflictError`, `TopicSettingsError`, `UnknownTopicError`.
     """
     topic, log_id, key, expected_offset, partition_count = expected
+    # Update the topic's partitions and settings in place. This raises if the topic was deleted.
     snapshot.refresh(topic)
     if key is not None:
         require_key_index(topic)

@@ -24,7 +24,10 @@ SMALL_BYTES: Final = 4 * KIB
 
 
 def prepare_all(appends: Sequence[Append]) -> Sequence[Append]:
-    """Return the appends with `Append.prepared`, where that saves time under WRITE."""
+    """Return the appends with `Append.prepared`, where that saves time under WRITE.
+
+    If any batch is large or compressed, all pass through `prepare`. Otherwise none does.
+    """
     for append in appends:
         batch = append.batch
         low_attribute_bits = batch.fields[1]
@@ -39,6 +42,7 @@ def prepare(append: Append) -> Append:
     if topic is None or prepared is not None:
         return append
 
+    # `opened` decodes a batch into columns. Its offsets start at 0, and the commit shifts the key index's entries.
     if schedule_ids:
         _, columns = opened(batch)
         prepared = Prepared(columns.timestamps_ms, scheduled=_scheduled_values(topic, append, columns))
@@ -46,6 +50,7 @@ def prepare(append: Append) -> Append:
         _, columns = opened(batch, with_headers=False)
         prepared = Prepared(columns.timestamps_ms, key_index.by_row(log_id, [columns]))
     elif topic.settings[append_rules.BEFORE] < INT64_MAX:
+        # A limit on old timestamps needs the batch's minimum, which its header does not have.
         _, columns = opened(batch, with_headers=False)
         prepared = Prepared(columns.timestamps_ms)
     else:

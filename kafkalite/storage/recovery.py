@@ -38,6 +38,8 @@ durable before the new index is renamed into place, and segments are unlinked la
 A roll writes END and the next header before its transaction commits. After a kill in between, the next append
 overwrites END, so the header names an end that its predecessor no longer has (`_ends_at`). If nothing is appended
 before the store is closed, the header still connects, and only the seal shows that it does not count (`sealed_at`).
+
+A journal is *sealed* if the store was closed cleanly. The superblock, the store's header, then says where it ends.
 """
 
 import contextlib
@@ -196,6 +198,7 @@ class JournalScan:
         """
         end = self.end.position
         searches = [self._journal.search(max(end, header.start)) for header in headers]
+        # Numbers up to 0 stand for ranges of a single file that are free, or whose segment is unknown.
         searches += [self._journal.search_headless(extent) for extent in self._unreachable if extent.number > 0]
         for witness in chain.from_iterable(searches):
             if witness.durable > end:
@@ -221,6 +224,8 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
 
     A segment newer than a sealed journal's tail comes from a roll that was never committed, even if it connects. Raises
     `CorruptRecordError` when the first segment of the current era is missing from the path.
+
+    `era_segment` is the number of that segment. The cleaner may have removed it, and then a link must skip it.
     """
     extents = journal.segments.extents()
     headers = {extent.number: extent.header for extent in extents if extent.header}
@@ -387,6 +392,7 @@ class Derivation:
             self._add_copy(log_id, envelope, batch_frame.position)
             self._track_producer(batch_frame, envelope, state_with_copy)
         else:
+            # A row has its log's maximum timestamp so far. That never decreases, so a time can be found by bisection.
             max_timestamp = max(self._max_timestamps.get(log_id, index.NO_TIMESTAMP), envelope.max_timestamp)
             self._rows[key] = index.BATCH_ROW.pack(batch_frame.position, batch_frame.length, max_timestamp)
             self._extend_log(batch_frame, envelope, max_timestamp)
@@ -470,7 +476,9 @@ class Derivation:
             next_key = self._target.write(self._delete_old_states, starts, next_key)
 
         secondary.rebuild(self._target)
+        # The cleaner's own rows are not in the journal. Marking all logs as changed makes it count them again.
         self._target.write(ledger.mark_all)
+        # It is also unknown which records superseded those that compaction removed. Assume each log's last record.
         self._target.write(replacements.rebuild)
 
     def _apply_removals(self, transaction: lmdb.Transaction) -> Mapping[int, int]:
@@ -582,7 +590,11 @@ class Derivation:
 
 
 def _delete_changing_rows(transaction: lmdb.Transaction) -> None:
-    """Delete from a checkpoint the rows that may still change."""
+    """Delete from a checkpoint the rows that may still change.
+
+    The catalog, the segments and the positions are written again at the end. The cleaner's tables (the ledger), and the
+    locks and members of share groups, are not in the journal, so they cannot be brought up to date.
+    """
     for table in (*CATALOG_TABLES, *ledger.TABLES, index.SEGMENTS, index.LOCKS, index.MEMBERS, index.POSITIONS):
         for key, _ in list(index.rows(transaction, table)):
             transaction.delete(key)
@@ -626,7 +638,10 @@ def _put_all(transaction: lmdb.Transaction, rows: Mapping[bytes, bytes | None]) 
 
 
 def without_payload(envelope: Envelope, batch_frame: Frame) -> SealedBatch:
-    """Return what the producers table needs of a batch, without the cost of hashing its payload."""
+    """Return what the producers table needs of a batch, without the cost of hashing its payload.
+
+    `sealed` converts a stored batch to the form in which producers pass it to a commit. Here it gets only the header.
+    """
     return sealed(envelope, batch_frame.batch[:HEADER_SIZE])
 
 
@@ -647,6 +662,7 @@ def rebuild(journal: Journal, target: Path, superblock: Superblock) -> Superbloc
 
     Raises `CorruptRecordError` if acknowledged records are damaged, before it changes anything.
     """
+    # `copy` is the replica's id here, and has nothing to do with the cleaner's copies.
     is_replica = superblock.copy != 0
     known_end = sealed_end(superblock)
     path = find_path(journal, superblock.era_segment, known_end)
@@ -686,6 +702,7 @@ def rebuild(journal: Journal, target: Path, superblock: Superblock) -> Superbloc
 
 def _published_end(journal: Journal, path: SegmentPath, start: JournalEnd | None) -> JournalEnd:
     """Return the end of the last commit that a later frame of a replica proves to be published."""
+    # The scan runs only for `durable` and `end`. A leader's durable position is also its published one.
     scan = JournalScan(journal, path, None, start)
     for _ in scan.frames():
         pass
@@ -725,6 +742,7 @@ def _begin_era(journal: Journal, scan: JournalScan, era: int) -> Header:
     journal.segments.prepare(number, size, zeros=True)
     new_header = journal.next_header(size, era, *scan.end, number=number)
     journal.begin_segment(new_header)
+    # A flush covers the whole segment that its positions are in, and so the header.
     journal.flush(new_header.start, new_header.start)
 
     # The FREE ranges are freed again, because a copy of a single file may have lost its holes.

@@ -33,5 +33,6 @@ def retire(path: Path) -> None:
             page.retirements[0] += 1
             # A reader that has already located its batches takes no new snapshot. This makes it drop its maps.
             page.segment_changes[0] += 1
+            # All logs share this many wake-up flags, so these ids reach every waiting reader.
             all_logs = range(ARMED_MASK + 1)
             Wakeup(run_directory, page).notify(all_logs)

@@ -73,6 +73,7 @@ class Snapshot:
         names = {name for name in known_names if index.get(self.lmdb_transaction, index.topic_key(name))}
 
         next_log_id = log_id
+        # Each key has the last id of a range of a topic's logs, and then the topic's name.
         for key in self._secondary_keys(secondary.TOPIC_BY_LOG, log_id.to_bytes(_LOG_ID_SIZE)):
             topic_log_id = int.from_bytes(key[:_LOG_ID_SIZE])
             names.add(key[_LOG_ID_SIZE:].decode())
@@ -111,7 +112,11 @@ class Snapshot:
         return index.published_end(self.lmdb_transaction, log_id, self.positions.published)
 
     def replacement_end(self, log_id: int, start: int) -> int:
-        """Return the offset after the replacements of the records that compaction has removed from `start` on."""
+        """Return the offset after the replacements of the records that compaction has removed from `start` on.
+
+        A record's *replacement* is the later record with its key. A reader at `start` must read up to the result to see
+        every key whose earlier record it has missed. The result may be higher than necessary.
+        """
         return min(replacements.end_from(self.lmdb_transaction, log_id, start), self.high_watermark(log_id))
 
     def bounds(self, log_ids: Iterable[int]) -> Iterator[tuple[int, int]]:

@@ -103,6 +103,8 @@ class Space:
         bound = self._bound()
         reserve_bytes = disk.path_size(place.reserve)
         free = _free_bytes(place) + reserve_bytes - sum(self._page.claims)
+        # The state is the current records of the internal logs, such as committed offsets. They must be written once
+        # more before their segments can be freed, so `space_rules` reserves twice their size.
         state = self._index.read(secondary.total, secondary.STATE_BYTES)
         segment_bytes = self._settings()["segment_bytes"]
 
@@ -128,6 +130,7 @@ class Space:
         self._index.set_bound(self._bound())
 
         preferred_size = max(min_size, min(max_size, self.segment_limit()))
+        # `fit` returns a size between the two limits that takes no more than the room, or 0 if there is none.
         size = self._segments.fit(min_size, preferred_size, self.room(Priority.APPEND))
         if size:
             self.admit(Priority.APPEND, size)
@@ -165,6 +168,7 @@ class Space:
         append_room = self.room(Priority.APPEND)
         total_room = self.room(Priority.FREEING)
         can_append = size > 0 or append_room >= 0
+        # A freed range counts only while the part of the reserve that is kept for FREEING alone is still available.
         if not can_append and total_room >= RESERVED_FROM[Priority.DRAINING]:
             can_append = self._has_free_range(append_room)
 
@@ -173,6 +177,7 @@ class Space:
             self._extend_reserve(min(RESERVE_BYTES, total_room))
             self._page.is_full[0] = Priority.APPEND
         elif priority > Priority.APPEND and space_rules.may_fill_segment(self._usage(), priority):
+            # Appends stay refused, but this priority may use the rest of a segment that came from the reserve.
             self._page.is_full[0] = priority
         else:
             raise self._full_error(0)

@@ -51,6 +51,7 @@ def collect_stats(engine: Engine) -> Stats:
         topics = secondary.total(transaction, secondary.TOPIC_COUNT)
         partitions = secondary.total(transaction, secondary.PARTITION_COUNT)
 
+    # The lag is what the most outdated backup lacks. Both values are None without a backup.
     lag_seconds, lag_bytes = upload_state.lag(engine.current_location(), engine.journal.store_id, positions.tail, sizes)
     free_bytes, size_bytes = _disk_space(engine.current_location().path)
     return Stats(
@@ -260,7 +261,10 @@ def _apply_cleaning(transaction: lmdb.Transaction, journal: Journal, log_id: int
 
 
 def _add_batches(journal: Journal, log_id: int, tally: _LogTally, rows: Sequence[BatchRow]) -> _LogTally:
-    """Count a log's next batches. Raises `UnreadableBatchError`, unless the log is known to be damaged."""
+    """Count a log's next batches. Raises `UnreadableBatchError`, unless the log is known to be damaged.
+
+    A transaction's records stay in `undecided` until its marker, a control batch, commits or aborts them.
+    """
     end = tally.end
     size = tally.size
     records = tally.records

@@ -118,6 +118,7 @@ def _check_fact(key: bytes, value: bytes | None) -> None:
     # msgpack has several encodings of one value, but a fact must have only one key.
     require("key", msgpack.packb(key_parts) == key)
     if value is not None:
+        # Refuse an array or map that announces more items than it has, before `unpackb` allocates them.
         native.check_lengths(value)
 
     kind, *arguments = key_parts
@@ -149,6 +150,7 @@ def _check_state(log_id: int, key: bytes, value: bytes) -> None:
 
 def _check_retry(key: bytes, value: bytes) -> None:
     """Validate a range of records that a share group has released with a delay."""
+    # The key ends with a due time and the range's first offset, which together have the size of `SUFFIX`.
     require("retry", len(key) > SUFFIX.size and len(value) == _RETRY_SIZE)
 
     first_offset = int.from_bytes(key[-_OFFSET_SIZE:])
@@ -175,6 +177,7 @@ def _check_kafka_record(log_id: int, key: bytes, value: bytes) -> None:
         case internal_records.TransactionLog() as transaction:
             partitions_by_topic = transaction.partitions or {}
             partition_count = sum(map(len, partitions_by_topic.values()))
+            # `begins` must have one offset for each partition, which says where the transaction begins there.
             require("partitions", partition_count == len(transaction.begins))
             groups_with_offsets = {offset.group_id for offset in transaction.offsets}
             require("groups", groups_with_offsets <= set(transaction.groups))

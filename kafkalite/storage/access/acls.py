@@ -5,6 +5,9 @@ enforces them.
 
 The first entry also restricts the store: anything that no entry allows is denied. The store stays restricted after the
 last entry is deleted, so that revoking one permission never grants all permissions to everyone.
+
+`Engine.decide` calls a function under the write lock, and commits the records that it returns. A fact with the value
+None is deleted. The priority FREEING lets permissions be changed even in a full store.
 """
 
 import hashlib

@@ -47,11 +47,13 @@ def alter_quotas(
         if new_rates == old_rates:
             return []
 
+        # A digest gives the record's key a fixed size, however long the names are. The value None deletes the record.
         digest = hashlib.blake2b(msgpack.packb(entity), digest_size=16).digest()
         value = [entity, new_rates] if new_rates else None
         return catalog.appends_of([(("quota", digest), value)])
 
     if not is_trial:
+        # The engine calls `decide` under the write lock, and commits its records. FREEING works even in a full store.
         engine.decide(decide, priority=Priority.FREEING)
 
 

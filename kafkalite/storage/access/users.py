@@ -136,6 +136,7 @@ def change_user(
             facts.append((("user_id", name), snapshot.positions.catalog))
         return catalog.appends_of(facts)
 
+    # The engine calls `decide` under the write lock, and commits its records. FREEING works even in a full store.
     engine.decide(decide, priority=Priority.FREEING)
 
 

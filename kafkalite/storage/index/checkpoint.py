@@ -106,7 +106,10 @@ def set_covered(transaction: lmdb.Transaction, batches: int) -> None:
 
 
 def add_replaced(transaction: lmdb.Transaction, count: int) -> None:
-    """Record that recovery would have to replace this many more batches by copies."""
+    """Record that recovery would have to replace this many more batches by copies.
+
+    That work counts as additional batches to replay, so the next checkpoint is due sooner.
+    """
     set_covered(transaction, _covered_batches(transaction) - count // REPLACED_PER_BATCH)
 
 

@@ -60,6 +60,7 @@ def _open(path: str, **options: Any) -> lmdb.Environment:
     py-lmdb refuses to open the same files twice, and has no public way to forget an environment.
     """
     try:
+        # LMDB's files must not get descriptors 0 to 2, or output to a closed standard stream would overwrite them.
         return descriptors.above_standard(lambda: lmdb.open(os.fsencode(path), **options))
     except lmdb.Error as error:
         if not lifecycle.forks or "already open" not in str(error):
@@ -88,6 +89,7 @@ class _Environment:
             self._committed = self._resources.enter_context(memoryview(self._header)[TRANSACTION_FIELD].cast("Q"))
             holder = self._resources.enter_context(memoryview(self._header)[HOLDER_FIELD].cast("I"))
 
+            # `FIRST_BYTE` (2^61) lies far beyond the bytes that LMDB locks itself.
             acquire = disk.lock_call(fd, FIRST_BYTE)
             release = disk.unlock_call(fd, FIRST_BYTE)
             record_holder = functools.partial(operator.setitem, holder, 0, disk.process_id())
@@ -147,10 +149,12 @@ class _Environment:
         return self._env.begin(db, parent, write)
 
     def reader_check(self) -> int:
+        """Remove the readers of dead processes from the table, and return their number."""
         return self._locked(self._env.reader_check)
 
     def close(self) -> None:
         """Close without unlocking anything: a forked child shares its parent's lock. Later calls raise `lmdb.Error`."""
+        # The new lock excludes only threads, so later calls never use the closed descriptor.
         self._readers_lock = ProcessLock("closed")
         self._resources.close()
         self._file = None

@@ -50,6 +50,8 @@ their error names it.
 
 All processes must use the same LMDB lock file, or they would not see each other's transactions. A process that joins
 compares the file's inode with the one in the shared page.
+
+The *shared page* is memory that all processes map. A process is *stopped* while it is suspended, as by Ctrl-Z.
 """
 
 import contextlib
@@ -234,6 +236,7 @@ class Index:
     def __init__(self, path: Path, *, read_only: bool = False, create: bool = False) -> None:
         self.path = path
         self.reading = threading.RLock()
+        # Registering a lock defers any `close()` in a thread that holds it, such as one that a finalizer calls.
         lifecycle.register_lock(self.reading)
         self.copying = threading.RLock()
         """Held during `copy`. Calls that must wait until no transaction is open take it after `reading`."""
@@ -356,7 +359,11 @@ class Index:
             self._resize_map(is_write=is_write, is_map_full=is_map_full)
 
     def _resize_map(self, *, is_write: bool, is_map_full: bool) -> None:
-        """Resize the map, unless another thread has already done so. The caller holds `reading` and `copying`."""
+        """Resize the map, unless another thread has already done so. The caller holds `reading` and `copying`.
+
+        With a bound, the map is exactly as long as the file, which grows only by what `on_map_full` grants. Without
+        one, a map that is too small at least doubles.
+        """
         if not is_write:
             self._has_reader_resized = True
 
@@ -371,12 +378,14 @@ class Index:
         elif is_too_small:
             self.map.enlarge()
             if is_write:
+                # The result does not matter here. The call lets `storage.space` create its reserve of disk space.
                 self.on_map_full()
 
     def set_bound(self, bound: int) -> None:
         """Set `bound`, and adjust the map to it. No transaction of this thread may be open."""
         if bound != self.bound:
             self.bound = bound
+            # No transaction has failed. The error only makes `enlarge_or_raise` call `_resize_map`, under its locks.
             self.enlarge_or_raise(lmdb.MapResizedError("the map may be larger than the bound allows"))
 
     def _wait_for_free_pages(self) -> bool:
@@ -453,6 +462,7 @@ class Index:
             return read_positions(transaction)
 
         if accelerator.is_enabled:
+            # C does the same as the code below, on the packed row, or declines and returns None.
             row = accelerator.c.visible_positions(transaction.get(POSITIONS), page.flush_words)
             if row:
                 return _new_positions(Positions, _unpack_positions(row))

@@ -50,6 +50,7 @@ class IndexMap:
         self._lock_file: disk.OpenFile | None = None
         self._locking_pid = 0
         """The process that has locked `_lock_file` in `_replace_posix_locks`."""
+        # This lock excludes only threads. If other processes may resize the file, a file lock replaces it below.
         self._lock = ProcessLock("index's resize")
         self.failure = ""
         """Why the environment had to be closed; empty while it works."""
@@ -60,6 +61,7 @@ class IndexMap:
         if not read_only:
             _preallocate_lock_file(path)
         if not (read_only or create):
+            # `is_known` accepts a file with several hard links, which is otherwise refused for writing.
             self._file = disk.OpenFile(disk.open_file(path, write=True, is_known=True))
             fd = self._file.fd
             self._lock = ProcessLock(self._lock.name, disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
@@ -192,7 +194,9 @@ class IndexMap:
 
         # A forked child shares its parent's locks, so it must not release them.
         if self._lock_file and self._locking_pid == disk.process_id():
+            # This range covers both locks: byte 0, and the byte at the pid.
             disk.unlock_call(self._lock_file.fd, 0, count=FIRST_BYTE)()
+        # An `OpenFile` closes its descriptor when the last reference to it is dropped.
         self._file = None
         self._lock_file = None
 
@@ -226,6 +230,7 @@ def _preallocate_lock_file(index: Path) -> None:
     when the disk is full.
     """
     path = index.with_name(index.name + "-lock")
+    # The lock file gets the index's mode and owner. True creates it for this user only.
     access = disk.access_of(index) if index.exists() else True
     with disk.opened(path, write=True, create=access) as fd, disk.translated(f"cannot write {path}"):
         if disk.file_size(fd) < LOCK_FILE_SIZE:

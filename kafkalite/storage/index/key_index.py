@@ -117,12 +117,15 @@ def entries_of(log_id: int, sealed: SealedBatch, base_offset: int, prepared: Pre
     """Return the entries of a batch. `prepared` may have its keys, decoded in advance.
 
     Raises `UnsupportedError` for a batch of a Kafka client's transaction.
+
+    A *sealed* batch is encoded, but has no offset yet. Its records are decoded from offset 0, and shifted afterward.
     """
     attributes = sealed.fields[1]  # The low byte of the attributes has all flags that matter here.
 
     # A shortcut for `Topic.append`: one small, uncompressed record does not need the general decoder.
     is_single = sealed.last_offset_delta == 0 and sealed.count > 0 and len(sealed.payload) <= SMALL_BYTES
     if is_single and sealed.magic == MAGIC_NATIVE and not attributes & _NOT_PLAIN:
+        # In kafkalite's native format, the payload is a msgpack array of columns.
         values, keys, *_ = msgpack.unpackb(sealed.payload)
         if keys and keys[0] is not None:
             entry = base_offset if values[0] is not None else -1 - base_offset
@@ -505,6 +508,7 @@ def log_ids(transaction: lmdb.Transaction) -> set[int]:
         if not topic or not topic.settings["key_index"]:
             continue
 
+        # An extent is a range of the topic's log ids. `next_log` skips the logs that have no batch.
         for first_log, count in topic.extents:
             log_id = index.next_log(transaction, index.BATCHES, first_log)
             while log_id and log_id < first_log + count:

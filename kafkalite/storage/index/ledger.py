@@ -145,7 +145,10 @@ def mark(transaction: lmdb.Transaction, log_id: int) -> Rows:
 
 
 def mark_affected(transaction: lmdb.Transaction, facts: Rows) -> None:
-    """Mark the logs that these rows of the catalog change. Call it before the rows are written."""
+    """Mark the logs that these rows of the catalog change. Call it before the rows are written.
+
+    A new log start offset marks its log. A topic that is altered or deleted marks the logs that it had.
+    """
     log_ids: list[int] = []
     for key, value in facts:
         table = key[:1]
@@ -185,6 +188,7 @@ def _shares(log_id: int, rows: Iterable[BatchRow]) -> dict[bytes, tuple[int, int
     sizes: dict[tuple[int, bool], int] = {}
     lowest_offsets: dict[tuple[int, bool], int] = {}
     for last_offset, position, length, _, is_copy in rows:
+        # The high bits of a position in the journal are its segment's number.
         share = (position >> NUMBER_SHIFT, is_copy)
         if share not in sizes:
             sizes[share] = 0

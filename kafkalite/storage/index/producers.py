@@ -69,6 +69,7 @@ def next_sequence(sequence: int, count: int) -> int:
 
 def next_state(state: ProducerState | None, batch: SealedBatch, offset: int) -> ProducerState | None:
     """Return the producer's state once a batch or marker is appended at `offset`; None if it is still unknown."""
+    # A marker has no sequence number. Any other batch without one leaves the state as it is.
     if batch.base_sequence < 0:
         if batch.fields[_LOW_ATTRIBUTES] & CONTROL:
             return _after_marker(state, batch, offset)

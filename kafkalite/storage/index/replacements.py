@@ -7,6 +7,9 @@ or later. The answer only falls as the offset rises, so a log's totals store it 
 
 A span is stored before its records are removed. An answer may be too high, but never too low. So a follower and a
 rebuild, which do not know why a record is missing, assume that its replacement is the last record of the log.
+
+A record's *replacement* is the later record with the same key. A log's *totals* are its row in the cleaner's part of
+the index (`ledger`).
 """
 
 from collections.abc import Iterable, Sequence
@@ -26,6 +29,7 @@ def of_batch(offsets: Sequence[int], latest_offsets: Sequence[int]) -> list[Span
     """Return the spans for a batch's records, given the offset of the latest record with the key of each."""
     spans = []
     max_latest = -1
+    # A replaced record needs a span only if its replacement lies after those of all later records.
     for offset, latest in zip(reversed(offsets), reversed(latest_offsets), strict=True):
         if latest > max_latest and latest > offset:
             spans.append((offset, latest + 1))

@@ -140,6 +140,8 @@ def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | Non
         if key[:1] == STATE:
             state_bytes += state_size(key, value) - state_size(key, old_value)
 
+        # Subtract what the old value contributed, and add what the new one does. For an update, the two cancel out
+        # unless the contribution depends on the value.
         is_update = old_value is not None and value is not None
         relevant_prefixes = _BY_VALUE if is_update else _SOURCES
         if key.startswith(relevant_prefixes):

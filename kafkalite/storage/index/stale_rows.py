@@ -68,7 +68,10 @@ class StaleRows:
         return log_id not in self._logs
 
     def effect(self, key: bytes, value: bytes) -> bytes | None:
-        """Return the part of a row's value that has an effect; None if it has none."""
+        """Return the part of a row's value that has an effect; None if it has none.
+
+        A check of the store compares only these parts between the index in use and one derived from the journal.
+        """
         table = key[:1]
         if table not in LOG_TABLES:
             return value

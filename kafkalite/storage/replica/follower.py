@@ -14,6 +14,11 @@ The caller calls one of them at a time. Other processes read concurrently.
 A *frame* is one batch in the journal, and its *chain* is the running checksum that ties it to the frame before it. What
 is *published* is visible to readers. The *spare* is the segment after the one in which the index ends. SPARE and WRITE
 are the locks, across processes, for preparing segments and for changing the index.
+
+`Allocator.announce` records the spare's size in the index, or with 0 that none is prepared. It ignores any other
+segment. The *ledger* is the part of the index that tells the cleaner which logs have changed, and which bytes are live.
+An `Envelope` is a batch's parsed header. A *sealed* batch is the form in which a producer passes a batch to a commit.
+The key index and the producers' states are computed by the same code as in a commit, so they need that form.
 """
 
 from collections import deque
@@ -99,6 +104,7 @@ class FollowerJournal:
             pass
 
         # After a failed flush, the tail may be only in the page cache, and another flush alone would not write it.
+        # So each part is written again, over itself.
         for part in self._parts:
             if part.header is not None:
                 self._journal.begin_segment(part.header)
@@ -235,6 +241,7 @@ class FollowerJournal:
             self._engine.allocator.create(header.number, header.size, header.size, priority)
 
         self._journal.begin_segment(header)
+        # A flush covers the whole segment that its positions are in, and so the header.
         self._journal.flush(header.start, header.start)
         self._extend_tail([_Part(JournalEnd(header.start, header.checksum), header=header)])
         self._announce_spare()
@@ -328,6 +335,8 @@ class FollowerJournal:
             positions = positions._replace(tail=end, chain=chain, durable=end, published=end, spare_size=spare_size)
             index.write_positions(transaction, positions)
 
+            # At regular counts of batches, `publish` has the engine check whether a checkpoint is due. That is a copy
+            # of the index, which shortens recovery.
             if positions.batches >= batches_at_next_check:
                 self._engine.committer.wants_checkpoint = True
             disk.fault_point("index commit")
@@ -360,6 +369,8 @@ class FollowerJournal:
 
         catalog_epoch = positions.catalog
         self._index_batch(transaction, batch_frame, batch, catalog_epoch)
+        # A new version of the catalog makes all processes read their topics again. Records that only raise log start
+        # offsets do not need one.
         if batch_frame.log_id == CATALOG_LOG and not only_trims(internal_logs.rows(CATALOG_LOG, batch_frame.batch)):
             catalog_epoch = batch.last_offset + 1
         return positions._replace(
@@ -375,6 +386,8 @@ class FollowerJournal:
         # The key index comes first, because it needs the old rows to find the records that the copy lacks.
         key_index.remove_dropped(transaction, self._journal, log_id, sealed_batch, batch.base_offset)
         ledger.replace_batches(transaction, log_id, [(batch.base_offset, row)])
+        # Compaction may have removed records from the copy, and a reader that missed them must read on to the later
+        # records of their keys. A follower does not know where those are, so it records the end of the log.
         replacements.add_unknown(transaction, log_id)
 
     def _index_batch(
@@ -387,16 +400,21 @@ class FollowerJournal:
             raise CorruptRecordError(f"log {log_id} continues at offset {batch.base_offset} instead of {end}")
 
         key = index.BATCH_KEY.pack(index.BATCH, log_id, batch.last_offset)
+        # The row has the log's maximum timestamp so far. That never decreases, so a time can be found by bisection.
         row = index.BATCH_ROW.pack(batch_frame.position, batch_frame.length, max(max_timestamp, batch.max_timestamp))
+        # `ledger.mark` returns the row that makes the cleaner visit this log, unless the index has it already.
         rows: list[tuple[bytes, bytes | None]] = [(key, row), *ledger.mark(transaction, log_id)]
 
         if batch.producer_id >= 0:
+            # Track the idempotent producer's sequence numbers, so that this replica recognizes duplicates if it becomes
+            # the leader. `without_payload` seals only the batch's header, which is all that this needs.
             old_state = index.producer_state(transaction, log_id, batch.producer_id)
             new_state = next_state(old_state, without_payload(batch, batch_frame), end)
             if new_state is not None:
                 rows.append((index.PRODUCER_KEY.pack(index.PRODUCER, log_id, batch.producer_id), new_state.encode()))
 
         if log_id < FIRST_USER_LOG:
+            # The records of an internal log, such as topics or committed offsets, are also rows of the index.
             rows += internal_logs.rows(log_id, batch_frame.batch)
         elif self._has_key_index(transaction, log_id, catalog_epoch):
             sealed_batch = envelope.sealed(batch, batch_frame.batch)
@@ -404,8 +422,10 @@ class FollowerJournal:
 
         # The rows are written last, because a change of the catalog is compared with the topics' old rows.
         if log_id == CATALOG_LOG:
+            # The cleaner must also visit the logs whose topic or log start offset changes.
             ledger.mark_affected(transaction, rows)
             self._build_key_indexes(transaction, rows)
+        # This puts all the rows themselves, and updates the secondary indexes and totals that depend on them.
         secondary.write(transaction, rows)
 
     def _has_key_index(self, transaction: lmdb.Transaction, log_id: int, catalog_epoch: int) -> bool:
@@ -437,4 +457,5 @@ class FollowerJournal:
             for log_id in old_topic.log_ids:
                 key_index.delete_log_rows(transaction, log_id, self._on_progress)
             builder = key_index.KeyIndexBuilder(self._journal, old_topic.log_ids, on_progress=self._on_progress)
+            # On a new builder, `finish` indexes all batches of these logs, in this transaction.
             builder.finish(transaction)

@@ -40,7 +40,11 @@ class Leadership(Protocol):
         """Step down because a confirmed commit could not be indexed, so that the next leader indexes it."""
 
     def wait_for_purge(self, number: int) -> Sequence[str]:
-        """Wait for the followers' part of a purge, without WRITE; return where removed records are left."""
+        """Wait for the followers' part of a purge, without WRITE; return where removed records are left.
+
+        A *purge* erases the bytes of removed records from a store's files. It is identified by the `number` of the
+        segment that it began. The result has a message for each host that is late, or that keeps a damaged original.
+        """
 
 
 class NotLeader:
