@@ -162,6 +162,7 @@ def _load(name: str) -> Any:
 
     if name in errors.__all__:
         raise AttributeError(f"module 'kafkalite' has no attribute {name!r}: it is kafkalite.errors.{name}")
+    # For a name that other libraries have, such as `Consumer`, the error says what to use instead.
     raise _habits.missing_from_package(__name__, name)
 
 

@@ -26,8 +26,8 @@ def main() -> None:
     except KeyboardInterrupt:
         sys.exit(130)
 
-    descriptors.fill_standard()
-    streams.prepare()
+    descriptors.fill_standard()  # A store's file must not take the descriptor of a closed standard stream.
+    streams.prepare()  # On Windows, this switches the streams to UTF-8 and line feeds.
     sys.excepthook = _print_traceback
     # On Windows, click would otherwise expand the `*` of a topic pattern to file names.
     cli(prog_name="kafkalite", windows_expand_args=False)

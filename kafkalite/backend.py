@@ -151,7 +151,9 @@ class Commit(Operation):
     """
 
     is_local_producer = True
+    """The records come from the Python API, so a local store must still apply the topic's `storage.append_rules`."""
     cancellations: Sequence[Cancellation] = ()
+    """The scheduled records to cancel in this commit."""
     schedule_ids: Sequence[bytes] = ()
     """The ids that the API returns to the user, including those of records that were due at once. No writer uses it."""
     member_offsets: MemberOffsets | None = None
@@ -171,7 +173,10 @@ class Commit(Operation):
 
 
 class LetterCommit(Commit):
-    """A dead letter with its group's offset. The limits on a user's records do not apply (`common.dead_letter`)."""
+    """A dead letter, the copy of a record that a group could not process, together with that group's offset.
+
+    Neither the topic's append rules nor `max_commit_bytes` apply to it (`common.dead_letter`).
+    """
 
     is_local_producer = False
     is_limited = False
@@ -290,7 +295,7 @@ class MemberConfig(NamedTuple):
     settings: Mapping[str, Any]
     listener: Listener
     sends: SendBarrier
-    """Holds back the member's automatic commits. Before any other commit, the API flushes it."""
+    """Holds back automatic commits until this process's earlier sends are stored. The API flushes it before others."""
     wait: Wait | None = None
     """Replaces the backend's own way to sleep; asyncio passes one that raises."""
     is_worker: bool = False
@@ -317,7 +322,10 @@ class Member(Protocol[P]):
 
     group_id: str
     has_forfeited: bool
-    """Whether a partition was revoked with uncommitted records delivered. The API resets it."""
+    """Whether a partition was revoked with uncommitted records delivered.
+
+    Another member gets those records, so the API refuses to commit this member's transaction. The API also resets it.
+    """
     busy: set[P]
     """The partitions whose revocation a local member postpones, while the others continue. A worker changes it."""
 
@@ -562,6 +570,7 @@ def idempotent(method: T) -> T:
 
     A change of existing state does not qualify: its first request could arrive last, and undo a later change.
     """
+    # `network.client.native.extensions` looks for this attribute when it sends the method to a server.
     vars(method)["is_idempotent"] = True
     return method
 

@@ -12,7 +12,8 @@ A reader that finds offsets without records therefore asks where the replacement
 overtaken again. Plain reads, both kinds of group and worker pools all keep their ends in `MovingEnds`.
 
 The gaps of other topics are usually transaction markers. But the cleanup policy may change during a read, so a reader
-asks about them once, at its end.
+asks about them once, at its end. For the same reason, it tests `TopicState.was_compacted`, which stays true once that
+object has had the policy "compact".
 """
 
 from bisect import bisect_left
@@ -67,6 +68,7 @@ class MovingEnds(dict[P, int]):
             if topic.was_compacted:
                 compacted_positions[key] = position
             elif position < self.get(key, 0):
+                # The topic does not seem to be compacted, so `extend_at_end` checks from its first gap instead.
                 self._unchecked_gaps.setdefault(key, position)
         return self._extend(compacted_positions, partitions)
 
@@ -247,6 +249,8 @@ class CatchUpReader:
         offsets = fetched.columns.offsets
         if key in self._positions and has_gaps(self._positions[key], offsets):
             self._ends.extend({key: self._positions[key]}, self._partitions)
+
+        # If these records reach `max_records`, the partition ends after the last one that is allowed.
         if key in self._positions and len(offsets) >= self._records_left[key]:
             last_allowed_offset = offsets[self._records_left[key] - 1]
             self._ends[key] = min(self._ends[key], last_allowed_offset + 1)
@@ -394,7 +398,11 @@ class GroupLaps:
             self._positions[name] = max(self._positions[name], range_end)
 
     def pass_gaps(self) -> None:
-        """Move past the gaps that the group has passed without being overtaken."""
+        """Move past the gaps that the group has passed without being overtaken.
+
+        An offset without a record is never delivered, so the position stops there, and the later ranges accumulate in
+        `_ranges`. A worker pool calls this periodically, which advances the position to the group's progress.
+        """
         if not any(self._ranges.values()):
             return
 

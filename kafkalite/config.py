@@ -94,6 +94,7 @@ class Setting(NamedTuple):
     def check(self, value: Any) -> Any:
         """Convert a value to the setting's type; raise `ConfigError` if it is invalid."""
         if self.name.endswith("_location"):
+            # These are the paths of TLS files. A private key that is passed instead must not appear in any message.
             refuse_pem(self.name, value)
         value = self._convert(plain(value))
 
@@ -113,6 +114,8 @@ class Setting(NamedTuple):
     def _convert(self, value: Any) -> Any:
         """Return a value in the setting's type. Text is parsed, because Kafka's clients send every value as text."""
         if self.name == "delete_finished" and isinstance(value, str | list | tuple):
+            # This setting is a bool, or the groups that must finish a record before it is removed. A list of groups is
+            # stored as comma-separated text, which the check against the declared type below would reject.
             return _awaited_groups(value)
         if isinstance(value, str):
             value = self._parse(value)
@@ -189,7 +192,10 @@ def refuse_pem(name: str, path: object) -> None:
 
 
 def _limits(protocol: str, name: str, minimum: int, maximum: int) -> list[Setting]:
-    """Return the two server settings that limit a group's setting."""
+    """Return the two server settings that limit a group's setting. `minimum` and `maximum` are their defaults.
+
+    `protocol` is "consumer" or "share", and `name` is the rest of the group setting's name.
+    """
     dotted_name = f"{protocol}_{name}".replace("_", ".")
     meaning = f"`{dotted_name}` of a group."
     return [
@@ -777,6 +783,7 @@ def check_topic(settings: Mapping[str, Any]) -> None:
     effective_settings = defaults("topic") | dict(settings)
     _check_order(effective_settings, "min_compaction_lag_ms", "max_compaction_lag_ms")
     if effective_settings["compression_gzip_level"] == 0:
+        # The row's range of -1 to 9 cannot exclude this one value.
         raise ConfigError("compression_gzip_level=0 is not valid: use 1 to 9, or -1")
 
 

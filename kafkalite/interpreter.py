@@ -59,7 +59,11 @@ def helper_command(name: str, *options: str) -> list[str]:
 
 
 def prepare_workers() -> None:
-    """Make sure that `multiprocessing` starts workers, and not the application. Raises `UnsupportedError`."""
+    """Make sure that `multiprocessing` starts workers, and not the application. Raises `UnsupportedError`.
+
+    Normally, that means giving it a real interpreter. A PyInstaller build has none, so a worker runs the application's
+    executable, and only the application's call of `freeze_support` turns that process into a worker.
+    """
     if not _diverted:
         spawn.set_executable(_find_python())
     elif "workers" not in _diverted:

@@ -95,6 +95,7 @@ class TornCommit(NamedTuple):
 
     def __str__(self) -> str:
         survivors = "; ".join(f"{offsets.where}, {offsets.first} to {offsets.last}" for offsets in self.kept)
+        # A journal position has the segment's number in its upper 32 bits, and the byte within it in the lower ones.
         segment = self.position >> NUMBER_SHIFT
         byte = self.position & BYTE_MASK
         verdict = "is torn" if self.is_certain else "may be torn"

@@ -48,4 +48,5 @@ __all__ = [
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
+        # For a name that other libraries have, such as `Consumer`, the error says what to use instead.
         raise _habits.missing_from_package(__name__, name)

@@ -4,6 +4,10 @@ It wraps the blocking member and follows the same rule: requesting more records 
 offsets may then be committed. Calls that take a lock (joining, committing, rebalancing, fetching) run in a thread,
 ordered by the member's `CallQueue`. The event loop delivers the records of each *run*, which is a batch, or consecutive
 small batches that were decoded together. Cancellation confirms nothing and skips no record.
+
+The blocking member's `_sends` keeps it from committing past a failed send of this process, until the program has
+received the error and continued. A canceled task or an exception may be a shutdown that this very error has caused,
+which does not count as continuing. So this module reports both to `_sends`.
 """
 
 import asyncio
@@ -78,6 +82,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         on_assigned, on_revoked, on_lost = (
             self._wrap_callback(callback) if callable(callback) else callback for callback in callbacks
         )
+        # With `nothing_yet`, the member raises instead of sleeping in its thread, and `CallQueue.take` waits.
         self._sync: sync.ConsumerGroup[K, V] = sync.ConsumerGroup(
             context.store, group_id, subscription, settings, (on_assigned, on_revoked, on_lost), wait=nothing_yet
         )
@@ -87,7 +92,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         self._call_queue = CallQueue(context, f"member of group {group_id!r}", pool)
         self._sync._sends.is_call_canceled = self._call_queue.has_canceled_call
         self._closer = Closer(group_id, self._call_queue.current_task)
-        """Records which task closed the member. Its `with` block suppresses the resulting errors in other tasks."""
+        """Records which task closed the member.
+
+        In every other task, its `check_open` then raises `ClosedError`. Its `with` block suppresses that error and
+        `ConcurrentUseError` there, so that a request which is already running ends as if there were no more records.
+        """
 
         self.group_id = group_id
         self.settings: Mapping[str, Any] = self._sync.settings
@@ -127,6 +136,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         try:
             await self._call_queue.call(self._sync.join, is_exclusive=True)
         except CANCELLED:
+            # The cancellation does not stop the thread from joining, and `__aexit__` will not be called.
             self._call_queue.begin_if_open(self._sync._close)
             raise
 
@@ -146,7 +156,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         # End another task's loop quietly. If the whole store is closing, that loop raises `ClosedError` instead.
         if not self._context.is_closed:
             self._closer.record()
-            if self._call_queue.task_guard.is_in_use:
+            if self._call_queue.task_guard.is_in_use:  # A task is in the middle of a request for records.
                 self.stop()
         await outcome(leaving)
 
@@ -276,6 +286,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
     def _put_back(self) -> None:
         """Put back records that no task received, so that they are delivered next. Runs in a thread."""
+        # `_Call` holds the member's lock. Without `confirms`, the position is set before the in-flight records.
         with sync._Call(self._sync):
             self._sync._store_position(confirms=False)
 
@@ -354,7 +365,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
 
 class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
-    """A member's records. After an error, the next `anext` continues after the failed record."""
+    """A member's records. After an error, the next `anext` continues after the failed record.
+
+    The iterator passes itself to the blocking member as the *requester*, so that it does not confirm a record that
+    another iterator has delivered.
+    """
 
     def __init__(
         self, group: ConsumerGroup[K, V], get_ends: _GetEnds, max_records: int | None, timeout: float | None

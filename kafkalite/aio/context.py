@@ -41,6 +41,7 @@ class Context:
         self.records_since_yield = 0
         """The number of records that tasks have read since one of them last yielded."""
         self._engine = None if self.is_remote else local_engine(self.backend, "waiting for records")
+        """The storage engine of a local store, or None for a connection."""
 
         self._reset()
         lifecycle.reset_in_child(self._after_fork)
@@ -52,7 +53,7 @@ class Context:
         self._watcher: LogWatcher | None = None
 
     def _after_fork(self) -> None:
-        self.threads.begin()
+        self.threads.begin()  # This drops the pools, whose threads exist only in the parent.
         self._reset()
 
     def check_open(self) -> None:
@@ -70,6 +71,7 @@ class Context:
         return self._watcher
 
     def _new_sleeper(self) -> Sleeper:
+        """Open the pipe through which the store's writers, in any process, wake the watcher."""
         assert self._engine is not None
         # `wakeup` is looked up on each call, because the engine of a forked child has a new one.
         return self._engine.wakeup.sleeper()

@@ -5,6 +5,9 @@ lookups take no store lock, so they run in the event loop, as does deserializati
 other tasks, and an iterator that waits for new records sleeps on the loop's `LogWatcher`. On a connection, the reader
 runs in a thread.
 
+Where a blocking reader would sleep, these readers raise `NothingYet`. Its `interest` names the partitions' logs to wait
+for, and its function `ready` returns whether to read again.
+
 A *follower* is a reader that waits for the new records of one key. The followers of a topic share one scan of it
 (`api.following`). Each sleeps until that scan meets its key, and has no thread meanwhile, even on a connection.
 """
@@ -104,7 +107,8 @@ class _Feed(Generic[S]):
     def _follower(self) -> Follower | None:
         """Return the follower of a key, if the next records come from one."""
         reader: object = self._source
-        # A `SplittingReader` uses the reader that it wraps only when no parts of its last batch are left.
+        # A `SplittingReader` splits a batch at a record that cannot be deserialized. It returns the remaining `_parts`
+        # before it uses the reader that it wraps again.
         if isinstance(reader, SplittingReader) and not reader._parts:
             reader = reader._reader
 
@@ -156,6 +160,7 @@ class ThreadFeed(_Feed[S]):
         return cast("T", result)
 
     def _start_read(self, read: Callable[[S], T], follower: Follower | None) -> "Future[Any]":
+        """Start one read in a thread, and return the future result of `_read_in_thread`."""
         work = partial(self._read_in_thread, read)
         if follower is not None and follower.source.topic.settings["key_index"]:
             # Reads through the key index are short, so all followers can share a few threads and connections.
@@ -178,7 +183,8 @@ class ThreadFeed(_Feed[S]):
 async def _sleep_while_idle(follower: Follower, deadline: Deadline) -> bool:
     """Sleep until a follower has records or an error to deliver. Return False if the deadline passes first."""
     woken = asyncio.Event()
-    # The waker is set before `is_idle` is checked, so that a record that arrives in between is not missed.
+    # `is_idle` means that a read would have to wait. The shared scan calls the `wakers` when that changes. They are set
+    # before the check, so that a record that arrives in between is not missed.
     follower.wakers = [partial(call_in_loop, asyncio.get_running_loop(), woken.set)]
 
     with contextlib.suppress(TimeoutError):

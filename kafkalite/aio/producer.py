@@ -6,6 +6,12 @@ records, and commits until none remain. With `linger_ms`, the thread starts afte
 
 Adding a record may have to look up its topic. On a local store, that happens in the event loop as soon as the index is
 free. On a `kafka://` connection, records are added in the store's *lookup thread*.
+
+The blocking producer returns a `Delivery` for each send. Its `_pending` is the batch, or for `send_many` all batches,
+and its `_token` identifies a single record there.
+
+The groups of this process store no progress before its earlier sends are stored, so that a crash cannot lose those
+records. A failed send holds them back until the program has received its error (`aio.task_sends`).
 """
 
 import asyncio
@@ -109,6 +115,7 @@ class _CommitScheduler:
             loop.call_soon(self._on_linger_expired)
 
     def _check_memory(self) -> None:
+        """Raise `_BufferFull` in place of the blocking producer's wait for room in `buffer_memory`."""
         if not self.producer._has_memory():
             raise _BufferFull
 
@@ -208,6 +215,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
     async def __aenter__(self) -> Self:
         self._checked_loop()
         if self.settings["transactional_id"] is not None:
+            # Claiming the id fences the earlier producers that have it, and may wait for their commits.
             await self._context.threads.call(self._sync._claim)
         return self
 
@@ -332,6 +340,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         try:
             return await future
         except Exception:
+            # The groups may continue past this failed send, unless the error ends a task that nothing awaits.
             take_errors_once_handled([delivery])
             raise
 
@@ -463,6 +472,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         columns = [None if column is None else iter(column) for column in (values, keys, timestamps_ms, headers)]
         deliveries: list[Delivery[OffsetRanges]] = []
 
+        # The later chunks are in no batch yet, so `WaitingSend` must keep groups from storing their progress meanwhile.
         with WaitingSend(self._sync, handle):
             while True:
                 if not self._sync._has_memory():
@@ -509,6 +519,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         outcomes = [delivery._pending.error_of(None) for delivery in deliveries]
         errors = [error for error in outcomes if error is not None]
         if errors:
+            # The groups may continue past these failed sends, unless the error ends a task that nothing awaits.
             take_errors_once_handled(deliveries)
             raise errors[0]
 
@@ -581,6 +592,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             if future.done():
                 continue  # The task was canceled. If its record has failed, `close` reports that.
 
+            # `error_of` also marks the error as reported, so that `close` does not raise it again.
             error = batch.error_of(token) if batch.is_done else unexpected_error
             if error is None:
                 future.set_result(batch.outcome_of(token))
@@ -633,6 +645,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             return
         self._is_closing = True
         if not self._context.backend.is_open:
+            # Without a store, this only marks the producer as closed, so it does not block the loop.
             self._sync.close()
             return
 
@@ -646,6 +659,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             self._sync._mark_closed()
             raise
 
+        # This releases the producer's connections, and raises `DeliveryError` for the failures that no task received.
         # Every batch has its outcome. The timeout is 0, so that the loop does not block until the committing thread has
         # removed the last one from its queue.
         self._sync._close(0)

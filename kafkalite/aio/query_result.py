@@ -30,6 +30,7 @@ class QueryResult(AsyncIterator[sync.Row]):
     """
 
     def __init__(self, feed: ThreadFeed[sync.QueryResult], result: sync.QueryResult) -> None:
+        # `feed.take(function)` calls `function(result)` in the result's thread.
         self.is_endless = result.is_endless
         self.may_retract = result.may_retract
         self._feed = feed

@@ -4,6 +4,10 @@ The blocking member does the work. It *acquires* records, which locks them for t
 these records and queues their acknowledgements. Acquiring records, writing acknowledgements and leaving run in a
 thread, ordered by the member's `CallQueue`. If `anext` or `poll` is canceled, the records acquired for it return to the
 group immediately, and do not count as delivered.
+
+The blocking member's `sends` keeps it from acknowledging records after a failed send of this process, until the program
+has received the error and continued. A canceled task or an exception may be a shutdown that this very error has caused,
+which does not count as continuing. So this module reports both to `sends`.
 """
 
 import asyncio
@@ -58,7 +62,11 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         self._sync: sync.ShareGroup[K, V] | None = None
         self._call_queue = CallQueue(context, f"member of share group {group_id!r}")
         self._closer = Closer(group_id, self._call_queue.current_task)
-        """Records which task closed the member. Its `with` block suppresses the resulting errors in other tasks."""
+        """Records which task closed the member.
+
+        In every other task, its `check_open` then raises `ClosedError`. Its `with` block suppresses that error and
+        `ConcurrentUseError` there, so that a request which is already running ends as if there were no more records.
+        """
         self.group_id = group_id
 
     def __repr__(self) -> str:
@@ -134,7 +142,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         # End another task's loop quietly. If the whole store is closing, that loop raises `ClosedError` instead.
         if not self._context.is_closed:
             self._closer.record()
-            if self._call_queue.task_guard.is_in_use:
+            if self._call_queue.task_guard.is_in_use:  # A task is in the middle of a request for records.
                 self.stop()
         await outcome(leaving)
 
@@ -339,6 +347,7 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
             return None
 
         try:
+            # The guard refuses a second task. The blocking call accepts the previous record, even if it returns None.
             with self._group._call_queue.task_guard:
                 return self._group._checked_sync()._next_ready(self._iteration)
         except ClosedError:

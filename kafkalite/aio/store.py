@@ -103,6 +103,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         return f"<aio.Store {self.location!r}{state}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
+        # The blocking store is pickled as a function that opens it again. The copy gets threads of its own.
         return type(self), (self._sync,)
 
     async def __aenter__(self) -> Self:
@@ -234,6 +235,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
 
         handles = [handle_of(topic) for topic in topics]
+        # With `nothing_yet`, the reader raises instead of sleeping, and the iterator waits in the event loop.
         open_reader = partial(self._sync._reader, handles, start, until, nothing_yet)
         return RecordIterator(self, open_reader)
 
@@ -280,6 +282,9 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         """
         self._context.check_open()
         handles = [handle_of(topic) for topic in topics]
+
+        # The feed's first `take` runs the statement in a dedicated thread. It also determines the column names there,
+        # so that `QueryResult.columns` does not block the loop.
         feed = ThreadFeed(self._context, lambda: self._sync.sql(query, parameters, topics=handles))
         result = await feed.take(with_columns)
         return QueryResult(feed, result)
@@ -615,9 +620,11 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             stack.push_async_callback(self._close_blocking_store)
             for child in list(self._children):
                 stack.push_async_callback(child.close)
+            # This runs before any of them. It refuses new calls, and wakes the tasks that wait for records.
             self._context.close()
 
     async def _close_blocking_store(self) -> None:
+        """Close the blocking store in a thread, as the last work that the pools accept, and wait for the outcome."""
         # Another task's `close` may have come first, while this one was closing the children.
         if self._closing is None:
             self._closing = self._context.threads.start(self._close_in_thread)
@@ -625,6 +632,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         await outcome(self._closing)
 
     def _close_in_thread(self) -> None:
+        """Commit the appends that are still queued, and then close the blocking store."""
         self._appender.finish()
         self._sync.close()
 
@@ -634,6 +642,7 @@ def _commit_all(writer: Writer, operations: Sequence[Commit]) -> list[BaseExcept
     try:
         writer.commit_all(operations, DEFAULT_TIMEOUT)
     except BaseException as failure:  # noqa: BLE001  (raised in every task)
+        # An error that the writer raises applies to every operation that has none of its own.
         return [operation.error or failure for operation in operations]
     return [operation.error for operation in operations]
 

@@ -25,7 +25,8 @@ RETRIEVAL_POLL_SECONDS: Final = 0.1
 class WaitingSend:
     """Holds back groups during its `with` block, for a send whose records are not all in batches yet.
 
-    It implements the protocol `unstored_sends.Send`. `topic` is a blocking topic or a name.
+    It implements the protocol `unstored_sends.Send`: a member that is about to store its progress calls
+    `stop_lingering` and `wait` to get the records stored. `topic` is a blocking topic or a name.
     """
 
     def __init__(self, producer: sync.Producer, topic: object) -> None:
@@ -35,7 +36,7 @@ class WaitingSend:
         self._loop_thread = threading.get_ident()
 
     def __enter__(self) -> None:
-        if self._producer._waits_for_acks:
+        if self._producer._waits_for_acks:  # A send with `acks=0` holds back no group.
             unstored_sends.add(self)
 
     def __exit__(self, *_: object) -> None:
@@ -70,6 +71,7 @@ def take_errors_once_handled(deliveries: Sequence[Delivery[Any]]) -> None:
     """Let groups pass the failed sends whose error the current task is raising, unless no code receives that error.
 
     An error that ends its task, as in `create_task(producer.send(…))`, counts only when it is retrieved from the task.
+    If that takes longer than `ERROR_GRACE_SECONDS`, the groups raise `DeliveryError` instead.
     """
     task = asyncio.current_task()
     if task is None or not unstored_sends.barriers:

@@ -2,6 +2,8 @@
 
 Values are serialized during the call, so invalid ones raise immediately. Commits run in a thread, except a small
 append that has to wait for neither a lock nor a flush: switching threads would cost several times as much.
+
+Readers get `nothing_yet` as their way to wait. It raises instead of sleeping, and the iterator waits in the event loop.
 """
 
 import asyncio
@@ -166,7 +168,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         self._check_writable()
-        engine = self._sync._handle.engine
+        engine = self._sync._handle.engine  # This is None unless the C module can append to this store.
         encoder = self._sync._encoder
         raw_value = encoder.serialize_value(value)
         raw_key = None if key is None else encoder.serialize_key(key)
@@ -181,6 +183,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
                 await asyncio.sleep(0)  # A loop of appends must not starve other tasks.
                 return metadata
 
+        # Build the record's batch: in the loop, or in a thread on a connection, which may have to look up the topic.
         prepare = partial(self._sync._prepare_append, *record, delay, deliver_at)
         commit, chosen_partition = await self._context.encode(prepare)
         await self._commit(commit)
@@ -449,6 +452,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         sync._check_tail(n)
         only_key = sync._key_filter(key)
 
+        # Opening this reader may scan the topic backward to find where the last records start, so it needs a thread.
         open_reader = partial(self._sync._tail_reader, n, only_key, nothing_yet)
         return RecordIterator(self, open_reader, in_thread=True)
 

@@ -101,6 +101,7 @@ class BackgroundThread:
         elif greenlets.is_active():
             self._thread = greenlets.GreenletWorker(self._run)
         elif greenlets.is_patched():
+            # gevent has patched `threading`, but the caller is outside the main thread, where a greenlet may never run.
             self._thread = greenlets.NativeThread(self._run)
         else:
             self._start(thread)
@@ -170,6 +171,7 @@ class BackgroundThread:
             try:
                 heapq.heappush(heap, self._next_submitted(min(wait_seconds, MAX_WAIT_SECONDS), worker))
             except Empty:
+                # Nothing was submitted. Unless the wait was cut short, the first task is due or the idle time is over.
                 if wait_seconds > MAX_WAIT_SECONDS:
                     continue
                 if heap:

@@ -501,7 +501,13 @@ def make_directory(path: Path, mode: int = 0o775) -> None:
 
 
 def remove_files(path: Path, keep: str = "", directory: int | None = None) -> None:
-    """Remove a file, a link, or a directory tree except for its entry `keep`. What cannot be removed is left."""
+    """Remove a file, a link, or a directory tree. What cannot be removed is left, without an error.
+
+    `keep` is the name of an entry directly inside `path` to leave in place. If it exists, `path` itself stays too.
+
+    The recursive calls pass `directory`, a descriptor of the parent of `path`. The name is opened or unlinked there, so
+    that replacing a parent with a link meanwhile cannot redirect the removal to other files.
+    """
     with contextlib.suppress(OSError, RecursionError):
         try:
             fd = native.open_directory(path, directory)
@@ -678,7 +684,10 @@ def random_bytes(size: int) -> bytes:
 
 
 def abandon(fd: int) -> None:
-    """Detach from the parent's socket in a forked child. The descriptor stays allocated, since its owner closes it."""
+    """Detach from the parent's socket in a forked child, by pointing its descriptor at the null device.
+
+    The number stays allocated, because the socket object still closes it later, and must not close another file then.
+    """
     null_fd = os.open(os.devnull, os.O_RDWR)
     os.dup2(null_fd, fd, inheritable=False)
     os.close(null_fd)

@@ -102,6 +102,7 @@ def guarded(*, exempt: tuple[str, ...] = ()) -> Callable[[C], C]:
 
             if isinstance(member, property) and member.fget is not None:
                 setattr(cls, name, member.getter(call(member.fget)))
+            # A method that has the guard's code is wrapped already, for example by `resumable`.
             elif isinstance(member, FunctionType) and member.__code__ is not _GUARD_CODE:
                 wrapper = closing(member) if name == "close" else call(member)
                 setattr(cls, name, wrapper)
@@ -178,6 +179,7 @@ def closing(method: F) -> F:
             # This thread holds a lock outside a call, for example during a fork, so no call's end can run the close.
             background.after(0, functools.partial(close_now, self))
         else:
+            # The interrupted call runs the close when it ends. If it is waiting for records, end that wait.
             deferred_closes, _ = current_call
             deferred_closes.append(functools.partial(close, self))
             if main.wake is not None:
@@ -214,6 +216,7 @@ def before_waiting(wake: Action | None = None) -> None:
 def register_lock(lock: threading.RLock) -> None:
     """Defer every `close()` in a thread that holds this lock. That covers finalizers, and code outside a `call`."""
     key = next(_registry_keys)
+    # A weak reference passes itself to its callback, where it becomes the default value of `pop`.
     unregister = functools.partial(_registered_locks.pop, key)
     _registered_locks[key] = weakref.ref(lock, unregister)
 
@@ -420,11 +423,13 @@ def notice_fork() -> None:
                 is_unprepared = threading.get_ident() not in _held_for_fork
                 _start_child(is_unprepared=is_unprepared)
     elif background.resume():
-        # No task is postponed any longer. Later calls may skip this function, but only if a fork clears the byte.
+        # `resume` has submitted the background tasks that were postponed while uWSGI loaded the application, if any.
+        # Later calls may skip this function, but only if a fork clears the byte.
         same_process[0] = _wiped is not None
 
 
 def _prepare_fork() -> None:
+    """Run the `before` functions in the parent. If it has not noticed its own fork yet, reset it first."""
     notice_fork()
     for hook in _before_fork_hooks:
         hook()

@@ -125,6 +125,7 @@ class ProcessLock:
 
     def holding(self, timeout: float | None, call: Callable[..., T], *arguments: Any) -> T:
         """Call a function while holding the lock. Raises `StoreBusyError` after `timeout` seconds."""
+        # `with self.threads` has no timeout, so first wait with one if another thread seems to hold the lock.
         if self.is_held and not is_free_within(self.threads, timeout):
             raise StoreBusyError(f"another thread of this process holds the {self.name} lock: allow more time")
 
@@ -352,6 +353,7 @@ class Locks:
         self.write = self._lock(WRITE, page)
         self.server = self._lock(SERVER, page)
 
+        # A finalizer or a signal handler may call `close()` in a thread that holds one of these. Registering defers it.
         for lock in (self.flush, self.spare, self.write):
             lifecycle.register_lock(lock.threads)
 

@@ -21,6 +21,9 @@ Each word is written atomically, so SIGKILL leaves it old or new. The member kee
 has ever owned. A reader of a cell checks in the group which member owns the partition now. The file grows and never
 shrinks, so a map of it stays valid.
 
+A *log id* is the number that identifies a partition in the store. The limits exist because processing a record may send
+others. If its offset were committed before those are stored, a crash would lose them.
+
 A static member is *away* while it is closed but keeps its place in the group. WRITE is the store's lock for appends,
 under which groups change.
 
@@ -280,7 +283,10 @@ class MemberFiles:
         return name in self.own or disk.is_locked(self._fd, _lock_byte(name))
 
     def dead(self, among: Iterable[str] | None = None) -> set[str]:
-        """Return the names of members whose processes have exited, and that are neither removed nor away."""
+        """Return the names of members whose processes have exited, and that are neither removed nor away.
+
+        `among` has the names to check. By default, all files are checked.
+        """
         names = self.names() if among is None else among
         exited_names = [name for name in names if not self.is_alive(name)]
 

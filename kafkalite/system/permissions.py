@@ -48,6 +48,8 @@ def is_foreign(path: Path, access: FileAccess) -> bool:
 def of_directory_store(directory: FileAccess, superblock: FileAccess) -> FileAccess:
     """Return the access for the files of a directory store, from that of its directory and of its superblock's file.
 
+    The superblock's file is the one that identifies the store. It stands for all the files here.
+
     Users may change the permissions of the directory, of its files, or both. The superblock's permissions win, so that
     files that were made private never become readable. But while the superblock is still world-readable, a directory
     that was made private or shared with a group passes on its mode and group.

@@ -85,7 +85,8 @@ class Flushed(NamedTuple):
 class SharedPage:
     """The mapped page, or private memory of the same size where no map is possible.
 
-    The first process to open the store passes the `contents`. A process that joins others uses the page as it is.
+    `directory` is the store's `run/`, or None for private memory. The first process to open the store passes the
+    `contents`, where empty bytes mean a page of zeros. A process that joins others uses the page as it is.
 
     After `close`, which another thread may call, the views raise `ValueError`. The methods for flushes and wake-ups
     ignore that. They use `try`, because `contextlib.suppress` would add three calls to every flush.
@@ -155,6 +156,7 @@ class SharedPage:
         if self.flushed().end < flushed.end:
             self.flush_words[_COUNT] = flushed.count
             self.flush_words[_TOOK] = flushed.took_us
+            # Flushes are numbered from 0. This fills the last one's copy, so the next flush writes the other copy.
             self._set_end(flushed.count - 1, flushed.end)
 
     def flushed(self) -> Flushed:

@@ -109,6 +109,7 @@ class Wakeup:
     """The wake-ups of one store in one process."""
 
     def __init__(self, directory: Path | None, page: SharedPage) -> None:
+        """`directory` is the store's `run/`. With None, this process wakes no reader, and its own readers poll."""
         self.page = page
         self._directory = disk.OpenFile(disk.open_directory(directory)) if directory else None
         self._idle_sleepers: dict[str, Sleeper] = {}
@@ -162,6 +163,7 @@ class Wakeup:
 
         If the wait `keeps` its entry, the next such wait need not create one. Call `close_kept` after the last.
         """
+        # Avoid creating an entry that would be removed again at once.
         if not keeps and ready():
             return True
 
@@ -181,6 +183,7 @@ class Wakeup:
                     return True
                 if deadline.passed():
                     return False
+                # If a signal handler has called `close()`, this raises to unwind the call, so that the close can run.
                 lifecycle.before_waiting(end_sleep)
                 sleeper.sleep(deadline.left())
         finally:

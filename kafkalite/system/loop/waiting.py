@@ -83,6 +83,7 @@ class LogWatcher:
         if log_ids is None:
             self.wake(None)
         else:
+            # The low bits of a log's id are its slot.
             self.wake([log_id & ARMED_MASK for log_id in log_ids])
 
     def wake(self, slots: Collection[int] | None = None) -> None:
@@ -152,6 +153,7 @@ class LogWatcher:
                     del self._asleep[key]
 
     def _on_wakeup(self, sleeper: Sleeper, received: bytes) -> None:
+        """Empty the pipe, and wake the tasks of the slots that were in it, or all tasks if slots may have been lost."""
         self.wake(sleeper.drain(received))
 
 

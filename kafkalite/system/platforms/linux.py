@@ -56,6 +56,7 @@ _TCP_TABLE_ATTEMPTS: Final = 3
 """The maximum number of reads of the socket table. The kernel may skip a row while other sockets come and go."""
 
 _set_lock = accelerator.c.set_lock if accelerator.is_enabled else fcntl.fcntl
+"""`fcntl` for a lock command that never waits. The C module's version makes the same call, but keeps the GIL."""
 pwritev = os.pwritev
 flush = os.fdatasync
 flush_directory = os.fsync

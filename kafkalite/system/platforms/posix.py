@@ -299,6 +299,7 @@ def listen(directory: int, name: str, access: FileAccess) -> Fifo:
 
 
 def notify(directory: int, name: str, message: bytes) -> None:
+    """Write a message to the named pipe that `listen` has created. If the pipe is full, the message is dropped."""
     with contextlib.closing(Fifo(directory, name)) as fifo:
         fifo.send(message)
 
