@@ -18,6 +18,7 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 from kafkalite import errors
+from kafkalite import extras as _extras
 from kafkalite.api import habits as _habits
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import RecordBatch
@@ -150,10 +151,14 @@ _LAZY_MODULES = ("aio", "reports", "stats")
 """Public modules that are imported on first use, so that `import kafkalite` is enough to reach them."""
 _ALIASES = {"check": "check_store"}
 """The names that lazily imported objects have in their own modules, where these differ from the public names."""
+_UNAVAILABLE = () if _extras.HAS_NETWORK else ("ControlledServer", "Server", "serve")
+"""The names that are missing if the network layer was deleted. `import *` and `help` must not try to load them."""
 
 
 def _load(name: str) -> Any:
     """Import a name on first use. This is the package's `__getattr__`."""
+    if name in _UNAVAILABLE:
+        raise AttributeError(f"kafkalite.{name} {_extras.NETWORK_IS_MISSING}")
     if name in _LAZY_MODULES:
         return importlib.import_module(f"kafkalite.{name}")
     if name in _LAZY:
@@ -166,11 +171,12 @@ def _load(name: str) -> Any:
     raise _habits.missing_from_package(__name__, name)
 
 
-# A type checker that saw `__getattr__` would accept any name, including typos.
+# A type checker that saw `__getattr__` would accept any name, including typos. It also needs a literal `__all__`.
 if not TYPE_CHECKING:
     __getattr__ = _load
+    __all__ = [name for name in __all__ if name not in _UNAVAILABLE]
 
 
 def __dir__() -> list[str]:
     """List all names, for tab completion."""
-    return sorted({*globals(), *_LAZY})
+    return sorted({*globals(), *_LAZY}.difference(_UNAVAILABLE))

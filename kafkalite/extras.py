@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Callable
+from importlib.util import find_spec
 from threading import current_thread, main_thread
 from typing import Final
 
@@ -32,6 +33,11 @@ MIN_VERSIONS: Final = {
 This repeats `pyproject.toml`, because a checkout that is not installed has no metadata. A test compares the two.
 """
 
+NETWORK_PACKAGE: Final = "kafkalite.network"
+HAS_NETWORK: Final = find_spec(NETWORK_PACKAGE) is not None
+"""False in a copy of kafkalite from which the optional network layer was deleted."""
+NETWORK_IS_MISSING: Final = "requires the folder kafkalite/network, which this copy lacks: install the complete package"
+
 _accepted_packages: Final[set[str]] = set()
 """The packages whose versions have passed the check."""
 
@@ -59,6 +65,9 @@ class Extra:
         if error is not None and not isinstance(error, Exception):
             # Ctrl-C or an exit says nothing about the packages.
             return
+
+        if isinstance(error, ImportError) and error.name == NETWORK_PACKAGE:
+            raise self._make_error(f"{self._feature} {NETWORK_IS_MISSING}") from error
 
         # The versions are checked after any error, because an old package may fail in any way while it is imported.
         cause = self._version_error() or error

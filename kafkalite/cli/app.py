@@ -27,6 +27,7 @@ from rich.text import Text
 from kafkalite import KafkaliteError, __version__, accelerator
 from kafkalite.cli.command import StoreCommand, looks_like_store
 from kafkalite.config import without_login
+from kafkalite.extras import HAS_NETWORK
 from kafkalite.log import printable
 from kafkalite.system import background, log_lines, streams
 
@@ -147,6 +148,11 @@ COMMAND_GROUPS = {
 }
 COMMANDS = {name: f"kafkalite.cli.commands.{name}:{name}" for names in COMMAND_GROUPS.values() for name in names}
 """Each top-level command is the object of the same name in the module of the same name."""
+if not HAS_NETWORK:
+    # `--help` imports every command, and these two cannot be imported without the network layer.
+    del COMMANDS["serve"]
+    del COMMANDS["cluster"]
+
 HELP_LAYOUT = {
     "commands_before_options": True,
     "options_table_column_types": ["opt_all_metavar", "help"],  # more columns would break names at 80 characters
