@@ -409,6 +409,9 @@ class GroupLaps:
         # The progress is read first, so that the check covers every removal that the group has met.
         progress = self._progress()
         required_ends = self.ends.required_ends(self._positions, self._partitions)
+
+        # `required_ends` has only the partitions in which compaction has overtaken the group. In all others, nothing
+        # was missed, so every offset before the group's progress counts as read.
         for name, offset in progress.items():
             if name not in required_ends:
                 self.record_range(name, 0, offset)

@@ -95,7 +95,7 @@ async def follow(
     first_id = (await streams.beginning_offsets())[0]
     last_id = latest.offset
     if latest.value.type == "end":
-        last_id -= 1  # The end marker is sent without an ID.
+        last_id -= 1  # Resuming after the end marker would wait forever, so it is sent without an ID.
 
     position: int | Literal["earliest"] = "earliest"
     if first_id <= last_event_id <= last_id:
@@ -106,7 +106,7 @@ async def follow(
         yield ServerSentEvent(data=Event("reset", "…"), id="-1", retry=500)
 
     assert latest.key is not None  # The record was looked up by its key.
-    # The iteration stops after two seconds without a record. Iterating again continues where it stopped.
+    # This waits for new records, but stops after two seconds without one. Iterating again continues from there.
     records = streams.read(key=latest.key, start=position, until=None, timeout=2)
     try:
         while True:
@@ -116,7 +116,7 @@ async def follow(
                     return
                 yield ServerSentEvent(data=record.value, id=str(record.offset))
 
-            # The stream is silent. If its task has failed, asking for the result raises.
+            # The stream is silent. Asking for the result raises if the task has failed, and times out if it still runs.
             with suppress(TimeoutError):
                 await answer.get_result(chat_id).aget(timeout=0)
     except (errors.TaskFailedError, errors.TaskNotFoundError):

@@ -890,10 +890,12 @@ class Committer:
 
         # The marker that ends a transaction has no sequence.
         if batch.base_sequence >= 0:
+            # This raises `SequenceError` for a gap in the sequence, and refuses a producer that was fenced.
             original_offset = duplicate_offset(state, batch)
             if original_offset is not None:
                 return original_offset
 
+        # The new state is None only if the producer is unknown, and this batch has no sequence to remember.
         new_state = next_state(state, batch, offset)
         if new_state is not None:
             group.producers[producer] = new_state

@@ -881,14 +881,16 @@ class Engine:
         """Flush this process's commits, and close the store's files. Nothing is written to a retired replica."""
         try:
             # Wait for a checkpoint, but not for its thread: that may need a lock of `logging` that this thread holds.
+            # Without a timeout, `is_free_within` returns only once the lock is free.
             is_free_within(self._taking_checkpoint, None)
             if self._needs_flush and not self.index.is_retired():
                 self._flush(Deadline(DEFAULT_TIMEOUT))
         finally:
+            # These are the pipes that wake readers, and the mapped files of group members.
             self.wakeup.close()
             self.member_files.close()
             if self.index.is_retired():
-                opening.close_unused(self._opened)
+                opening.close_unused(self._opened)  # This neither flushes the store nor marks it as cleanly closed.
             else:
                 opening.close_store(self._opened, self._final_flush, self._pause_writers)
 

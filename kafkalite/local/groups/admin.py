@@ -323,13 +323,15 @@ def _offset_deletion(snapshot: Snapshot, group_id: str, topic_partitions: Iterab
     The group still counts for `delete_finished` in their topics. If it consists only of these offsets, it is deleted.
     """
     group_keys = set(_group_keys(snapshot, group_id))
-    commits = OffsetCommits(group_id)
+    encoder = OffsetCommits(group_id)
     topic_names_by_key = {}
     for name, number in topic_partitions:
-        key = commits.key(name, number)
+        key = encoder.key(name, number)
         if key in group_keys:
             topic_names_by_key[key] = name
-    if group_keys == topic_names_by_key.keys():
+
+    is_nothing_left = group_keys == topic_names_by_key.keys()
+    if is_nothing_left:
         return _group_deletion(snapshot, group_id)
 
     # Without its offsets, the group might stop counting for `delete_finished`, which could then remove records that it

@@ -60,8 +60,9 @@ class OwnedPartitions:
     def begin(self, member: Membership, owners: Sequence[Owner]) -> None:
         """Start reading partitions at the group's committed offsets.
 
-        Without an offset, a newly added partition starts at its log start offset, and others according to
-        `auto_offset_reset`. That offset is committed immediately.
+        Without a committed offset, a partition starts according to `auto_offset_reset`. But if it was added to its
+        topic after the group first subscribed (`member.is_new`), it starts at its log start offset, so that none of its
+        records is skipped. A start that is chosen here is committed immediately.
 
         Raises `OffsetOutOfRangeError`, or `FencedMemberError` if another member has owned one of them in the meantime.
         In both cases none is started.
@@ -69,7 +70,7 @@ class OwnedPartitions:
         # With "error", only reading raises for removed records, so that the user can seek past them.
         resets_removed = self._settings["auto_offset_reset"] != "error"
         logs = frozenset(topic.log_ids[number] for topic, number in owners)
-        new_starts: dict[int, int] = {}
+        chosen_starts: dict[int, int] = {}
 
         try:
             committed = member.committed_offsets(owners)
@@ -81,23 +82,25 @@ class OwnedPartitions:
                 log_start, end = bounds[log_id]
                 if offset is None and member.is_new(topic, number):
                     offset = log_start
-                    new_starts[log_id] = offset
+                    chosen_starts[log_id] = offset
                 elif offset is None or offset > end or (offset < log_start and resets_removed):
                     offset = self._reset_offset(log_id, log_start)
-                    new_starts[log_id] = offset
+                    chosen_starts[log_id] = offset
                 self.go_to(log_id, offset)
 
-            # The new partitions go to the front of the queue. They are shuffled, because in a fixed order a job that
-            # takes only a few records each time would never get past the first one.
+            # These partitions go to the front of the queue. `first_turns` shuffles them, because in a fixed order a job
+            # that takes only a few records each time would never get past the first one. Its seed is the committed
+            # offsets, so the order is reproducible, and changes whenever the group makes progress.
             progress = {log_id: committed.get(log_id, 0) for log_id in sorted(logs)}
             for log_id in first_turns(progress):
                 self._turns.move_to_end(log_id, last=False)
 
-            for log_id, offset in new_starts.items():
+            # A chosen start counts as a seek, because it may be lower than the last commit.
+            for log_id, offset in chosen_starts.items():
                 member.record_seek(log_id, offset)
-            if new_starts:
+            if chosen_starts:
                 # This fails if the group's offsets are no longer those in `committed`.
-                member.commit_starts(new_starts, committed)
+                member.commit_starts(chosen_starts, committed)
         except KafkaliteError:
             self.drop(logs)
             member.release(logs)

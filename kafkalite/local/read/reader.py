@@ -129,7 +129,8 @@ class LocalReader:
             self._taken = reader, start
             # `select` may skip most batches, so decoding a whole run would be wasted.
             fetched = reader.log.next_batch() if self._select else reader.log.next_run(reader.end)
-            reader.fetched = fetched
+            reader.fetched = fetched  # `wrap` takes the details of the batch from there.
+            # A transaction's marker has no records for the user. None means that the log had no batch to return.
             if fetched is None or fetched.envelope.is_control:
                 continue
 

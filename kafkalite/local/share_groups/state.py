@@ -466,7 +466,8 @@ class ShareState:
 
         self._engine.read(scan)
 
-        # The unfinished offsets may have no records, as the marker of a transaction has none.
+        # The unfinished offsets may have no records, as the marker of a transaction has none. `lag` is 0 if no record
+        # is left after the start offset. Otherwise it includes finished records, so the smaller count is closer.
         for key, progress in progress_by_key.items():
             if progress.unfinished:
                 lag = log_reader.lag(self._engine, key.topic, key.partition, progress.start_offset, progress.end)

@@ -559,6 +559,8 @@ class SingleFileSegments:
         """Prepare a segment at the beginning of the first free area that is long enough, or else extend the file."""
         file = self.root.verified()
         ranges = self._ranges()
+
+        # Only one segment is prepared at a time. Free any earlier one, and any range that already has this number.
         unfinished_numbers = {extent.number for extent in ranges if extent.number == number or _is_prepared(extent)}
         if unfinished_numbers:
             pinned_numbers = self.remove(unfinished_numbers)
@@ -578,7 +580,10 @@ class SingleFileSegments:
                 if zeros:
                     disk.fill_with_zeros(file.fd, start + HEADER_SIZE, end)
                 else:
-                    if start + UNIT < file_size:  # Allocating would not erase the placeholders of merged ranges.
+                    # The new segment may cover several free ranges, whose placeholders allocating would not erase.
+                    # Ranges begin at multiples of `UNIT`, so a second one exists only if the file extends that far.
+                    may_cover_other_placeholders = start + UNIT < file_size
+                    if may_cover_other_placeholders:
                         _zero(file.fd, start, min(end, file_size))
                     disk.preallocate(file.fd, start + HEADER_SIZE, end)
                 disk.flush(file.fd)
@@ -588,6 +593,8 @@ class SingleFileSegments:
             self.remove([number])
             raise
 
+        # Other processes may remember a removed segment in this range. The shared counter makes them look it up again.
+        # That is early enough: the range has only zeros so far, and frames are written after this method returns.
         is_reused = start < file_size
         if is_reused:
             self.changes[0] += 1

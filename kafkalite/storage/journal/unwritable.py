@@ -105,11 +105,18 @@ def refuse_changed(place: Place, fd: int, superblock_at_open: Superblock) -> Non
 
 
 def _missing_permissions(place: Place, *, write: bool) -> list[RequiredPermission]:
-    """Return the permissions that this user lacks to read the store, or to use it along with other processes."""
+    """Return the permissions that this user lacks to read the store, or to use it along with other processes.
+
+    `place.path` is the store: a directory, or a single file. `place.directory` contains the store's files, so it is
+    that directory, or the single file's parent. `place.file` has the superblock, and `place.run` is the directory
+    through which running processes coordinate.
+    """
     visible_directories = [path for path in (*reversed(place.directory.parents), place.directory) if disk.exists(path)]
     innermost = visible_directories[-1]
-    if not disk.may_access(innermost, SEARCH) and innermost != place.path:
-        # Nothing inside that directory can be examined, so the other permissions are not known.
+    is_store_itself = innermost == place.path
+    if not disk.may_access(innermost, SEARCH) and not is_store_itself:
+        # A directory above the store blocks the way, so nothing else can be examined. The store's own directory needs
+        # more than SEARCH, so it is reported below, with all that it lacks.
         return [RequiredPermission(innermost, SEARCH)]
 
     mode = READ | WRITE if write else READ
@@ -124,7 +131,8 @@ def _missing_permissions(place: Place, *, write: bool) -> list[RequiredPermissio
             RequiredPermission(place.run, mode | SEARCH),
             RequiredPermission(place.run / FILE_NAME, mode),
         ]
-    if write or innermost == place.path:
+    # A writer creates files in the directory. A reader lists it only if it is the store, to find the segments.
+    if write or is_store_itself:
         needs.append(RequiredPermission(innermost, mode | SEARCH))
 
     unmet_needs = [permissions.missing_permissions(need) for need in needs if disk.exists(need.path)]
