@@ -34,7 +34,9 @@ This repeats `pyproject.toml`, because a checkout that is not installed has no m
 """
 
 NETWORK_PACKAGE: Final = "kafkalite.network"
-HAS_NETWORK: Final = find_spec(NETWORK_PACKAGE) is not None
+_network_spec: Final = find_spec(NETWORK_PACKAGE)
+# A folder in which only `__pycache__` remains is still found, as a namespace package, which has no origin.
+HAS_NETWORK: Final = _network_spec is not None and _network_spec.origin is not None
 """False in a copy of kafkalite from which the optional network layer was deleted."""
 NETWORK_IS_MISSING: Final = "requires the folder kafkalite/network, which this copy lacks: install the complete package"
 
@@ -66,7 +68,7 @@ class Extra:
             # Ctrl-C or an exit says nothing about the packages.
             return
 
-        if isinstance(error, ImportError) and error.name == NETWORK_PACKAGE:
+        if not HAS_NETWORK and isinstance(error, ImportError) and str(error.name).startswith(NETWORK_PACKAGE):
             raise self._make_error(f"{self._feature} {NETWORK_IS_MISSING}") from error
 
         # The versions are checked after any error, because an old package may fail in any way while it is imported.

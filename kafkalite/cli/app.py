@@ -27,13 +27,15 @@ from rich.text import Text
 from kafkalite import KafkaliteError, __version__, accelerator
 from kafkalite.cli.command import StoreCommand, looks_like_store
 from kafkalite.config import without_login
-from kafkalite.extras import HAS_NETWORK
+from kafkalite.extras import HAS_NETWORK, NETWORK_IS_MISSING
 from kafkalite.log import printable
 from kafkalite.system import background, log_lines, streams
 
 FAILED = 1
 INTERRUPTED = 130
 BROKEN_PIPE = 141
+NETWORK_COMMANDS = ("serve", "cluster")
+"""The commands that cannot be imported if the network layer was deleted."""
 
 
 class CommandFailedError(Exception):
@@ -69,6 +71,9 @@ class LazyGroup(click.RichGroup):
         """Resolve the first argument. For an unknown command, the usage error suggests a similar name."""
         name = args[0]
         if not name.startswith("-") and self.get_command(ctx, name) is None and not ctx.resilient_parsing:
+            if name in NETWORK_COMMANDS and not HAS_NETWORK:
+                raise CommandFailedError(f"kafkalite {name} {NETWORK_IS_MISSING}")
+
             names = self.list_commands(ctx)
             near = get_close_matches(name, names, n=1)
             hint = f"did you mean {near[0]!r}?" if near else f"there are: {', '.join(names)}"
@@ -149,9 +154,8 @@ COMMAND_GROUPS = {
 COMMANDS = {name: f"kafkalite.cli.commands.{name}:{name}" for names in COMMAND_GROUPS.values() for name in names}
 """Each top-level command is the object of the same name in the module of the same name."""
 if not HAS_NETWORK:
-    # `--help` imports every command, and these two cannot be imported without the network layer.
-    del COMMANDS["serve"]
-    del COMMANDS["cluster"]
+    # `--help` imports every command that is listed.
+    COMMANDS = {name: target for name, target in COMMANDS.items() if name not in NETWORK_COMMANDS}
 
 HELP_LAYOUT = {
     "commands_before_options": True,

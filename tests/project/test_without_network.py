@@ -15,12 +15,15 @@ import kafkalite
 pytestmark = pytest.mark.xdist_group("without-network")
 
 
-@pytest.fixture(scope="module")
-def reduced_copy(tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture(scope="module", params=["deleted", "caches remain"])
+def reduced_copy(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with a copy of the package that lacks the network layer."""
     directory = tmp_path_factory.mktemp("reduced")
     shutil.copytree(Path(kafkalite.__file__).parent, directory / "kafkalite")
     shutil.rmtree(directory / "kafkalite" / "network")
+    if request.param == "caches remain":  # as after `git rm`
+        for package in ("client", "protocol", "replication", "server"):
+            (directory / "kafkalite" / "network" / package / "__pycache__").mkdir(parents=True)
     return directory
 
 
@@ -60,3 +63,10 @@ def test_the_help_lists_the_remaining_commands(reduced_copy: Path) -> None:
     first_words = [line.strip("│| ").partition(" ")[0] for line in result.stdout.splitlines()]
     assert "consume" in first_words
     assert "serve" not in first_words
+
+
+def test_a_network_command_names_the_missing_folder(reduced_copy: Path) -> None:
+    result = run_python(reduced_copy, "-m", "kafkalite", "serve", "shop.klite")
+
+    assert result.returncode == 1
+    assert "requires the folder kafkalite/network" in result.stderr

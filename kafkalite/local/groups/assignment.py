@@ -90,7 +90,7 @@ class OwnedPartitions:
 
             # These partitions go to the front of the queue. `first_turns` shuffles them, because in a fixed order a job
             # that takes only a few records each time would never get past the first one. Its seed is the committed
-            # offsets, so the order is reproducible, and changes whenever the group makes progress.
+            # offsets, so the order is reproducible, and varies as the group makes progress.
             progress = {log_id: committed.get(log_id, 0) for log_id in sorted(logs)}
             for log_id in first_turns(progress):
                 self._turns.move_to_end(log_id, last=False)
