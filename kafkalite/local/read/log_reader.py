@@ -298,9 +298,9 @@ class LogReader:
     def next_batch(self) -> FetchedBatch | None:
         """Return the next batch, including any records before `offset`, or None at the end. Advance `offset`.
 
-        Control batches and aborted batches are skipped, and an undecided batch counts as the end. Raises
-        `CorruptRecordError` after moving past the damage, `OffsetOutOfRangeError` if `offset` was removed, or
-        `UnknownTopicError`. After a system error, the next call reads the same batch again.
+        With `reads_committed`, control batches and aborted batches are skipped, and an undecided batch counts as the
+        end. Raises `CorruptRecordError` after moving past the damage, `OffsetOutOfRangeError` if `offset` was removed,
+        or `UnknownTopicError`. After a system error, the next call reads the same batch again.
         """
         start = self.offset
         encoded = self.next_encoded()
