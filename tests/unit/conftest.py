@@ -24,23 +24,30 @@ SLOW = (
     "backup/",
     "cli/commands/",
     "cli/sql_shell/",
+    "cli/test_hostile_text.py",
+    "console/",
     "contract/test_compacted_reads.py",
-    "network/client/test_member.py",
+    "interactions/",
+    "mirror/",
+    "network/client/",
+    "network/replication/",
+    "network/server/apis/",
     "network/server/groups/",
     "network/server/logs/",
     "network/server/security/",
     "network/server/test_budgets.py",
-    "registry/test_decoding.py",
-    "registry/test_json_schema.py",
-    "registry/test_protobuf.py",
-    "registry/test_tables.py",
+    "registry/",
     "sql/test_append_table.py",
     "sql/test_export.py",
     "sql/test_tombstones.py",
+    "storage/cleaner/test_purge.py",
+    "storage/copy/test_repartition.py",
+    "storage/replica/",
     "storage/test_removed_files.py",
     "storage/test_retirement.py",
+    "storage/test_validation.py",
 )
-"""Directories and files whose tests all count as marked `slow`. They cover details, mostly of the optional packages."""
+"""Directories and files whose tests all count as marked `slow`. Most belong to the optional packages."""
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
