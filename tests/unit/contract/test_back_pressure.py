@@ -92,9 +92,14 @@ def test_the_end_of_the_block_does_not_repeat_a_refused_commit(small: kafkalite.
 
 
 @only("served")
-def test_a_commit_can_wait_for_replicas(store: kafkalite.Store, served_store: kafkalite.Store) -> None:
+def test_a_commit_can_wait_for_replicas(
+    store: kafkalite.Store, served_store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     topic = store.topic("t")
     committer = engine_of(served_store).committer
+    # A retry that is still in flight at the deadline has an unknown outcome. With this backoff, the client retries once
+    # immediately, and then sleeps until the deadline.
+    monkeypatch.setattr("kafkalite.network.client.connection.BACKOFF", kafkalite.Backoff(2, maximum=2, jitter=0))
 
     for handle in (served_store, store):
         with handle.transaction() as transaction:
