@@ -23,7 +23,7 @@ MAX_STOP_S: Final = 0.4
 
 
 @dataclass
-class Figures:
+class Statistics:
     """What a run did; what came of it says the verdict."""
 
     processes: int = 0
@@ -53,7 +53,7 @@ class Crowd:
         self._stopped: dict[int, float] = {}
         self._children: dict[int, Forked] = {}
         self._progress = (0, time.monotonic())
-        self.figures = Figures()
+        self.statistics = Statistics()
 
     def run(self, seconds: float) -> None:
         """For so long; in the end nobody is alive."""
@@ -66,7 +66,7 @@ class Crowd:
                 self._watch()
                 time.sleep(TICK_S)
         finally:
-            self.figures.operations = sum(self._board[slot] for slot in range(CLIENTS))
+            self.statistics.operations = sum(self._board[slot] for slot in range(CLIENTS))
             for child in self._children.values():
                 child.close()
 
@@ -79,8 +79,8 @@ class Crowd:
             return
         if child is not None:
             self._bury(child)
-        self.figures.processes += 1
-        born = self.figures.processes
+        self.statistics.processes += 1
+        born = self.statistics.processes
         self._children[slot] = Forked(
             live,
             self._kind,
@@ -95,11 +95,11 @@ class Crowd:
 
     def _bury(self, child: Forked) -> None:
         if child.status == 0:
-            self.figures.ended += 1
+            self.statistics.ended += 1
         elif child.status == 1:
             child.result()  # raises what it raised
         elif child.status != -signal.SIGKILL:
-            self.figures.dead += 1
+            self.statistics.dead += 1
             print(f"process {child.pid} ended with status {child.status}")
         child.close()
 
@@ -111,12 +111,12 @@ class Crowd:
         if not child.is_running():
             return
         if what < 1 / 6:
-            self.figures.kills += 1
-            LEDGER.fault("any", f"{self._seed} {self.figures.kills}", "SIGKILL")
+            self.statistics.kills += 1
+            LEDGER.fault("any", f"{self._seed} {self.statistics.kills}", "SIGKILL")
             child.signal(signal.SIGKILL)
         elif what < 1 / 3:
-            self.figures.stops += 1
-            LEDGER.fault("any", f"{self._seed} {self.figures.stops}", "SIGSTOP")
+            self.statistics.stops += 1
+            LEDGER.fault("any", f"{self._seed} {self.statistics.stops}", "SIGSTOP")
             child.signal(signal.SIGSTOP)
             self._stopped[slot] = time.monotonic() + self._random.uniform(0, MAX_STOP_S)
 
@@ -161,8 +161,8 @@ def proof(path: Path, histories: Path) -> tuple[Verdict, list[str], list[Mapping
 
 def run(
     kind: type[Client], path: Path, scratch: Path, seed: int, seconds: float, pause_s: float
-) -> tuple[Figures, Verdict, list[str]]:
-    """Let the crowd live for so long; returns figures, verdict and what the store's check complains of."""
+) -> tuple[Statistics, Verdict, list[str]]:
+    """Let the crowd live for so long; returns statistics, verdict and what the store's check complains of."""
     histories = scratch / "histories"
     histories.mkdir()
     crowd = Crowd(kind, path, histories, seed, pause_s)
@@ -174,20 +174,20 @@ def run(
         judging.close()
     for fault in faults:
         LEDGER.fault(fault["doing"], fault["step"], fault["kind"])
-        crowd.figures.own[fault["kind"]] += 1
-    print(f"seed {seed}: {crowd.figures}; {verdict}")
-    return crowd.figures, verdict, problems
+        crowd.statistics.own[fault["kind"]] += 1
+    print(f"seed {seed}: {crowd.statistics}; {verdict}")
+    return crowd.statistics, verdict, problems
 
 
-def hold(path: Path, scratch: Path, seed: int, seconds: float, *, pause_s: float = 0.01) -> tuple[Figures, Verdict]:
+def hold(path: Path, scratch: Path, seed: int, seconds: float, *, pause_s: float = 0.01) -> tuple[Statistics, Verdict]:
     """Run the crowd, and hold the store to what it told everybody."""
-    figures, verdict, problems = run(Client, path, scratch, seed, LONG_SECONDS, pause_s)
+    statistics, verdict, problems = run(Client, path, scratch, seed, LONG_SECONDS, pause_s)
     LEDGER.acknowledged(verdict.acknowledged)
     LEDGER.lost(verdict.counts["lost"])
     LEDGER.torn(verdict.counts["torn"])
     LEDGER.wrong(verdict.counts["wrong"] + len(problems))
-    LEDGER.dead(figures.dead)
+    LEDGER.dead(statistics.dead)
     assert problems == []
     assert verdict.ok, str(verdict)
-    assert figures.dead == 0
-    return figures, verdict
+    assert statistics.dead == 0
+    return statistics, verdict

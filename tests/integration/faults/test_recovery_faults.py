@@ -2,7 +2,7 @@
 
 The machine stopped: the store was open, the boot id is another, the journal's end is torn or the index is gone. Its
 recovery meets a crash or an error at each step; the recovery of that meets one as well, at a step that walks through
-all of them as the first one does; the third finds everything that was acknowledged, and goes on.
+all of them as the first one does; the third finds everything that was acknowledged, and continues.
 """
 
 import errno

@@ -42,7 +42,7 @@ def test_public_api_matches_the_model(layout: str, durability: str) -> None:
 
 
 def test_producer_sending_by_name_finds_a_recreated_topic() -> None:
-    """After the topic was deleted and made anew, with `send_many` as with `send`."""
+    """After the topic was deleted and created again, with `send_many` as with `send`."""
     with kafkalite.connect(":memory:") as store, store.producer() as producer:
         store.topic("t")
         producer.send("t", b"1").result(60)

@@ -28,10 +28,10 @@ def test_ten_processes_with_crashes_and_stops_are_serializable(
     scratch: Path, name: str, durability: str, chosen: int
 ) -> None:
     create(scratch / name, durability=durability)
-    figures, verdict = hold(scratch / name, scratch, chosen, 6)
-    assert figures.own["SIGKILL"] >= 1
-    assert figures.own["SIGSTOP"] >= 1
-    assert min(figures.kills, figures.stops) >= 10
+    statistics, verdict = hold(scratch / name, scratch, chosen, 6)
+    assert statistics.own["SIGKILL"] >= 1
+    assert statistics.own["SIGSTOP"] >= 1
+    assert min(statistics.kills, statistics.stops) >= 10
     assert min(verdict.acknowledged, verdict.seen, verdict.reads) >= 200
     assert verdict.refused >= 1
 

@@ -27,7 +27,7 @@ def kill_after(child: Forked, board: Board, commits: int) -> None:
 def test_writers_killed_when_nobody_else_has_the_store_open(
     fork: Fork, board: Board, place: Path, tmp_path: Path
 ) -> None:
-    """Each next one is alone, meets what the last one left, and goes on from there."""
+    """Each next one is alone, meets what the last one left, and continues from there."""
     draw = random.Random(3)
     history.create(place, segment_bytes=512 * 1024)
     for writer in range(1, 61):

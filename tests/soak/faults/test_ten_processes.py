@@ -13,6 +13,6 @@ def test_ten_processes_for_a_long_time(tmp_path: Path, seed: int) -> None:
     """On the disk, not in memory; the seed chooses the layout as well."""
     path = tmp_path / ("store.klite" if seed % 2 else "store")
     create(path)
-    figures, verdict = hold(path, tmp_path, seed, LONG_SECONDS, pause_s=0.02)
-    assert min(figures.kills, figures.stops) >= LONG_SECONDS
+    statistics, verdict = hold(path, tmp_path, seed, LONG_SECONDS, pause_s=0.02)
+    assert min(statistics.kills, statistics.stops) >= LONG_SECONDS
     assert verdict.acknowledged >= 20 * LONG_SECONDS

@@ -21,7 +21,7 @@ def crashed(path: Path, durability: str = "commit", names: list[bytes] = NAMES) 
 
 
 def recovered(path: Path) -> list[bytes | None]:
-    """What a store holds when it is opened; that it is sound, and goes on."""
+    """What a store holds when it is opened; that it is sound, and continues."""
     with kafkalite.connect(path, create=False) as store:
         found = values(store)
         assert store.check().ok

@@ -12,7 +12,7 @@ from tests.unit.local.groups.kit import PATIENCE_S, Group
 
 @contextmanager
 def following(group: Group) -> Iterator[Queue[Record[Any, Any]]]:
-    """The records of a group that a thread of its own reads for ever, as they come."""
+    """The records of a group that a thread of its own reads forever, as they come."""
     found: Queue[Record[Any, Any]] = Queue()
 
     def read() -> None:

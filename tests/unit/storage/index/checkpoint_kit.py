@@ -20,7 +20,7 @@ TABLES = TABLE_NAMES.keys() - {index.SEGMENTS}
 
 @pytest.fixture
 def recoveries(monkeypatch: pytest.MonkeyPatch) -> Recoveries:
-    """For each recovery that came to its end whether it went on from a checkpoint. The machine is started anew."""
+    """For each completed recovery, whether it resumed from a checkpoint. This also simulates a reboot."""
     found: Recoveries = []
     go_on = opening._resume_from_checkpoint
 
