@@ -190,7 +190,12 @@ class Platform(Protocol):
     def pid_namespace(self) -> int:
         """Return the id of this process's PID namespace, or 0."""
 
+    def sees_pids_of(self, namespace: int, /) -> bool:
+        """Return whether `process_state` understands the pids of the namespace with this id."""
+
     # The machine
+
+    def host_name(self) -> str: ...
 
     def monotonic(self) -> float: ...
 

@@ -41,7 +41,7 @@ GRANDCHILD_PATIENCE_S: Final = 10.0
 KILL: Final = getattr(signal, "SIGKILL", signal.SIGTERM)
 """For `os.kill`. On Windows every signal kills."""
 
-_CALL: Final = """\
+CALL: Final = """\
 import json, sys
 from pkgutil import resolve_name
 resolve_name(sys.argv[1])(*json.loads(sys.argv[2]))
@@ -250,7 +250,7 @@ def python(code: str, *arguments: object, env: Mapping[str, str] | None = None, 
 
 def function(reference: str, *arguments: object, env: Mapping[str, str] | None = None) -> Child:
     """Start a child that calls `module:function`. The arguments are passed as JSON, and paths become strings."""
-    return python(_CALL, reference, json.dumps(arguments, default=os.fspath), env=env)
+    return python(CALL, reference, json.dumps(arguments, default=os.fspath), env=env)
 
 
 def need_signals() -> None:

@@ -13,6 +13,7 @@ PACKAGE = TESTS.parent / "kafkalite"
 SUBJECTS = {
     "benchmarks",
     "clients",
+    "containers",
     "contract",
     "costs",
     "deployment",

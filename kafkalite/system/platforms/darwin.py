@@ -309,6 +309,10 @@ def pid_namespace() -> int:
     return 0
 
 
+def sees_pids_of(namespace: int) -> bool:
+    return True
+
+
 # The machine
 
 

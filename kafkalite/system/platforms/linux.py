@@ -217,6 +217,18 @@ def pid_namespace() -> int:
         return 0
 
 
+def sees_pids_of(namespace: int) -> bool:
+    """Return whether this process is in a PID namespace, and /proc shows that namespace and not an outer one."""
+    try:
+        status = Path("/proc/self/status").read_bytes()
+    except OSError:
+        return False
+
+    # This line has the pid in each namespace, from that of /proc down to that of the process.
+    is_nested = re.search(rb"^NSpid:\t\d+\t\d", status, re.MULTILINE)
+    return not is_nested and namespace == pid_namespace()
+
+
 # The machine
 
 

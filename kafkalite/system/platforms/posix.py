@@ -340,6 +340,10 @@ def is_running(pid: int) -> bool:
 # The machine
 
 
+def host_name() -> str:
+    return os.uname().nodename
+
+
 def address_space_limit() -> int:
     limit, _ = resource.getrlimit(resource.RLIMIT_AS)
     return 0 if limit == resource.RLIM_INFINITY else limit

@@ -655,7 +655,15 @@ def pid_namespace() -> int:
     return 0
 
 
+def sees_pids_of(namespace: int) -> bool:
+    return True
+
+
 # The machine
+
+
+def host_name() -> str:
+    return os.environ.get("COMPUTERNAME", "localhost")
 
 
 def boot_id() -> bytes:
