@@ -253,6 +253,7 @@ bool begin_operation(Commit *commit, int64_t *room)
 static bool begin_transaction(Commit *commit)
 {
     PyObject *environment = fixed(commit, FIXED_ENVIRONMENT);
+    commit->owned_before_transaction = commit->owned_count;
     commit->transaction =
         own(commit, CALL_METHOD(environment, NAME(Index, begin), Py_None, Py_None, /* write */ Py_True));
     PyObject *id_object = call_method(commit, commit->transaction, NAME(Transaction, id));
@@ -440,15 +441,17 @@ bool end_commit(Commit *commit, PyObject *operations)
     return plan_maintenance(commit);
 }
 
-/* Abort the transaction, if one is open. An error of LMDB is cleared, so that the call only declines: Python then gets
- * the same error, and may enlarge the index's map. */
+/* Abort the transaction, if one is open, and release all references that are newer. An error of LMDB is cleared, so
+ * that the call only declines: Python then gets the same error, and may enlarge the index's map. */
 void abort_commit(Commit *commit)
 {
     if (commit->is_committed) {
         return;
     }
     if (commit->transaction != NULL) {
-        call_finally(commit->transaction, NAME(Transaction, abort), NULL);
+        /* Destroy the transaction and its cursors. Its method `abort` would wait for a copy of the index. */
+        release_owned(commit, commit->owned_before_transaction);
+        commit->transaction = NULL;
     }
     if (PyErr_ExceptionMatches(lmdb_error)) {
         PyErr_Clear();

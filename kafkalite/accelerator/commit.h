@@ -14,6 +14,7 @@ typedef struct {
     PyObject *committer;
     PyObject *fixed; /* Committer.fixed */
     PyObject *transaction;
+    int owned_before_transaction; /* `owned_count` when the transaction began */
     PyObject *frames; /* a bytearray with the frames that will be written to the journal */
     PyObject *owned[MAX_OWNED];
     int owned_count;

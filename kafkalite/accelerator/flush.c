@@ -15,6 +15,7 @@ static void read_positions_row(Commit *commit, Slice *row)
     if (get_attribute(commit, environment, NAME(Index, is_closed)) != Py_False) {
         return;
     }
+    commit->owned_before_transaction = commit->owned_count;
     commit->transaction = call_method(commit, environment, NAME(Index, begin));
     if (commit->transaction != NULL) {
         get_positions(commit, row);
@@ -32,13 +33,14 @@ static bool read_positions(Commit *commit)
     }
     Slice row = {NULL, 0};
     read_positions_row(commit, &row);
+    bool has_positions = false;
+    if (!PyErr_Occurred()) {
+        has_positions = copy_visible_positions(row, fixed(commit, FIXED_FLUSH_WORDS), commit->positions);
+    }
+
     abort_commit(commit);
     call_finally(fixed(commit, FIXED_END_READING), NULL, NULL);
-
-    if (PyErr_Occurred()) {
-        return false;
-    }
-    return copy_visible_positions(row, fixed(commit, FIXED_FLUSH_WORDS), commit->positions);
+    return has_positions && !PyErr_Occurred();
 }
 
 /* Return whether the shared page is open, and the last flush has succeeded. Only then was its due time cleared. */

@@ -70,7 +70,6 @@
     X(disk, write) \
     X(OpenFile, fd) \
     /* the package lmdb */ \
-    X(Transaction, abort) \
     X(Transaction, commit) \
     X(Transaction, cursor) \
     X(Transaction, get) \

@@ -491,21 +491,27 @@ class Committer:
 
     def _append_in_python(self, operations: Sequence[Operation]) -> None:
         """Append one group in one transaction, and mark its operations as done."""
+        transaction_id = NO_TRANSACTION
         group = NO_GROUP
+        batches_before = 0
         count = 0
+
+        def fill(transaction: lmdb.Transaction) -> None:
+            # The code below needs these values after an error too.
+            nonlocal group, count, transaction_id, batches_before
+            transaction_id = transaction.id()
+            group = self._begin(transaction, transaction_id)
+            batches_before = group.batches
+            count = self._build(transaction, group, operations)
+            if group.buffers:
+                self._put(transaction, group)
+
         try:
             if self.leadership is not None:
                 self.leadership.check()
 
             try:
-                # A write transaction: committed at the block's end, aborted by an exception.
-                with self._index.begin(None, None, True) as transaction:
-                    transaction_id = transaction.id()
-                    group = self._begin(transaction, transaction_id)
-                    batches_before = group.batches
-                    count = self._build(transaction, group, operations)
-                    if group.buffers:
-                        self._put(transaction, group)
+                self._index.write_once(fill)
             except lmdb.MapFullError as map_error:
                 if not self._is_confirmed(group):
                     raise

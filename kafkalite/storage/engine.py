@@ -691,15 +691,19 @@ class Engine:
 
         # The lock is taken by a plain `with`, which releases it even after Ctrl-C.
         environment = self.index
-        with environment.reading, environment.snapshot() as transaction:
-            if self._schedule_changes[0] != self._known_schedule_changes:
-                self._on_schedule_change()
+        with environment.reading, environment.begin_snapshot() as owned:
+            try:
+                if self._schedule_changes[0] != self._known_schedule_changes:
+                    self._on_schedule_change()
 
-            positions = environment.visible_positions(transaction)
-            if positions.published < positions.tail:
-                # The writer of the unpublished commits may have died before it flushed them.
-                self._publish_later(positions.tail)
-            return function(Snapshot(transaction, positions), *args)
+                transaction = weakref.proxy(owned)
+                positions = environment.visible_positions(transaction)
+                if positions.published < positions.tail:
+                    # The writer of the unpublished commits may have died before it flushed them.
+                    self._publish_later(positions.tail)
+                return function(Snapshot(transaction, positions), *args)
+            finally:
+                del owned  # A traceback must not keep the transaction; see `Index`.
 
     def try_lookup(
         self, topic: TopicState, epoch: int, partition: int, key: bytes, page: tuple[Any, ...] = ()
@@ -731,19 +735,19 @@ class Engine:
         token = key if len(key) <= key_index.MAX_KEY_BYTES else key_index.long_token(key)
 
         lookup: tuple[Any, ...] | None
-        with environment.reading, environment.snapshot() as transaction:
-            if self._schedule_changes[0] != self._known_schedule_changes:
-                self._on_schedule_change()
-
+        with environment.reading, environment.begin_snapshot() as owned:
             try:
+                if self._schedule_changes[0] != self._known_schedule_changes:
+                    self._on_schedule_change()
+
                 if page:
-                    lookup = accelerator.c.find_key(transaction, flush_words, epoch, log_id, token, *page)
+                    lookup = accelerator.c.find_key(owned, flush_words, epoch, log_id, token, *page)
                 elif current_budget() is not None:
                     # `get_record` cannot charge what it decodes to the budget of a server's request.
                     return None
                 else:
                     lookup = accelerator.c.get_record(
-                        transaction,
+                        owned,
                         flush_words,
                         epoch,
                         log_id,
@@ -757,6 +761,8 @@ class Engine:
             except CorruptRecordError:
                 # The cleaner may have moved the batch. The lookup in Python distinguishes that from damage.
                 return None
+            finally:
+                del owned
 
             if lookup:
                 unpublished_tail = lookup[-1]
@@ -790,14 +796,15 @@ class Engine:
             self.check_open()
         return self.index.reading
 
-    def snapshot(self) -> lmdb.Transaction:
+    def snapshot(self) -> contextlib.AbstractContextManager[lmdb.Transaction]:
         """Return a short read transaction on the index, under `reading`; raises `ClosedError`."""
         return self.index.snapshot()
 
     def read_index(self, function: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
         """For `storage` only: return `function(transaction, *args)`, called in a short read transaction."""
-        with self.reading, self.snapshot() as transaction:
-            return function(transaction, *args)
+        if self._needs_reopening or not self.is_open:
+            self.check_open()
+        return self.index.read(function, *args)
 
     def write_index(self, change: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
         """For `storage` only: `Index.write` under WRITE, for changes that append nothing to the journal."""
@@ -839,11 +846,15 @@ class Engine:
 
         Raises `UnknownTopicError` if the topic was deleted, even if a new topic has its name.
         """
-        with self.reading, self.index.snapshot() as transaction:
-            known_epoch = topic.epoch
-            epoch = index.catalog_epoch(transaction)
-            if known_epoch != epoch:
-                catalog.revalidate(transaction, topic, epoch)
+        with self.reading, self.index.begin_snapshot() as owned:
+            try:
+                transaction = weakref.proxy(owned)
+                known_epoch = topic.epoch
+                epoch = index.catalog_epoch(transaction)
+                if known_epoch != epoch:
+                    catalog.revalidate(transaction, topic, epoch)
+            finally:
+                del owned
         return topic
 
     def settings(self) -> dict[str, Any]:
@@ -916,6 +927,9 @@ class Engine:
 
     def before_fork(self) -> None:
         """Wait until this process has no transaction and no flush in progress, and prevent new ones."""
+        # The child needs this module for `lifecycle.keep_forever`. Importing it here spares every child that time.
+        import ctypes  # noqa: F401, PLC0415
+
         if not self.is_read_only:
             for lock in (self.locks.flush, self.locks.spare, self.locks.write):
                 lifecycle.hold_for_fork(lock.threads, lock)
@@ -926,14 +940,7 @@ class Engine:
         """Close what was inherited, without unlocking: the locks are the parent's too."""
         self._needs_reopening = True
         self._is_ready = False
-
-        # A fork from C code skips `before_fork`, so a thread of the parent may have been in an LMDB transaction.
-        index_locks = [self.index.reading, self.index.copying]
-        if not self.is_read_only:
-            index_locks.append(self.locks.write.threads)
-        was_in_use = any(lifecycle.is_own(lock) or not is_free_within(lock, 0) for lock in index_locks)
-        # Closing LMDB would then wait for that thread or release its locks, so `is_in_use` leaves it open.
-        self.index.abandon(is_in_use=was_in_use and lifecycle.was_fork_unprepared)
+        self.index.abandon()
 
         # The child will reopen the store by its path. Only the open journal knows that path if the store was moved.
         with contextlib.suppress(StoreGoneError):

@@ -347,8 +347,6 @@ _GUARD_CODE: Final = call(do_nothing).__code__
 
 forks = 0
 """The number of forks between the process that imported kafkalite and this one."""
-was_fork_unprepared = False
-"""Whether the last fork bypassed Python's hooks, so that the parent did not hold the registered locks."""
 _wiped: Final = disk.wiped_by_fork()
 """Memory that the kernel zeroes in every forked child, or None if the system has no such memory."""
 same_process: Final = bytearray(1) if _wiped is None else _wiped
@@ -448,7 +446,7 @@ def _release_fork_locks() -> None:
 
 def _start_child(*, is_unprepared: bool = False) -> None:
     """Reset what a forked child has inherited. The fork `is_unprepared` if it bypassed Python's hooks."""
-    global forks, was_fork_unprepared, _reset_started_pid, _reset_finished_pid  # noqa: PLW0603  (this is a new process)
+    global forks, _reset_started_pid, _reset_finished_pid  # noqa: PLW0603  (this is a new process)
     if _reset_started_pid == disk.process_id():
         # An earlier fork hook has called kafkalite, so `notice_fork` has already reset this process.
         return
@@ -456,7 +454,6 @@ def _start_child(*, is_unprepared: bool = False) -> None:
     # No call may come between these assignments: a signal handler must see all of them or none.
     _reset_started_pid = disk.process_id()
     forks += 1
-    was_fork_unprepared = is_unprepared
     main.call = None
     main.wake = None
 
@@ -487,8 +484,8 @@ disk.at_fork(before=_prepare_fork, after_in_parent=_release_fork_locks, after_in
 
 
 def keep_forever(inherited: object) -> None:
-    """Never finalize an object, not even at exit: in a child, that would wait for threads that do not exist."""
-    import ctypes  # noqa: PLC0415  (rarely used, and not cheap to import)
+    """Never finalize an object, not even at exit: in a child, that could release what its parent still uses."""
+    import ctypes  # noqa: PLC0415  (slow to import)
 
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 

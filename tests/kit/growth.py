@@ -24,14 +24,9 @@ class _Transaction:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._transaction, name)
 
-    def __enter__(self) -> lmdb.Transaction:
-        return self._transaction
-
-    def __exit__(self, error_type: object, *_: object) -> None:
-        if error_type:
-            self.abort()
-        else:
-            self.commit()
+    def __del__(self) -> None:
+        # Cursors refer to the real transaction, which may therefore outlive this object.
+        self._transaction.abort()
 
     def commit(self) -> None:
         # LMDB's context commits at its end, or aborts after an exception.

@@ -23,6 +23,7 @@ import functools
 import importlib
 import operator
 import os
+import weakref
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
@@ -54,8 +55,19 @@ def open_environment(path: str, **options: Any) -> lmdb.Environment:
     return _open(path, **options)
 
 
+def abandon_environment(env: lmdb.Environment) -> None:
+    """In a forked child: give up the parent's environment, without ever closing it.
+
+    Closing it would free the parent's slots in the table of readers, and another process would then share one of them.
+    """
+    lifecycle.keep_forever(env)
+    wrapper: object = env
+    if isinstance(wrapper, _Environment):
+        wrapper.close_lock_file()
+
+
 def _open(path: str, **options: Any) -> lmdb.Environment:
-    """Call `lmdb.open`, even if this process has an environment of its parent that it could not close.
+    """Call `lmdb.open`, even if this process has an environment of its parent that it has abandoned.
 
     py-lmdb refuses to open the same files twice, and has no public way to forget an environment.
     """
@@ -84,6 +96,8 @@ class _Environment:
         self._file: disk.OpenFile | None = disk.OpenFile(disk.open_file(Path(path + "-lock"), write=True))
         fd = self._file.fd
         self._resources = contextlib.ExitStack()
+        self._last_read: weakref.ref[lmdb.Transaction] | None = None
+        """Once this transaction is destroyed, py-lmdb has a slot for the next one. None if it may have no slot."""
         try:
             self._header = self._resources.enter_context(disk.map_shared(fd, HEADER_SIZE))
             self._committed = self._resources.enter_context(memoryview(self._header)[TRANSACTION_FIELD].cast("Q"))
@@ -97,9 +111,8 @@ class _Environment:
 
             file_id = hash64(repr(disk.identity(fd)).encode())
             self._env = self._locked(self._open, path, file_id, options)
-            self._resources.callback(self._env.close)
         except BaseException:
-            self.close()
+            self.close_lock_file()
             raise
 
     def __getattr__(self, name: str) -> Any:
@@ -142,18 +155,41 @@ class _Environment:
     def begin(self, db: None = None, parent: None = None, write: bool = False) -> lmdb.Transaction:
         """Begin a transaction. A writer holds WRITE, or is the only user of the index."""
         if not write:
-            return self._locked(self._env.begin)
+            return self._begin_read()
 
         # The previous writer may have been killed after it wrote the meta page, but before it updated the lock file.
         self._committed[0] = self._env.info()["last_txnid"]
         return self._env.begin(db, parent, write)
+
+    def _begin_read(self) -> lmdb.Transaction:
+        """Begin a read transaction. Lock the table of readers only if it may have to claim a slot."""
+        with self._readers_lock.threads:
+            has_slot = self._last_read is not None and self._last_read() is None
+            self._last_read = None  # If the transaction cannot begin, the slot is lost.
+            try:
+                owned: Any = self._env.begin() if has_slot else self._locked(self._env.begin)
+                self._last_read = weakref.ref(owned)
+                return owned  # type: ignore[no-any-return]
+            finally:
+                # After Ctrl-C, the traceback would keep the transaction open.
+                owned = None
+
+    def set_mapsize(self, size: int) -> None:
+        """Resize the map, which frees this process's slots. No other thread may be reading."""
+        self._last_read = None
+        self._env.set_mapsize(size)
 
     def reader_check(self) -> int:
         """Remove the readers of dead processes from the table, and return their number."""
         return self._locked(self._env.reader_check)
 
     def close(self) -> None:
-        """Close without unlocking anything: a forked child shares its parent's lock. Later calls raise `lmdb.Error`."""
+        """Close the environment. Later calls raise `lmdb.Error`."""
+        self._env.close()
+        self.close_lock_file()
+
+    def close_lock_file(self) -> None:
+        """Close the lock file without unlocking anything: a forked child shares its parent's lock."""
         # The new lock excludes only threads, so later calls never use the closed descriptor.
         self._readers_lock = ProcessLock("closed")
         self._resources.close()

@@ -57,11 +57,13 @@ The *shared page* is memory that all processes map. A process is *stopped* while
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
 from itertools import starmap
 from pathlib import Path
 from struct import Struct
 from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple, cast
+from weakref import proxy
 
 import lmdb
 import msgpack
@@ -231,6 +233,13 @@ class Index:
     code is sure to release a lock when Ctrl-C interrupts. Writes go through `write`, under WRITE.
 
     Either may enlarge the map (`index_map`), which invalidates open transactions: never begin one inside a snapshot.
+
+    **A transaction has one owner**: the function that began it. All other code gets a weak proxy, so that no traceback
+    or generator can keep it. That matters because py-lmdb does part of its work only in the destructor:
+
+    - A read transaction has a slot in LMDB's table of readers until it is destroyed. The next one then inherits that
+      slot, and so does not need the table's lock, which a suspended process may hold.
+    - The destructor aborts a write transaction at once, whereas `abort` first waits for a running `copy`.
     """
 
     def __init__(self, path: Path, *, read_only: bool = False, create: bool = False) -> None:
@@ -302,15 +311,10 @@ class Index:
                 "close the store, and open it again when its host has received the copy"
             )
 
-    def abandon(self, *, is_in_use: bool = False) -> None:
-        """In a forked child: close what belongs to the parent, unless one of its transactions may be open.
-
-        LMDB would wait for that transaction's thread, or release its locks.
-        """
+    def abandon(self) -> None:
+        """Close without reading or waiting, as a forked child must."""
         self.is_closed = True
-        if is_in_use:
-            lifecycle.keep_forever(self.env)
-        self.map.close(keeps_environment=is_in_use)
+        self.map.close()
 
     def verify_snapshots(self, verify: Callable[[], None]) -> None:
         """With `read_only`, which takes no locks: call `verify` before and after each snapshot."""
@@ -446,8 +450,11 @@ class Index:
 
     def positions(self) -> Positions:
         """Return the journal's positions; raises `ClosedError`."""
-        with self.reading, self.snapshot() as transaction:
-            return self.visible_positions(transaction)
+        with self.reading, self.begin_snapshot() as owned:
+            try:
+                return self.visible_positions(proxy(owned))
+            finally:
+                del owned
 
     def attach(self, page: SharedPage) -> None:
         """Set the page that all processes share, which has the flushed position and the count of retirements."""
@@ -481,11 +488,7 @@ class Index:
                 with self.copying:
                     if self.is_closed:
                         raise self._closed_error()
-                    with self.begin() as transaction:
-                        positions = self.visible_positions(transaction)
-                        disk.fault_point("copy index")
-                        self.env.copyfd(fd, compact=True, txn=transaction)
-                        return positions
+                    return self._copy_snapshot(fd)
             except lmdb.MapResizedError as error:
                 self.enlarge_or_raise(error, is_write=False)
             except lmdb.Error as error:
@@ -495,6 +498,16 @@ class Index:
                     ) from error
                 raise StoreFailedError(self.map.failure or f"cannot copy the index {self.path}: {error}") from error
 
+    def _copy_snapshot(self, fd: int) -> Positions:
+        with self.begin() as owned:
+            try:
+                positions = self.visible_positions(proxy(owned))
+                disk.fault_point("copy index")
+                self.env.copyfd(fd, compact=True, txn=owned)
+                return positions
+            finally:
+                del owned
+
     def write(self, change: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
         """Return `change(transaction, *args)`, once its write transaction is committed. Under WRITE.
 
@@ -503,21 +516,55 @@ class Index:
         """
         while True:
             try:
-                with self.begin(write=True) as transaction:
-                    return change(transaction, *args)
+                return self.write_once(change, *args)
             except lmdb.Error as error:
                 self.enlarge_or_raise(error)
 
+    def write_once(self, change: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
+        """Like `write`, but raise LMDB's errors instead of repeating. `accelerator/commit.c` does the same in C."""
+        transaction = None
+        try:
+            owned: Any = self.begin(None, None, True)  # The third argument is `write`.
+            transaction = proxy(owned)
+            result = change(transaction, *args)
+            owned.commit()
+        except BaseException:
+            # This destroys the transaction, unless a cursor in the traceback still refers to it. Only then can `abort`
+            # reach it. No other call comes first, so Ctrl-C cannot leave the transaction open.
+            owned = None
+            try:
+                if transaction is not None:
+                    transaction.abort()
+            except ReferenceError:
+                pass
+            raise
+        return result
+
     def read(self, function: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
         """Return `function(transaction, *args)`, called in a short read transaction."""
-        with self.reading, self.snapshot() as transaction:
-            return function(transaction, *args)
+        with self.reading, self.begin_snapshot() as owned:
+            try:
+                return function(proxy(owned), *args)
+            finally:
+                del owned
 
-    def snapshot(self) -> lmdb.Transaction:
-        """Return a read transaction. The caller holds `reading` until the transaction ends.
+    def snapshot(self) -> AbstractContextManager[lmdb.Transaction]:
+        """Return a read transaction for a `with` block, which owns it. The caller holds `reading` until it ends.
 
         Keep it short: the index cannot reuse a page that it may still see.
         """
+        block: Any = _SnapshotBlock()
+        try:
+            owned: Any = self.begin_snapshot()
+            block.__exit__ = owned.__exit__
+            block.__enter__ = partial(proxy, owned.__enter__())
+            return block  # type: ignore[no-any-return]
+        finally:
+            # After Ctrl-C, the traceback would keep the transaction open through these variables.
+            owned = block = None
+
+    def begin_snapshot(self) -> lmdb.Transaction:
+        """Begin a read transaction that the caller owns, as `read` does. This is faster than `snapshot`."""
         # The second condition is `not self.is_retired()`, inlined because every read starts here.
         while not self.is_closed and self._retirements[0] == self._known_retirements:
             try:
@@ -614,6 +661,12 @@ def _translated(path: Path, error: lmdb.Error) -> Exception:
     if disk.free_bytes(path.parent) < MIN_FREE_TO_WRITE:
         return StoreFullError(f"the disk of {path.parent} is full: free space, then try again ({error})")
     return StoreFailedError(f"the index {path} failed: {error}; close the store everywhere and open it again")
+
+
+class _SnapshotBlock:
+    """A context manager whose two methods are assigned, so that both can be C functions, which Ctrl-C cannot skip."""
+
+    __slots__ = ("__enter__", "__exit__")
 
 
 class _VerifiedTransaction:

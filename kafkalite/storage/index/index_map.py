@@ -23,8 +23,8 @@ import lmdb
 
 from kafkalite.config import MIB
 from kafkalite.errors import StoreFailedError, StoreFullError
-from kafkalite.storage.index.environment import open_environment
-from kafkalite.system import disk
+from kafkalite.storage.index.environment import abandon_environment, open_environment
+from kafkalite.system import disk, lifecycle
 from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 MIN_SIZE: Final = MIB
@@ -48,8 +48,8 @@ class IndexMap:
         self._path = path
         self._file: disk.OpenFile | None = None
         self._lock_file: disk.OpenFile | None = None
-        self._locking_pid = 0
-        """The process that has locked `_lock_file` in `_replace_posix_locks`."""
+        self._forks = lifecycle.forks
+        """This number differs from `lifecycle.forks` in a forked child."""
         # This lock excludes only threads. If other processes may resize the file, a file lock replaces it below.
         self._lock = ProcessLock("index's resize")
         self.failure = ""
@@ -71,7 +71,7 @@ class IndexMap:
             if self._file and disk.LMDB_USES_POSIX_LOCKS:
                 self._replace_posix_locks()
         except BaseException:
-            self.close(keeps_environment=not hasattr(self, "env"))
+            self.close()
             raise
 
     def _replace_posix_locks(self) -> None:
@@ -82,19 +82,14 @@ class IndexMap:
         counts as dead, and writers reuse the pages that it reads.
         """
         path = Path(f"{self._path}-lock")
-        self._locking_pid = disk.process_id()
         self._lock_file = disk.OpenFile(disk.open_file(path, write=True))
-
-        # LMDB locks the byte at the pid only once, at the start of its first read. Make that happen now.
-        with contextlib.suppress(lmdb.MapResizedError):
-            self.env.begin().abort()
 
         with disk.translated(f"cannot lock {path}"):
             # Byte 0 is locked first, so that it is never unlocked. The lock on the pid is exclusive, so it can be
             # acquired only after closing a descriptor has released LMDB's POSIX locks.
             disk.lock_call(self._lock_file.fd, 0, exclusive=False)()
             disk.close(disk.open_file(path, write=False))
-            disk.lock_call(self._lock_file.fd, self._locking_pid)()
+            disk.lock_call(self._lock_file.fd, disk.process_id())()
 
     def _open(self, read_only: bool, create: bool) -> lmdb.Environment:
         """Open the environment, and retry if the file grows meanwhile.
@@ -122,7 +117,7 @@ class IndexMap:
             writemap=False,
             max_dbs=0,
             mode=0o600,
-            max_spare_txns=0,
+            max_spare_txns=1,  # The process keeps its slot in the table of readers.
             create=create,
             readonly=read_only,
             lock=not read_only,
@@ -187,13 +182,16 @@ class IndexMap:
             self.env.close()
             raise StoreFailedError(self.failure) from error
 
-    def close(self, *, keeps_environment: bool = False) -> None:
-        """Release the files and their locks. Also close the environment, unless `keeps_environment` is set."""
-        if not keeps_environment:
+    def close(self) -> None:
+        """Close the environment, and release the files and their locks."""
+        is_inherited = self._forks != lifecycle.forks
+        if is_inherited:
+            abandon_environment(self.env)
+        elif hasattr(self, "env"):
             self.env.close()
 
         # A forked child shares its parent's locks, so it must not release them.
-        if self._lock_file and self._locking_pid == disk.process_id():
+        if self._lock_file and not is_inherited:
             # This range covers both locks: byte 0, and the byte at the pid.
             disk.unlock_call(self._lock_file.fd, 0, count=FIRST_BYTE)()
         # An `OpenFile` closes its descriptor when the last reference to it is dropped.

@@ -163,6 +163,6 @@ def test_idle_iterator_holds_no_snapshot(path: Path) -> None:
         for _ in range(200):
             topic.append(b"y")
         readers = engine_of(store).index.env.readers()
-        assert "(no active readers)" in readers or " - " in readers
+        assert all(slot.endswith(" -") for slot in readers.splitlines()[1:])
         assert len(list(iterator)) == 9
         assert store.check().ok
