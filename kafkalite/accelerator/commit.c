@@ -323,6 +323,9 @@ bool begin_commit(Commit *commit)
         return false;
     }
 
+    if (!protect_readers(commit)) {
+        return false;
+    }
     if (!begin_transaction(commit)) {
         return false;
     }
@@ -420,6 +423,7 @@ bool end_commit(Commit *commit, PyObject *operations)
     if (!write_frames(commit, publishes_at_once == Py_True)) {
         return false;
     }
+    mark_unannounced(commit);
     if (call_method(commit, commit->transaction, NAME(Transaction, commit)) == NULL) {
         return false;
     }
@@ -431,6 +435,10 @@ bool end_commit(Commit *commit, PyObject *operations)
         if (!set_attribute(PyTuple_GetItem(operations, index), NAME(Operation, is_done), Py_True)) {
             return false;
         }
+    }
+
+    if (!announce_commit(commit)) {
+        return false;
     }
 
     /* The cache of log ends is valid again, unless another transaction comes before the committer's next one. */

@@ -14,8 +14,10 @@ typedef struct {
     PyObject *committer;
     PyObject *fixed; /* Committer.fixed */
     PyObject *transaction;
-    int owned_before_transaction; /* `owned_count` when the transaction began */
-    PyObject *frames; /* a bytearray with the frames that will be written to the journal */
+    int owned_before_transaction;   /* `owned_count` when the transaction began */
+    PyObject *frames;               /* a bytearray with the frames that will be written to the journal */
+    PyObject *tables;               /* ReaderTables.views, or NULL unless containers share the store */
+    volatile uint64_t *table_words; /* ReaderTables.words, if `tables` is set */
     PyObject *owned[MAX_OWNED];
     int owned_count;
     bool is_committed;
@@ -73,6 +75,11 @@ bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log_id_o
                bool ends_operation, int64_t *room);
 bool end_commit(Commit *commit, PyObject *operations);
 void abort_commit(Commit *commit);
+
+/* tables.c */
+bool protect_readers(Commit *commit);
+void mark_unannounced(Commit *commit);
+bool announce_commit(Commit *commit);
 
 /* locks.c */
 bool acquire_lock(Commit *commit, PyObject *parts, PyObject *timeout);

@@ -191,3 +191,12 @@ enum {
     AVERAGED_FLUSHES = 5,   /* storage/flush.py */
     MAX_PAGE_RECORDS = 512, /* local/read/table.py */
 };
+
+/* The tables of readers (storage/index/reader_tables.py). */
+enum {
+    READERS_STATE = 0, /* This and the next are indexes in SharedPage.table_words. */
+    READERS_OLDEST_LIVE = 1,
+    READERS_WORDS = 2,
+    READERS_UNANNOUNCED = 1,
+    READERS_COUNT_WORD = 1, /* The count of a table's slots follows its committed number. */
+};

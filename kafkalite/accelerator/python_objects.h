@@ -25,6 +25,10 @@
     /* storage/index/index.py */ \
     X(Index, begin) \
     X(Index, is_closed) \
+    X(Index, tables) \
+    /* storage/index/reader_tables.py */ \
+    X(ReaderTables, known_state) \
+    X(ReaderTables, views) \
     /* storage/journal/journal.py */ \
     X(Journal, _changes) \
     X(Journal, _checked) \
@@ -110,6 +114,15 @@ enum {
     FIXED_PLAIN_WRITE = 16,
     FIXED_READER_CHECK_INTERVAL = 17,
     FIXED_CHECK_BATCHES = 18,
+    FIXED_TABLE_WORDS = 19,
+};
+
+/* An item of ReaderTables.views: a table's words, and its Layout. */
+enum {
+    VIEW_WORDS = 0,
+    VIEW_COMMITTED = 1,
+    VIEW_FIRST_SLOT = 2,
+    VIEW_SLOT_SIZE = 3,
 };
 
 /* ProcessLock.parts(): the lock, and the functions that acquire and release it. */

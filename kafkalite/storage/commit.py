@@ -58,6 +58,7 @@ from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.index.producers import duplicate_offset, next_state
+from kafkalite.storage.index.reader_tables import ReadTransaction
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import BYTE_MASK
@@ -270,6 +271,7 @@ class FixedObjects(NamedTuple):
     plain_write: tuple[object, ...] | None
     reader_check_interval: int
     check_batches: int
+    table_words: memoryview
 
 
 class Committer:
@@ -308,7 +310,7 @@ class Committer:
         self.wants_checkpoint = False
         self.flush_end = 0
         """The journal must be flushed up to here before a commit returns, whatever the store's durability."""
-        self._stopped_reader: index.ReadTransaction | None = None
+        self._stopped_reader: ReadTransaction | None = None
         """A stopped process's transaction that pins too much of the index. The next commit waits for it."""
 
         # An `RLock` has no public method that tells whether the calling thread holds it.
@@ -333,6 +335,7 @@ class Committer:
             plain_write=disk.PLAIN_WRITE,
             reader_check_interval=index.READER_CHECK_INTERVAL,
             check_batches=checkpoint.CHECK_BATCHES,
+            table_words=page.table_words,
         )
 
     def submit(self, operations: Sequence[Operation], timeout: float | None) -> None:

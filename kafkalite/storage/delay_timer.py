@@ -16,7 +16,6 @@ from typing import Final
 from kafkalite.common.operation import Priority
 from kafkalite.errors import ClosedError, NotEnoughReplicasError, NotLeaderError
 from kafkalite.log import Outage
-from kafkalite.noop import do_nothing
 from kafkalite.storage import delayed
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
@@ -122,7 +121,7 @@ class DelayTimer:
         if self._has_changed:
             self._has_changed = False
             # A commit changes the shared word before its rows are in the index. Taking WRITE waits for that commit.
-            engine.locks.write.holding(BUSY_SECONDS, do_nothing)
+            engine.locks.write.holding(BUSY_SECONDS, engine.index.catch_up)
 
         # The queues that became due last come first, so that a backlog in some topics does not hold up the others.
         now_ms = clock.now_ms()

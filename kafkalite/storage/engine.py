@@ -195,6 +195,7 @@ class Engine:
         # replica. The index may notice a retirement during a read, so the files are released in the background.
         self.journal.segments.root.explain = self.index.refuse_retired
         self.index.on_retired = partial(background.after, 0, self._weak_task(Engine.release_retired))
+        self.index.on_unannounced = partial(background.after, 0, self._weak_task(Engine._catch_up))
         if is_replica:
             self.later(WATCH_SECONDS, Engine._watch_replica)
 
@@ -426,6 +427,12 @@ class Engine:
         # `read` schedules another attempt if something is still unpublished.
         with contextlib.suppress(ClosedError):
             self.read(do_nothing)
+
+    def _catch_up(self) -> None:
+        """Announce the commit of a killed writer to all containers. If WRITE is held, its holder does that."""
+        with contextlib.suppress(ClosedError, StoreBusyError):
+            self.locks.write.holding(0, self.index.catch_up)
+            self.read(do_nothing)  # This schedules the flush that publishes the commit.
 
     def _flush_later(self) -> None:
         """Schedule a background flush after `flush_interval_ms`."""
@@ -909,7 +916,7 @@ class Engine:
         """Flush the commits of all processes. The last process calls this before it marks the store as closed."""
         deadline = Deadline(DEFAULT_TIMEOUT)
         # Taking WRITE lets another thread's commit finish first.
-        self.locks.write.holding(deadline.timeout(), do_nothing)
+        self.locks.write.holding(deadline.timeout(), self.index.catch_up)
         self._flush(deadline)
 
         # If the index has no room, the store is not marked as closed, and the next process to open it finds the

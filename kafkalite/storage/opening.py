@@ -48,9 +48,9 @@ from kafkalite.config import MIB
 from kafkalite.errors import (
     CorruptRecordError,
     NotAStoreError,
+    StoreBusyError,
     StoreFailedError,
     StoreGoneError,
-    StoreLocationError,
     StoreNotFoundError,
     StorePermissionError,
     StoreVersionError,
@@ -60,6 +60,7 @@ from kafkalite.log import log
 from kafkalite.storage import catalog, recovery, space
 from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.reader_tables import ReaderTables, index_replaced_error
 from kafkalite.storage.journal import frame, replacement, segment, superblock, unwritable
 from kafkalite.storage.journal.journal import Journal, valid_frames
 from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, Place, resolve
@@ -71,6 +72,8 @@ from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, r
 
 NO_BOOT_ID: Final = bytes(16)
 OPEN_TIMEOUT: Final = 60.0
+WRITE_WAIT_SECONDS: Final = 0.1
+"""How long the first process of a container waits for WRITE, before it lets others have RECOVER for as long."""
 NEW_STORE_MODE: Final = 0o664
 """Before the umask is applied. All other files of a store get their access from this first one (`Place.access`)."""
 MAX_DIGESTED_BYTES: Final = 64 * MIB
@@ -78,6 +81,10 @@ MAX_DIGESTED_BYTES: Final = 64 * MIB
 DIGEST_CHUNK_BYTES: Final = MIB // 4
 """The index is hashed in chunks of this size, which stay in the CPU's cache and need no new pages."""
 STORE_ID_SIZE: Final = 16
+
+
+class _WriteLockBusyError(Exception):
+    """Joining needs the lock WRITE, which the process that the message names does not release."""
 
 
 class Opened(NamedTuple):
@@ -103,6 +110,7 @@ def open_store(
     """Open, join, recover or create the store at a place; a new store gets these settings."""
     may_create = create and not read_only
     creation_settings = settings if may_create else None
+    deadline = clock.Deadline(OPEN_TIMEOUT)
 
     # Both blocks only convert errors of the operating system. The second says which permission is missing.
     with disk.translated(f"cannot open {place.path}"), unwritable.explained(place, read_only=read_only):
@@ -120,6 +128,12 @@ def open_store(
                         return _open_locked(place, fd, locks, creation_settings)
                 finally:
                     locks.recover.release()
+            except _WriteLockBusyError as error:
+                disk.close(fd)
+                if deadline.passed():
+                    raise StoreBusyError(str(error)) from None
+                clock.sleep(WRITE_WAIT_SECONDS)
+                continue
             except BaseException:
                 disk.close(fd)
                 raise
@@ -227,13 +241,12 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
             block = _rebuild(place, fd, block)
         open_block = _mark_open(place, fd, block)
 
-        environment = Index(place.index)
-        environment.env.reader_check()  # LMDB forgets the readers of dead processes.
+        tables = ReaderTables(place.index, place.run, page)
+        tables.reset(place.index, place.run)
+        environment = Index(place.index, tables=tables)
         positions = environment.positions()
         # The page gets the index's flushed position, unless killed processes have left a later one in it.
         page.restore_flushed(Flushed(positions.durable, positions.flushes, positions.flush_us))
-        # Processes that join compare their LMDB lock file with this one.
-        page.lock_file[0] = _inode(place.index_lock)
         environment.attach(page)
 
         journal = _open_journal(place, fd, open_block, page)
@@ -258,13 +271,8 @@ def _join(place: Place, fd: int, locks: Locks, block: Superblock | None) -> Open
         page = SharedPage(place.run)
         locks.attach(page)
 
-        environment = Index(place.index)
-        environment.env.reader_check()  # LMDB forgets the readers of dead processes.
+        environment = _join_index(place, locks, page)
         environment.attach(page)
-        if page.lock_file[0] != _inode(place.index_lock):
-            # Processes with different lock files would not see each other's LMDB transactions.
-            environment.close()
-            raise _index_replaced_error(place.index_lock)
 
         journal = _open_journal(place, fd, block, page)
     except BaseException:
@@ -273,12 +281,28 @@ def _join(place: Place, fd: int, locks: Locks, block: Superblock | None) -> Open
     return Opened(fd, locks, environment, journal, page, place.run, block)
 
 
+def _join_index(place: Place, locks: Locks, page: SharedPage) -> Index:
+    """Open the index that other processes use. The first process of a container adds a table of readers to it."""
+    tables = ReaderTables(place.index, place.run, page)
+    if tables.join():
+        return Index(place.index, tables=tables)
+
+    try:
+        locks.write.take(WRITE_WAIT_SECONDS)
+    except StoreBusyError as error:
+        raise _WriteLockBusyError(str(error)) from error
+
+    try:
+        space.release_for_opening(place, needs_rebuild=False)
+        if space.is_reserve_in_use(place):
+            page.is_full[0] = Priority.FREEING
+        return Index(place.index, tables=tables)
+    finally:
+        locks.write.release()
+
+
 def _check_can_join(place: Place, block: Superblock) -> None:
     """Raise unless this process can share the files that the processes with the store open are using."""
-    if block.pid_namespace != disk.pid_namespace():
-        raise StoreLocationError(
-            f"{place.path} is open in another PID namespace (a container?): open it from one namespace at a time"
-        )
     if block.index_schema != index.SCHEMA:
         raise StoreVersionError(
             f"{place.path} is open in a process whose release of kafkalite has index schema {block.index_schema}, "
@@ -286,7 +310,7 @@ def _check_can_join(place: Place, block: Superblock) -> None:
         )
 
     if not block.index_inode or _inode(place.index) != block.index_inode:
-        raise _index_replaced_error(place.index)
+        raise index_replaced_error(place.index)
     if block.state is SuperblockState.FAILED:
         raise StoreFailedError(f"{place.path} failed: close it in all processes, then open it again, which rebuilds it")
 
@@ -308,13 +332,6 @@ def _open_journal(place: Place, fd: int, block: Superblock, page: SharedPage) ->
     if disk.identity(fd) != disk.path_identity(place.file):
         raise StoreGoneError(f"{place.path} was moved or deleted while it was being opened: open it again")
     return journal
-
-
-def _index_replaced_error(path: Path) -> StoreFailedError:
-    return StoreFailedError(
-        f"{path}, a part of the index, was removed or replaced while the store is open: close the store in all "
-        "processes, then reopen it to rebuild the index"
-    )
 
 
 def _inode(path: Path) -> int:
@@ -871,7 +888,7 @@ def shrink_index(place: Place, opened: Opened, pause_writers: Callable[[], Abstr
         with pause_writers():
             block = superblock.read_existing(opened.fd, str(place.path))
             if block.state is SuperblockState.OPEN:
-                has_shrunk = opened.environment.shrink(place.index, place.new_index)
+                has_shrunk = opened.environment.shrink(place.index, place.new_index, place.run)
                 if has_shrunk:
                     block = block._replace(index_inode=_inode(place.index), index_size=disk.path_size(place.index))
                     superblock.write(opened.fd, block._replace(generation=block.generation + 1))

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from kafkalite.common.operation import Priority
 from kafkalite.config import KIB, MIB
-from kafkalite.storage.index.index_map import LOCK_FILE_SIZE
+from kafkalite.storage.index.reader_table import LOCK_FILE_SIZE
 from kafkalite.storage.journal import segment
 
 RESERVE_BYTES: Final = 2 * MIB

@@ -201,7 +201,7 @@ _postponed: Final[list[tuple[float, Callable[[], object]]]] = []
 """The tasks that were submitted in uWSGI's loader, as (due time, function)."""
 
 
-def _is_uwsgi_loader() -> bool:
+def is_uwsgi_loader() -> bool:
     """Return whether this is the process in which uWSGI loads the application, and from which it forks its workers."""
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "masterpid"):
@@ -215,7 +215,7 @@ def resume() -> bool:
 
     If uWSGI runs without a master, the loader itself becomes a worker after it has forked the others.
     """
-    if _is_uwsgi_loader():
+    if is_uwsgi_loader():
         return False
 
     while _postponed:
@@ -227,7 +227,7 @@ def resume() -> bool:
 
 def after(seconds: float, task: Callable[[], object]) -> None:
     """Run `task` once in this process's background thread, `seconds` from now."""
-    if _is_uwsgi_loader():
+    if is_uwsgi_loader():
         _postponed.append((clock.monotonic() + seconds, task))
         return
 

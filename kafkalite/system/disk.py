@@ -486,6 +486,14 @@ def unlink(path: Path, directory: int | None = None) -> None:
         native.unlink(path, directory)
 
 
+def make_link(path: Path, target: Path) -> None:
+    """Create a symbolic link."""
+    refuse_links(path.parent)
+    with translated(f"cannot create the symbolic link {path}"):
+        fault_point(f"link {path.name}")
+        path.symlink_to(target)
+
+
 def make_directory(path: Path, mode: int = 0o775) -> None:
     """Create a directory and its parents, unless they exist."""
     refuse_links(path)
@@ -654,6 +662,7 @@ LISTS_PROCESSES: Final = native.LISTS_PROCESSES
 CAN_REPLICATE: Final = native.CAN_REPLICATE
 LMDB_USES_SEMAPHORES: Final = native.LMDB_USES_SEMAPHORES
 LMDB_USES_POSIX_LOCKS: Final = native.NAME != "Windows"
+HAS_PID_NAMESPACES: Final = native.NAME == "Linux"
 environment_variable = os.getenv
 user_id = native.user_id
 tcp_owners = native.tcp_owners
@@ -662,6 +671,7 @@ raise_open_file_limit = native.raise_open_file_limit
 process_state = native.process_state
 processes_with = native.processes_with
 pid_namespace = native.pid_namespace
+binary_interface = native.binary_interface
 boot_id = native.boot_id
 mount_number = native.mount_number
 file_system_type = native.file_system_type

@@ -205,6 +205,9 @@ class Platform(Protocol):
     def awake_ns(self) -> int:
         """Like `boot_ns`, but without the time for which the machine was suspended. `monotonic` omits that too."""
 
+    def binary_interface(self) -> str:
+        """Name this program's processor and C library, if programs on one machine can differ in their mutexes."""
+
     def boot_id(self) -> bytes:
         """Return 16 bytes that change with every boot, or zeros if they are unknown."""
 

@@ -5,7 +5,6 @@ It is little-endian, and has no lock of its own: each field is written atomicall
 
       at  size  field
       64    28  the pid that last took each lock (4 each, by the lock's number)
-      96     8  inode of the index's lock file, which must be the same for all processes
      128     8  number of successful flushes, as the index counts them
      136     8  time that they took together, in microseconds
      144     8  flush due: when the current flush should have ended, by `awake_ns`. Until then, waiting processes need
@@ -19,10 +18,13 @@ It is little-endian, and has no lock of its own: each field is written atomicall
      208    16  claims: bytes that the next segment, and the next checkpoint, are about to take (8 each)
      224     8  full: the lowest `Priority` whose operations are appended; 0 unless the reserve is in use
      232     8  retirements: incremented when the processes that have a replica open must stop reading it
+     240    16  the state of the index's tables of readers (`storage.index.reader_tables`)
     4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
    12288 16384  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes
                 from the last one down, by the slots of their epochs
+   28672  2048  the inode of each table of readers (8 each), or 0
+   30720 24576  the rest of each table's entry (96 each)
 
 A process that is the first to open the store creates the page and empties `run/`. If all processes were killed but the
 machine kept running, it copies the old page, because the last flush may have failed without a report. It also keeps the
@@ -44,6 +46,9 @@ LOCKS: Final = 7
 """The number of locks that have a field for their last holder."""
 GROUPS: Final = 1024
 """The number of slots for the epochs of groups."""
+MAX_TABLES: Final = 256
+"""The number of entries for tables of readers. Each container that has the store open needs one."""
+TABLE_ENTRY_BYTES: Final = 96
 ARMED_MASK: Final = 0x3FFF
 """Turns a log id into the index of its byte in the field "armed"."""
 _PID_BYTES: Final = 4
@@ -51,17 +56,19 @@ _WORD_BYTES: Final = 8
 
 # The offsets of the fields.
 _AT_HOLDERS: Final = 64
-_AT_LOCK_FILE: Final = 96
 _AT_FLUSH_WORDS: Final = 128
 _AT_SCHEDULE_CHANGES: Final = 192
 _AT_SEGMENT_CHANGES: Final = 200
 _AT_CLAIMS: Final = 208
 _AT_FULL: Final = 224
 _AT_RETIREMENTS: Final = 232
+_AT_TABLE_WORDS: Final = 240
 _AT_EPOCHS: Final = 4096
 _AT_ARMED: Final = _AT_EPOCHS + _WORD_BYTES * GROUPS
+_AT_TABLE_INODES: Final = _AT_ARMED + ARMED_MASK + 1
+_AT_TABLE_ENTRIES: Final = _AT_TABLE_INODES + _WORD_BYTES * MAX_TABLES
 
-SIZE: Final = _AT_ARMED + ARMED_MASK + 1
+SIZE: Final = _AT_TABLE_ENTRIES + TABLE_ENTRY_BYTES * MAX_TABLES
 EMPTY: Final = bytes(SIZE)
 
 # The indexes in `SharedPage.flush_words`. The two copies of the flushed position begin at `_ENDS`.
@@ -103,7 +110,6 @@ class SharedPage:
         self.armed = memoryview(self._map)[_AT_ARMED : _AT_ARMED + ARMED_MASK + 1]
         """The byte at `log_id & ARMED_MASK` is 1 while a reader sleeps on that log, or on one that shares the byte."""
         self._holders = memoryview(self._map)[_AT_HOLDERS : _AT_HOLDERS + _PID_BYTES * LOCKS].cast("I")
-        self.lock_file = self._words(_AT_LOCK_FILE, 1)
         self.flush_words = self._words(_AT_FLUSH_WORDS, _ENDS + 2 * _WORDS_PER_END)
         self.flush_count = self.flush_words[_COUNT : _COUNT + 1]
         """A counter that changes with every flush, and is cheap to read."""
@@ -113,6 +119,9 @@ class SharedPage:
         self.is_full = self._words(_AT_FULL, 1)
         self.retirements = self._words(_AT_RETIREMENTS, 1)
         self.epochs = self._words(_AT_EPOCHS, GROUPS)
+        self.table_words = self._words(_AT_TABLE_WORDS, 2)
+        self.table_inodes = self._words(_AT_TABLE_INODES, MAX_TABLES)
+        self.table_entries = memoryview(self._map)[_AT_TABLE_ENTRIES:SIZE]
 
     def _words(self, start: int, count: int) -> memoryview:
         """Return a view of `count` 8-byte numbers, each of which is read and written atomically."""
@@ -216,7 +225,9 @@ class SharedPage:
             self.segment_changes,
             self.claims,
             self.is_full,
-            self.lock_file,
+            self.table_words,
+            self.table_inodes,
+            self.table_entries,
             self.flush_count,
             self.flush_words,
             self.schedule_changes,

@@ -135,10 +135,16 @@ LIMITS = (
         "the map doubles as the index grows; `StoreFullError` if `ulimit -v` leaves no room for that",
     ),
     Limit(
-        "concurrent read snapshots, across all processes",
-        "kafkalite.storage.index.index_map:MAX_READERS",
+        "reader slots in one container or host; each process that has the store open takes one",
+        "kafkalite.storage.index.reader_table:MAX_READERS",
         "",
-        "`StoreFailedError`; a killed process's slot is freed within 64 commits",
+        "`StoreBusyError`",
+    ),
+    Limit(
+        "containers that have a store open, including the host",
+        "kafkalite.system.shared_page:MAX_TABLES",
+        "",
+        "`StoreBusyError`",
     ),
     Limit(
         "index space retained for a paused reader",

@@ -48,8 +48,7 @@ the index grow by tens of KB per commit. A process can still be killed or stoppe
 periodically remove dead readers, and if a stopped process pins too much of a growing index, appends wait for it, and
 their error names it.
 
-All processes must use the same LMDB lock file, or they would not see each other's transactions. A process that joins
-compares the file's inode with the one in the shared page.
+`reader_tables` keeps track of the read transactions of all processes, in any container.
 
 The *shared page* is memory that all processes map. A process is *stopped* while it is suspended, as by Ctrl-Z.
 """
@@ -62,7 +61,7 @@ from functools import partial
 from itertools import starmap
 from pathlib import Path
 from struct import Struct
-from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple, cast
+from typing import Any, Final, NamedTuple, NoReturn, TypeVar, TypeVarTuple, cast
 from weakref import proxy
 
 import lmdb
@@ -74,7 +73,9 @@ from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, Stor
 from kafkalite.log import log
 from kafkalite.noop import do_nothing, never
 from kafkalite.storage.index.index_map import IndexMap, copy_compactly
-from kafkalite.system import clock, disk, lifecycle
+from kafkalite.storage.index.reader_table import MAX_READERS
+from kafkalite.storage.index.reader_tables import STATE_WORD, UNANNOUNCED, ReaderTables, ReadTransaction
+from kafkalite.system import background, clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
@@ -91,6 +92,8 @@ MAX_HELD_BYTES: Final = 256 * MIB
 """Free bytes of the index that a stopped reader may keep from reuse; beyond that, appends wait for its process."""
 READER_PAUSE: Final = 0.02
 """Seconds between two checks while waiting for a reader."""
+WATCH_SECONDS: Final = 0.2
+"""The time between two heartbeats, if containers share the store."""
 MIN_FREE_TO_WRITE: Final = MIB
 MIN_FREE_TO_COPY: Final = 16 * MIB
 """With less free space than these, a failure to write or to copy the index is attributed to a full disk."""
@@ -205,13 +208,6 @@ class BatchRow(NamedTuple):
         return row + COPY if self.is_copy else row
 
 
-class ReadTransaction(NamedTuple):
-    """A read transaction: its process, and the last write transaction that it sees."""
-
-    pid: int
-    transaction: int
-
-
 # Shortcuts for hot paths. `tuple.__new__` skips the constructor of a named tuple, which is written in Python.
 _new_positions: Callable[[type[Positions], tuple[int, ...]], Positions] = tuple.__new__
 _new_row: Callable[[type[BatchRow], tuple[int, ...]], BatchRow] = tuple.__new__
@@ -223,6 +219,10 @@ _unpack_batch_row = BATCH_ROW.unpack_from
 
 def _no_growth_limit() -> int:
     return 0
+
+
+def _refuse_transaction(*_arguments: object) -> NoReturn:
+    raise ClosedError("the store was closed during the call: open it again")
 
 
 class Index:
@@ -242,8 +242,19 @@ class Index:
     - The destructor aborts a write transaction at once, whereas `abort` first waits for a running `copy`.
     """
 
-    def __init__(self, path: Path, *, read_only: bool = False, create: bool = False) -> None:
+    def __init__(
+        self, path: Path, *, read_only: bool = False, create: bool = False, tables: ReaderTables | None = None
+    ) -> None:
         self.path = path
+        self.tables = tables
+        """The tables of readers, if other threads and processes use this index too."""
+        self._table_words: Sequence[int] = tables.words if tables else (0,)
+        self._is_copying = False
+        self._is_watching = False
+        """Whether `_watch` is scheduled."""
+        self.on_unannounced: Callable[[], object] = do_nothing
+        """Called when a writer may have been killed before it announced its commit to this process's table."""
+
         self.reading = threading.RLock()
         # Registering a lock defers any `close()` in a thread that holds it, such as one that a finalizer calls.
         lifecycle.register_lock(self.reading)
@@ -252,11 +263,11 @@ class Index:
         lifecycle.register_lock(self.copying)
 
         try:
-            self.map = IndexMap(path, read_only=read_only, create=create)
+            self.map = IndexMap(path, read_only=read_only, create=create, tables=tables)
         except lmdb.Error as error:
             raise _translated(path, error) from error
         self.env = self.map.env
-        self.begin = self.env.begin
+        self.begin: Callable[..., lmdb.Transaction] = self.env.begin
         self.is_closed = False
 
         self._page: SharedPage | None = None
@@ -284,7 +295,9 @@ class Index:
             if self.is_closed:
                 return
 
-            self._retirements = tuple(self._retirements)  # Copy the counter, because the shared page is closed next.
+            # The shared page is closed next.
+            self._retirements = tuple(self._retirements)
+            self._table_words = (0,)
             try:
                 with contextlib.suppress(StoreFailedError, StoreGoneError), self.snapshot() as transaction:
                     if transaction.get(POSITIONS):
@@ -314,6 +327,8 @@ class Index:
     def abandon(self) -> None:
         """Close without reading or waiting, as a forked child must."""
         self.is_closed = True
+        self._table_words = (0,)
+        self.begin = _refuse_transaction  # In a child, the environment stays open.
         self.map.close()
 
     def verify_snapshots(self, verify: Callable[[], None]) -> None:
@@ -395,23 +410,24 @@ class Index:
     def _wait_for_free_pages(self) -> bool:
         """If readers keep a large part of a bounded store from reuse, wait for them briefly. Under WRITE.
 
-        Return True if there were such readers, and all have ended. Raises `StoreBusyError` if one is stopped.
+        Return True if pages may have become free. Raises `StoreBusyError` if one is stopped.
         """
         last_transaction = self.env.info()["last_txnid"]
         if self.unused_bytes() < self.bound // PINNED_BOUND_DIVISOR:
             return False
+        has_released = self._release_dead_readers(last_transaction)
         readers = self.old_readers(last_transaction)
         if not readers:
-            return False
+            return has_released
 
         deadline = Deadline(READER_SECONDS)
         while readers and not deadline.passed():
             clock.sleep(READER_PAUSE)
-            self.env.reader_check()
+            self._release_dead_readers(last_transaction)
             readers = self.old_readers(last_transaction)
 
         for reader in readers:
-            if disk.is_stopped(reader.pid):
+            if self._is_stopped(reader):
                 raise StoreBusyError(_stopped_reader_message(reader, self.unused_bytes()))
         return not readers
 
@@ -422,15 +438,16 @@ class Index:
         pages: int = tree["branch_pages"] + tree["leaf_pages"] + tree["overflow_pages"]
         return int(self.map.length() - pages * tree["psize"])
 
-    def shrink(self, path: Path, scratch: Path) -> bool:
+    def shrink(self, path: Path, scratch: Path, run: Path) -> bool:
         """Replace the file, which is now at `path`, by a compact copy; return whether that was done.
 
-        The caller holds WRITE, and no other process has the store open.
+        The caller holds WRITE, and no other process has the store open. `run` is the store's run directory.
         """
         with self.reading, self.copying:
             if self.is_closed:
                 raise self._closed_error()
 
+            self.catch_up()
             try:
                 if not copy_compactly(self.env, path, scratch):
                     return False
@@ -439,7 +456,9 @@ class Index:
                 self.map.failure = f"shrinking the index {path} was interrupted: close the store and open it again"
                 self.map.close()
                 disk.rename(scratch, path)
-                self.map = IndexMap(path, read_only=False, create=False)
+                if self.tables:
+                    self.tables.reset(path, run)
+                self.map = IndexMap(path, read_only=False, create=False, tables=self.tables)
                 self.env = self.map.env
                 self.begin = self.env.begin
             except lmdb.Error as error:
@@ -501,11 +520,17 @@ class Index:
     def _copy_snapshot(self, fd: int) -> Positions:
         with self.begin() as owned:
             try:
+                # A container that opens the store during a long copy must not take this process for a stopped one.
+                self._is_copying = True
+                if disk.HAS_PID_NAMESPACES and not self._is_watching:
+                    self._start_watching()
+
                 positions = self.visible_positions(proxy(owned))
                 disk.fault_point("copy index")
                 self.env.copyfd(fd, compact=True, txn=owned)
                 return positions
             finally:
+                self._is_copying = False
                 del owned
 
     def write(self, change: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
@@ -522,12 +547,20 @@ class Index:
 
     def write_once(self, change: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
         """Like `write`, but raise LMDB's errors instead of repeating. `accelerator/commit.c` does the same in C."""
+        tables = self.tables if self._table_words[STATE_WORD] else None
+        if tables:
+            tables.catch_up()
+            tables.protect_readers()
+
         transaction = None
         try:
             owned: Any = self.begin(None, None, True)  # The third argument is `write`.
             transaction = proxy(owned)
             result = change(transaction, *args)
-            owned.commit()
+            if tables:
+                tables.commit(transaction)
+            else:
+                owned.commit()
         except BaseException:
             # This destroys the transaction, unless a cursor in the traceback still refers to it. Only then can `abort`
             # reach it. No other call comes first, so Ctrl-C cannot leave the transaction open.
@@ -537,8 +570,50 @@ class Index:
                     transaction.abort()
             except ReferenceError:
                 pass
+
+            if tables:
+                # Ctrl-C may have come between the commit and its announcement.
+                tables.catch_up()
             raise
         return result
+
+    def catch_up(self) -> None:
+        """Let all readers see the last commit, even if its writer was killed at the end of it. Under WRITE."""
+        while True:
+            try:
+                if self.tables:
+                    self.tables.catch_up()
+                # With a single table, beginning a write transaction corrects it. This one is dropped at once.
+                self.begin(None, None, True)
+            except lmdb.Error as error:
+                self.enlarge_or_raise(error)
+            else:
+                return
+
+    def _start_watching(self) -> None:
+        """Run `_watch` in a thread of its own, because the shared background thread may wait for a reader."""
+        if not background.is_uwsgi_loader():
+            thread = background.BackgroundThread("kafkalite-readers", lingers=False)
+            self._is_watching = True
+            # A read must work even if no thread can be started, as while the interpreter exits.
+            with contextlib.suppress(RuntimeError):
+                thread.after(0, partial(self._watch, thread))
+
+    def _watch(self, thread: background.BackgroundThread) -> None:
+        """Write a heartbeat for other containers, and look for an unannounced commit. Repeat that while necessary."""
+        try:
+            state = self._table_words[STATE_WORD]
+        except ValueError:  # Another thread has closed the shared page.
+            return
+
+        if self.is_closed or self.tables is None or not (state or self._is_copying):
+            self._is_watching = False
+            return
+
+        self.tables.write_heartbeat()
+        if state & UNANNOUNCED:
+            self.on_unannounced()
+        thread.after(WATCH_SECONDS, partial(self._watch, thread))
 
     def read(self, function: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
         """Return `function(transaction, *args)`, called in a short read transaction."""
@@ -565,6 +640,9 @@ class Index:
 
     def begin_snapshot(self) -> lmdb.Transaction:
         """Begin a read transaction that the caller owns, as `read` does. This is faster than `snapshot`."""
+        if self._table_words[STATE_WORD] and not self._is_watching:
+            self._start_watching()
+
         # The second condition is `not self.is_retired()`, inlined because every read starts here.
         while not self.is_closed and self._retirements[0] == self._known_retirements:
             try:
@@ -583,11 +661,15 @@ class Index:
             count: int = transaction.stat()["entries"]
             return count
 
+    def _release_dead_readers(self, last_transaction: int) -> bool:
+        return self.tables is not None and self.tables.release_dead_readers(last_transaction)
+
     def _readers(self) -> list[ReadTransaction]:
-        """Return the read transactions of all processes."""
-        # LMDB prints a heading, and then the pid, thread and transaction of each slot. An idle slot has "-".
-        rows = [line.split() for line in self.env.readers().splitlines()[1:]]
-        return [ReadTransaction(int(pid), int(number)) for pid, _, number in rows if number != "-"]
+        """Return the read transactions of all live processes."""
+        return self.tables.readers() if self.tables else []
+
+    def _is_stopped(self, reader: ReadTransaction) -> bool:
+        return self.tables is not None and self.tables.is_stopped(reader)
 
     def check_readers(self, number: int) -> ReadTransaction | None:
         """Check the readers every `READER_CHECK_INTERVAL` transactions; `number` is the last transaction. Under WRITE.
@@ -595,7 +677,7 @@ class Index:
         LMDB cannot reuse a page that a reader may still see. So this removes dead readers. It returns a reader whose
         process is stopped, if the index grows because of it and `MAX_HELD_BYTES` bytes are free but kept.
         """
-        self.env.reader_check()
+        self._release_dead_readers(number)
         previous_pages = self._pages_at_last_check
         pages = self.env.info()["last_pgno"]
         self._pages_at_last_check = pages
@@ -606,7 +688,7 @@ class Index:
             return None
 
         for reader in self.old_readers(number):
-            if disk.is_stopped(reader.pid):
+            if self._is_stopped(reader):
                 return reader
         return None
 
@@ -623,8 +705,7 @@ class Index:
             with self.reading:
                 if self.is_closed:
                     raise self._closed_error()
-                self.env.reader_check()
-                if reader not in self._readers() or not disk.is_stopped(reader.pid):
+                if reader not in self._readers() or not self._is_stopped(reader):
                     return
 
             if deadline.passed():
@@ -646,13 +727,18 @@ class Index:
 
 def _stopped_reader_message(reader: ReadTransaction, size: int) -> str:
     return (
-        f"process {reader.pid} is stopped while it reads the store's index, which therefore cannot reuse its "
-        f"space and has grown by {size // MIB} MiB: resume or terminate that process (kill -CONT {reader.pid})"
+        f"process {reader.process} is stopped while it reads the store's index, which therefore cannot reuse its "
+        f"space and has grown by {size // MIB} MiB: resume or terminate that process{reader.process.how_to_resume()}"
     )
 
 
 def _translated(path: Path, error: lmdb.Error) -> Exception:
     """Return LMDB's error as one of kafkalite's. A full disk shows as EIO or as a failed write."""
+    if isinstance(error, lmdb.ReadersFullError):
+        return StoreBusyError(
+            f"all {MAX_READERS} reader slots of the index {path} are taken, one by each process that has the store "
+            "open: close it in some of them, or let them connect to a server"
+        )
     if isinstance(error, lmdb.MemoryError):
         return StoreFullError(
             f"there is not enough memory for the index {path}: free memory, or raise the limit (ulimit -v), then try "

@@ -24,14 +24,13 @@ import lmdb
 from kafkalite.config import MIB
 from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage.index.environment import abandon_environment, open_environment
+from kafkalite.storage.index.reader_table import MAX_READERS
+from kafkalite.storage.index.reader_tables import ReaderTables
 from kafkalite.system import disk, lifecycle
 from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 MIN_SIZE: Final = MIB
 """The size of a new index's map."""
-MAX_READERS: Final = 1024
-LOCK_FILE_SIZE: Final = 128 + 64 * MAX_READERS
-"""LMDB's header, and a cache line for each reader."""
 LOCK_TIMEOUT: Final = 60.0
 _TRANSACTION_NUMBER: Final = Struct("N")
 _TRANSACTION_NUMBER_AT: Final = calcsize("N4H 2IPN I2H5N I2H5N N")
@@ -41,13 +40,13 @@ _TRANSACTION_NUMBER_AT: Final = calcsize("N4H 2IPN I2H5N I2H5N N")
 class IndexMap:
     """An LMDB environment, and the size of its map. Opening raises `lmdb.Error`.
 
-    With `read_only` it takes no locks, and with `create` no other process may use the file.
+    Without `tables`, LMDB takes no locks. Then no other transaction, in any process, may overlap one that writes.
     """
 
-    def __init__(self, path: Path, *, read_only: bool, create: bool) -> None:
+    def __init__(self, path: Path, *, read_only: bool, create: bool, tables: ReaderTables | None = None) -> None:
         self._path = path
+        self._tables = tables
         self._file: disk.OpenFile | None = None
-        self._lock_file: disk.OpenFile | None = None
         self._forks = lifecycle.forks
         """This number differs from `lifecycle.forks` in a forked child."""
         # This lock excludes only threads. If other processes may resize the file, a file lock replaces it below.
@@ -58,57 +57,39 @@ class IndexMap:
         if read_only or (create and disk.path_identity(path)):
             # Let `open_file` refuse an unsuitable file. LMDB itself would open whatever has this name.
             disk.close(disk.open_file(path, write=not read_only))
-        if not read_only:
-            _preallocate_lock_file(path)
         if not (read_only or create):
             # `is_known` accepts a file with several hard links, which is otherwise refused for writing.
             self._file = disk.OpenFile(disk.open_file(path, write=True, is_known=True))
             fd = self._file.fd
             self._lock = ProcessLock(self._lock.name, disk.lock_call(fd, FIRST_BYTE), disk.unlock_call(fd, FIRST_BYTE))
 
+        def open_at(name: Path) -> lmdb.Environment:
+            return self._lock.holding(LOCK_TIMEOUT, self._open, name, read_only, create)
+
         try:
-            self.env = self._lock.holding(LOCK_TIMEOUT, self._open, read_only, create)
-            if self._file and disk.LMDB_USES_POSIX_LOCKS:
-                self._replace_posix_locks()
+            self.env = tables.open(open_at) if tables else open_at(path)
         except BaseException:
             self.close()
             raise
 
-    def _replace_posix_locks(self) -> None:
-        """Hold LMDB's two locks through an open file description instead.
-
-        A process loses its POSIX locks when it closes any descriptor of the file, as `shutil.copytree` does. Without
-        byte 0, the next process resets the lock table while it is in use. Without the byte at its pid, the process
-        counts as dead, and writers reuse the pages that it reads.
-        """
-        path = Path(f"{self._path}-lock")
-        self._lock_file = disk.OpenFile(disk.open_file(path, write=True))
-
-        with disk.translated(f"cannot lock {path}"):
-            # Byte 0 is locked first, so that it is never unlocked. The lock on the pid is exclusive, so it can be
-            # acquired only after closing a descriptor has released LMDB's POSIX locks.
-            disk.lock_call(self._lock_file.fd, 0, exclusive=False)()
-            disk.close(disk.open_file(path, write=False))
-            disk.lock_call(self._lock_file.fd, disk.process_id())()
-
-    def _open(self, read_only: bool, create: bool) -> lmdb.Environment:
-        """Open the environment, and retry if the file grows meanwhile.
+    def _open(self, name: Path, read_only: bool, create: bool) -> lmdb.Environment:
+        """Open the environment by a name of its file, and retry if the file grows meanwhile.
 
         LMDB maps the file, and then begins a transaction. Another process may commit more pages in between.
         """
         while True:
             length = disk.path_size(self._path)
             try:
-                return self._map(length, read_only, create)
+                return self._map(name, length, read_only, create)
             except lmdb.MapResizedError:
                 if disk.path_size(self._path) <= length:
                     raise
 
-    def _map(self, length: int, read_only: bool, create: bool) -> lmdb.Environment:
+    def _map(self, name: Path, length: int, read_only: bool, create: bool) -> lmdb.Environment:
         # Windows cannot map a read-only file beyond its end.
         map_size = length if read_only else max(length, MIN_SIZE)
         return open_environment(
-            str(self._path),
+            str(name),
             subdir=False,
             map_size=map_size,
             max_readers=MAX_READERS,
@@ -120,7 +101,7 @@ class IndexMap:
             max_spare_txns=1,  # The process keeps its slot in the table of readers.
             create=create,
             readonly=read_only,
-            lock=not read_only,
+            lock=self._tables is not None,
             readahead=False,
         )
 
@@ -190,13 +171,10 @@ class IndexMap:
         elif hasattr(self, "env"):
             self.env.close()
 
-        # A forked child shares its parent's locks, so it must not release them.
-        if self._lock_file and not is_inherited:
-            # This range covers both locks: byte 0, and the byte at the pid.
-            disk.unlock_call(self._lock_file.fd, 0, count=FIRST_BYTE)()
+        if self._tables:
+            self._tables.close(is_inherited=is_inherited)
         # An `OpenFile` closes its descriptor when the last reference to it is dropped.
         self._file = None
-        self._lock_file = None
 
 
 def copy_compactly(env: lmdb.Environment, source: Path, target: Path) -> bool:
@@ -221,15 +199,3 @@ def copy_compactly(env: lmdb.Environment, source: Path, target: Path) -> bool:
         if copy.env.info()["last_txnid"] != number:
             return False
         return bool(copy.env.stat()["entries"] == env.stat()["entries"])
-
-
-def _preallocate_lock_file(index: Path) -> None:
-    """Write LMDB's lock file in full. LMDB would make it sparse and write it through a map, which kills the process
-    when the disk is full.
-    """
-    path = index.with_name(index.name + "-lock")
-    # The lock file gets the index's mode and owner. True creates it for this user only.
-    access = disk.access_of(index) if index.exists() else True
-    with disk.opened(path, write=True, create=access) as fd, disk.translated(f"cannot write {path}"):
-        if disk.file_size(fd) < LOCK_FILE_SIZE:
-            disk.fill_with_zeros(fd, disk.file_size(fd), LOCK_FILE_SIZE)

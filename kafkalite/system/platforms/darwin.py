@@ -305,6 +305,10 @@ def tcp_owners(address: bytes, port: int, *, is_listening: bool) -> set[int]:
     return owners
 
 
+def binary_interface() -> str:
+    return ""
+
+
 def pid_namespace() -> int:
     return 0
 

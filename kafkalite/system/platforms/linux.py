@@ -232,6 +232,15 @@ def sees_pids_of(namespace: int) -> bool:
 # The machine
 
 
+def binary_interface() -> str:
+    c_library = "glibc"
+    try:
+        os.confstr("CS_GNU_LIBC_VERSION")
+    except (ValueError, OSError):
+        c_library = "musl"
+    return f"{os.uname().machine} {c_library}"
+
+
 def boot_id() -> bytes:
     """Return 16 bytes that change with every boot, or zeros if they are unknown."""
     try:

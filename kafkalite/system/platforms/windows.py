@@ -651,6 +651,10 @@ def tcp_owners(_address: bytes, _port: int, *, is_listening: bool) -> set[int]: 
     return set()
 
 
+def binary_interface() -> str:
+    return ""
+
+
 def pid_namespace() -> int:
     return 0
 

@@ -20,7 +20,7 @@ from kafkalite.formats.records import compression, envelope, limits
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.read import table
 from kafkalite.storage import catalog, commit, flush
-from kafkalite.storage.index import index, key_index, ledger, producers
+from kafkalite.storage.index import index, key_index, ledger, producers, reader_table, reader_tables
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, disk, shared_page
@@ -182,6 +182,11 @@ def test_every_offset_size_and_flag_matches_python() -> None:
         **index_constants(),
         **key_index_constants(),
         **shared_page_constants(),
+        "READERS_STATE": reader_tables.STATE_WORD,
+        "READERS_OLDEST_LIVE": reader_tables.OLDEST_LIVE_WORD,
+        "READERS_WORDS": len(SharedPage(None).table_words),
+        "READERS_UNANNOUNCED": reader_tables.UNANNOUNCED,
+        "READERS_COUNT_WORD": reader_table.COUNT_WORD,
         "FIRST_USER_LOG": catalog.FIRST_USER_LOG,
         "CACHED_LOGS": commit.CACHED_LOGS,
         "NO_TRANSACTION": commit.NO_TRANSACTION,
@@ -280,6 +285,7 @@ def test_every_tuple_index_matches_python(store: Store, topic: Topic[Any, Any]) 
     assert constants_of("python_objects.h") == {
         **indexes_of("FIXED", engine.committer.fixed._fields),
         **indexes_of("COLUMN", Columns._fields),
+        **indexes_of("VIEW", ["words", *reader_table.Layout._fields]),
         **lock_indexes(store),
         **record_indexes(store, topic),
         **journal_indexes(store),
@@ -331,6 +337,7 @@ def test_every_attribute_exists_on_its_owner(store: Store, topic: Topic[Any, Any
         "Committer": dir(engine.committer),
         "Flusher": dir(engine.flusher),
         "Index": dir(engine.index),
+        "ReaderTables": dir(engine.index.tables),
         "Journal": dir(engine.journal),
         "Segments": dir(segments),
         "Root": dir(segments.root),

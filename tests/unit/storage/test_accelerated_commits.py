@@ -19,8 +19,9 @@ from kafkalite.errors import InterruptedCallError, KafkaliteError, OffsetConflic
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import checkpoint, index, key_index, ledger
+from kafkalite.storage.index.reader_tables import ReadTransaction
 from kafkalite.storage.journal.journal import Journal
-from kafkalite.system import clock, disk, lifecycle
+from kafkalite.system import clock, disk, lifecycle, processes
 from kafkalite.system.locks import is_free_within
 from kafkalite.system.shared_page import LONG_AGO
 from tests.conftest import OpenStore
@@ -245,7 +246,9 @@ UNUSUAL: dict[str, Callable[[Engine, Topic], object]] = {
     "reserve in use": lambda engine, _: engine.wakeup.page.is_full.__setitem__(0, Priority.FREEING),
     "failed flush": _fail_flush,
     "queued operation": lambda engine, _: engine.committer._queue.append(kit.append(b"earlier")),
-    "stopped reader": lambda engine, _: setattr(engine.committer, "_stopped_reader", index.ReadTransaction(0, 0)),
+    "stopped reader": lambda engine, _: setattr(
+        engine.committer, "_stopped_reader", ReadTransaction(processes.current(), 0)
+    ),
 }
 
 
