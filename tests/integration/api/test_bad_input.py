@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -10,10 +9,9 @@ import pytest
 
 import kafkalite
 from kafkalite import Store
-from kafkalite.errors import ForkedError, StoreLocationError
+from kafkalite.errors import ForkedError
 from tests.kit import procs
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
-from tests.kit.procs import Child
 
 OpenStore = Callable[..., Store]
 
@@ -195,31 +193,6 @@ def test_full_disk_refuses_appends_loses_nothing_and_recovers(tmp_path: Path, na
             assert line == "send StoreFullError"
         else:
             assert line.endswith("True True")
-
-
-@pytest.mark.needs("root", "unshare")
-def test_a_store_open_in_another_pid_namespace_is_refused(open_store: OpenStore, tmp_path: Path) -> None:
-    path = tmp_path / "s.klite"
-    code = "import kafkalite, sys\nwith kafkalite.connect(sys.argv[1]) as store:\n    print('ready')\n    input()\n"
-    unshare = [
-        "unshare",
-        "--pid",
-        "--fork",
-        "--kill-child",
-        "--mount-proc",
-        sys.executable,
-        "-u",
-        "-c",
-        code,
-        str(path),
-    ]
-    with Child(unshare) as child:
-        child.wait_for("ready")
-        with pytest.raises(StoreLocationError, match=r"s\.klite is open in another PID namespace .*one namespace"):
-            kafkalite.connect(path)
-        child.say("")
-        child.succeed()
-    assert open_store(path).topics() == []
 
 
 def in_fork(work: Callable[[], object]) -> str:

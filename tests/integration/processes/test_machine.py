@@ -38,17 +38,12 @@ def in_a_namespace(path: Path) -> str:
 
 
 @pytest.mark.needs("root", "unshare")
-def test_a_store_open_in_one_pid_namespace_is_refused_in_another(fork: Fork, place: Path) -> None:
-    """Pids and LMDB's readers mean nothing across namespaces; one after another is well."""
+def test_a_store_is_shared_between_pid_namespaces(fork: Fork, place: Path) -> None:
     fork(history.create, place).result()
     with kafkalite.connect(place) as store:
-        said = in_a_namespace(place)
-        assert said.startswith("refused StoreLocationError")
-        assert "PID namespace" in said
-        assert str(place) in said
+        assert in_a_namespace(place) == "opened 0"
         store.topic(history.TOPIC).append(b"2 1 0 1 ", key=b"2.0", partition=0)
         assert store.check().ok
-    assert in_a_namespace(place) == "opened 1"
     assert fork(history.prove, place, []).result().records == 2
 
 

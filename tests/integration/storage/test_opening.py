@@ -46,22 +46,6 @@ with kafkalite.connect(sys.argv[1]) as store:
         assert child.wait() == 0
 
 
-def test_a_store_open_in_another_pid_namespace_is_refused(path: Path) -> None:
-    code = """
-import sys, kafkalite
-from kafkalite.system import disk
-disk.pid_namespace = lambda: 1
-try:
-    kafkalite.connect(sys.argv[1])
-except kafkalite.errors.StoreLocationError as error:
-    print("refused", error)
-"""
-    with kafkalite.connect(path) as store:
-        with python(code, path) as child:
-            assert "PID namespace" in child.wait_for("refused")
-        assert store.check().ok
-
-
 def test_a_store_open_with_another_index_schema_is_refused(path: Path) -> None:
     """Each process would misread the rows that the other writes."""
     code = """
