@@ -456,9 +456,9 @@ class StorePermissionError(OperationalError, PermissionError):
 
 
 class StoreLocationError(OperationalError, OSError):
-    """The store cannot be used safely here: a shared file system, a link among its files, or another PID namespace."""
+    """The store cannot be used safely here: a shared file system, a link among its files, or an unshared mount."""
 
-    fix = "Put the store on a local disk or a named volume, and open it from one PID namespace, under one name."
+    fix = "Put the store on a local disk or a named volume, mount its whole directory, and give it one name."
 
 
 class CorruptRecordError(OperationalError):
