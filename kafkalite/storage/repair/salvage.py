@@ -225,6 +225,10 @@ class Salvage:
         """The offset of each fact's last record in log 0."""
         self._pending_facts: list[tuple[Envelope, bytes]] = []
         """The batches of log 0 in the current commit, which take effect only if it is kept."""
+        self._assigned_log_ends: dict[int, int] = {}
+        """By offset in log 0, a log id below which no later fact can give a log to a topic."""
+        self._known_log_end = FIRST_USER_LOG
+        """The logs below this id cannot have lost their topic to damage."""
         self.owners = Owners()
 
         # The transactions of Kafka clients
@@ -718,6 +722,7 @@ class Salvage:
     def _read_facts(self, envelope: Envelope, data: bytes) -> None:
         """Read the facts in a batch of log 0."""
         columns = native.decode(envelope, memoryview(data)[BATCH_HEADER_SIZE:])
+        are_logs_assigned = False
         for offset, packed_key, value in zip(columns.offsets, columns.keys, columns.values, strict=True):
             if not packed_key:
                 continue
@@ -728,6 +733,26 @@ class Salvage:
             if key[0] == "topic" and value:
                 name = key[1]
                 self.owners.add(name, msgpack.unpackb(value)["logs"])
+            if key[0] == "topic" or key == ("log_start", CATALOG_LOG):
+                are_logs_assigned = True
+
+        # A repartition allocates its logs long before it gives them to the topic. But in between, no topic changes, and
+        # the cleaner does not rewrite log 0.
+        if are_logs_assigned:
+            self._assigned_log_ends[envelope.last_offset] = self._next_log_id()
+
+    def _next_log_id(self) -> int:
+        """Return the first unused log id, as far as log 0 has been read."""
+        packed_id = self._facts.get(("next_log",))
+        return int(msgpack.unpackb(packed_id)) if packed_id else FIRST_USER_LOG
+
+    def _find_known_log_end(self) -> int:
+        """Return the end of the log ids that were assigned before the first lost record of log 0."""
+        intact_end = min((gap.first for gap in self.lost if gap.log_id == CATALOG_LOG), default=NO_LIMIT)
+        # The facts are complete only from the end of the cleaner's last rewrite on.
+        rewrites_end = self._fact_offsets.get(("log_start", CATALOG_LOG), 0)
+        log_ends = [end for offset, end in self._assigned_log_ends.items() if rewrites_end <= offset < intact_end]
+        return max(log_ends, default=FIRST_USER_LOG)
 
     def final_commits(self) -> list[list[SalvagedBatch]]:
         """Complete the findings, and return the repair's own commit, if it needs one.
@@ -736,6 +761,7 @@ class Salvage:
         """
         # Offsets before a log's start, and those of deleted topics, are missing because the cleaner has freed them.
         self.lost = [gap for gap in self.lost if not self._is_before_start(gap)]
+        self._known_log_end = self._find_known_log_end()
         facts = self._restore_old_facts()  # This decides which topics exist, so it precedes any `_is_deleted`.
         commit: list[SalvagedBatch] = []
         for log_id, claimed_end in sorted(self._claimed_ends.items()):
@@ -790,8 +816,10 @@ class Salvage:
         return any(gap.log_id == CATALOG_LOG for gap in self.lost)
 
     def _is_deleted(self, log_id: int) -> bool:
-        """Return whether a log is certainly of a deleted topic: log 0 is undamaged, and no topic has this log."""
-        if log_id < FIRST_USER_LOG or self.has_unknown_losses or self._has_catalog_losses():
+        """Return whether a log is certainly of a deleted topic: no topic has it, and no lost fact can change that."""
+        if log_id < FIRST_USER_LOG:
+            return False
+        if log_id >= self._known_log_end and (self.has_unknown_losses or self._has_catalog_losses()):
             return False
 
         for key, value in self._facts.items():
@@ -831,6 +859,7 @@ class Salvage:
                 self.problems.append(f"{conflicts[name]}: the topic is removed")
                 self._facts["topic", name] = None
                 self.has_unknown_losses = True
+                self._known_log_end = FIRST_USER_LOG
                 yield ("topic", name), None
             else:
                 # A removed topic may have displaced this one as the owner of its logs.
@@ -855,9 +884,7 @@ class Salvage:
         next_log_id = self.owners.end()
         if log_ids:
             next_log_id = max(next_log_id, log_ids[-1] + 1)
-        packed_next_id = self._facts.get(("next_log",))
-        recorded_next_id = msgpack.unpackb(packed_next_id) if packed_next_id else FIRST_USER_LOG
-        if next_log_id > recorded_next_id:
+        if next_log_id > self._next_log_id():
             yield ("next_log",), next_log_id
 
     def _unused_topic_name(self, base_name: str) -> str:
