@@ -233,7 +233,8 @@ _ROWS: Final = (
             "Records older than this are removed, a batch at a time; -1 keeps all (Kafka's default: seven days).",
             broker_name="log.retention.ms", is_public=True, is_mirrored=True),
     Setting("topic", "retention_bytes", int, -1, (-INT64_MAX - 1, INT64_MAX),
-            "The oldest batches are removed as long as at least this many bytes remain; -1 keeps all.",
+            "The oldest batches are removed as long as at least this many bytes remain, including the key index; "
+            "-1 keeps all.",
             broker_name="log.retention.bytes", is_public=True, is_mirrored=True),
     Setting("topic", "cleanup_policy", str, "delete", ("delete", "compact", "compact,delete", "delete,compact", ""),
             "Whether records are removed by age and size, when a newer record has the same key, both, or never.",

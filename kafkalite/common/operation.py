@@ -25,7 +25,7 @@ class Priority(IntEnum):
     APPEND = 0
     """New records."""
     COPYING = 1
-    """Copies of records that the store has, which free nothing: dead letters, and a repartition."""
+    """Records that free nothing yet: dead letters, the copies of a repartition, and tombstones in compacted topics."""
     BOOKKEEPING = 2
     """What consumers and compaction write, and new topics."""
     DRAINING = 3

@@ -95,6 +95,7 @@ class TopicState:
         "epoch",
         "extents",
         "has_append_rules",
+        "has_bounded_key_index",
         "is_compacted",
         "is_unchosen",
         "log_ids",
@@ -138,6 +139,9 @@ class TopicState:
 
         self.has_append_rules = not _APPEND_RULES.isdisjoint(self.overrides)
         """Whether the topic overrides a setting that `storage.append_rules` enforces. If not, appends skip those."""
+        has_size_limit = "delete" in settings["cleanup_policy"] and settings["retention_bytes"] >= 0
+        self.has_bounded_key_index: bool = has_size_limit and settings["key_index"]
+        """Whether the topic has a key index whose size `retention_bytes` limits."""
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
         self.was_compacted |= self.is_compacted
         self.log_ids = log_ids_of(self.extents)

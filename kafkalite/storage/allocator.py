@@ -22,6 +22,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 import lmdb
+import msgpack
 
 from kafkalite.common.operation import Priority
 from kafkalite.config import KIB
@@ -29,7 +30,7 @@ from kafkalite.errors import ClosedError, KafkaliteError, StoreBusyError, StoreF
 from kafkalite.log import rarely
 from kafkalite.noop import do_nothing
 from kafkalite.storage.commit import Committer
-from kafkalite.storage.index import index, index_map
+from kafkalite.storage.index import index, index_map, key_index, ledger
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.journal import Journal
@@ -45,6 +46,8 @@ RETRY_SECONDS: Final = 1.0
 """After a failure, no segment is prepared in the background for this long."""
 MIN_UNUSED_INDEX_BYTES: Final = 512 * KIB
 """The index is compacted only if that frees at least this much."""
+INDEX_CLEANINGS_PER_BOUND: Final = 8
+"""Appends to a key index wait for retention when the index has grown by `max_store_bytes` divided by this."""
 
 
 class Effort(IntEnum):
@@ -82,6 +85,8 @@ class Allocator:
         self._store = store
         self._tail_at_last_shrink = 0
         """Where the journal ended when the index was last compacted."""
+        self._records_until_check = 0
+        """How many more records may enter key indexes before `limit_index_growth` measures the index."""
         self.is_preparing = False
         """Whether a background task is about to prepare a segment."""
         self.on_new_segment: Callable[[], object] = do_nothing
@@ -158,6 +163,32 @@ class Allocator:
             self._shrink_index,
             partial(clean, Effort.EVICTING),
         ]
+
+    def limit_index_growth(self, record_count: int, timeout: float | None) -> None:
+        """Clean a bounded store if its index has grown much. Call it after adding records to a key index.
+
+        Other cleanings follow the journal's growth, and with compression a key index grows many times faster. Once the
+        store is full it would be too late, because the index's file can shrink only if there is room for a copy.
+        """
+        self._records_until_check -= record_count
+        if self._records_until_check > 0:
+            return
+
+        environment = self._store.index
+        max_growth = environment.bound // INDEX_CLEANINGS_PER_BOUND
+        self._records_until_check = max_growth // 4 // key_index.MAX_BYTES_PER_RECORD
+
+        # The caller's records are committed, so its call must not fail. The cleaner's own thread logs lasting errors.
+        with contextlib.suppress(KafkaliteError, OSError):
+            cleaned_bytes = environment.read(ledger.memo, ledger.CLEANED_INDEX_BYTES) or 0
+            # If the index has shrunk instead, its growth must count from the smaller size.
+            if abs(environment.read(index.live_bytes) - cleaned_bytes) < max_growth:
+                return
+
+            deadline = Deadline(timeout)
+            self.on_full(Effort.REGULAR, 0, min(deadline.left(), TIMEOUT))
+            memo = (ledger.CLEANED_INDEX_BYTES, msgpack.packb(environment.read(index.live_bytes)))
+            self._store.locks.write.holding(deadline.timeout(), partial(environment.write, index.put_rows, [memo]))
 
     def clean_for_followers(self, effort: Effort | None, needed: int, deadline: Deadline) -> None:
         """Clean a leader whose followers are full. Raises `StoreFullError` if `effort` is None: all were tried.

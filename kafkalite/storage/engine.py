@@ -54,7 +54,7 @@ from kafkalite.formats.records.compression import zstd_decompress_function
 from kafkalite.log import Outage, rarely
 from kafkalite.model import Record
 from kafkalite.noop import do_nothing
-from kafkalite.storage import catalog, opening, space
+from kafkalite.storage import catalog, opening, space, tombstones
 from kafkalite.storage.allocator import Allocator, Effort
 from kafkalite.storage.commit import (
     Barrier,
@@ -268,11 +268,17 @@ class Engine:
                 self._flush_for_topics(operations, Deadline(timeout))
 
             grown_logs = []
+            indexed_records = 0
             for operation in operations:
                 if type(operation) is not Trim:  # A new log start offset concerns no waiting reader.
                     for append in operation.appends:
-                        grown_logs.append(append.log_id)  # noqa: PERF401  (`extend` is slower for one batch)
+                        grown_logs.append(append.log_id)
+                        if append.topic and append.topic.has_bounded_key_index:
+                            indexed_records += append.batch.count
             self._finish(operations[-1].end, grown_logs, timeout, waits)
+
+            if indexed_records and self.index.bound:
+                self.allocator.limit_index_growth(indexed_records, timeout)
         except BaseException as failure:
             if isinstance(failure, KafkaliteError):
                 # A producer's `Delivery` stores the error and can outlive the store, so it must keep no file open.
@@ -343,12 +349,15 @@ class Engine:
         has_retried_flush = False
         efforts = iter(Effort)
         while True:
-            # The first two errors are subclasses of `NeedsSpace`.
+            # `NeedsReclaiming` and `NeedsSpaceOnFollowers` are subclasses of `NeedsSpace`.
             if isinstance(error, NeedsReclaiming):
                 # The operation would leave less free space than it requires. The cleaner gets one attempt: with
                 # `has_reclaimed`, the committer refuses the operation if that is still so.
                 self.hooks.reclaim(deadline.left())
                 error.operation.has_reclaimed = True
+            elif isinstance(error, NeedsSpace) and tombstones.needs_higher_priority(error.operation):
+                # The store may still accept this priority, so try that before any cleaning.
+                error.operation.priority = tombstones.PRIORITY
             elif isinstance(error, NeedsSpaceOnFollowers):
                 # Each round cleans with a greater effort. After the last one, this raises `StoreFullError`.
                 self.allocator.clean_for_followers(next(efforts, None), error.needed, deadline)

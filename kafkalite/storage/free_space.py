@@ -80,7 +80,6 @@ def _used_bytes(transaction: lmdb.Transaction) -> int:
         start = number << NUMBER_SHIFT
         journal_bytes += min(tail, start + size) - max(counted_end, start)
 
-    tree = transaction.stat()
-    index_bytes = tree["psize"] * (tree["branch_pages"] + tree["leaf_pages"] + tree["overflow_pages"])
+    index_bytes = index.live_bytes(transaction)
     state_bytes = STATE_WEIGHT * secondary.total(transaction, secondary.STATE_BYTES)
     return journal_bytes + index_bytes + state_bytes

@@ -32,7 +32,7 @@ from kafkalite.common.operation import Priority
 from kafkalite.config import INT64_MAX, MIB
 from kafkalite.errors import StoreFullError
 from kafkalite.storage import space_rules
-from kafkalite.storage.index import secondary
+from kafkalite.storage.index import index, secondary
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.index.index_map import MIN_SIZE
 from kafkalite.storage.journal import segment
@@ -109,8 +109,10 @@ class Space:
         segment_bytes = self._settings()["segment_bytes"]
 
         # The size of the files matters only with a bound.
-        used = self.used_bytes() - reserve_bytes if bound else 0
-        return Usage(bound, segment_bytes, used, free, state)
+        if not bound:
+            return Usage(bound, segment_bytes, 0, free, state)
+        used = self.used_bytes() - reserve_bytes
+        return Usage(bound, segment_bytes, used, free, state, self._index.read(index.live_bytes))
 
     def is_over(self) -> bool:
         """Return whether the store is larger than its bound."""

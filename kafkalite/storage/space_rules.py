@@ -45,6 +45,8 @@ class Usage(NamedTuple):
     """The disk's free space."""
     state: int = 0
     """Scheduled records, offsets and retries. They must be written once more before their space is free."""
+    index_bytes: int = 0
+    """The pages of the index that hold rows."""
 
 
 def segment_limit(bound: int, segment_bytes: int, free: int) -> int:
@@ -62,8 +64,8 @@ def room(usage: Usage, priority: Priority) -> int:
     That is the smaller of the disk's free space and the rest of the bound, after each has been reduced by:
 
         priority      both                           the disk only   the bound only
-        APPEND        2 MiB + 2 * state + growth     small files     segment + letter
-        COPYING       1.5 MiB + 2 * state            -               segment
+        APPEND        2 MiB + 2 * state + growth     small files     segment + increment + max(letter, pages)
+        COPYING       1.5 MiB + 2 * state            -               segment + increment
         BOOKKEEPING   1 MiB + 2 * state              -               segment
         DRAINING      1 MiB                          -               segment
         FREEING       -                              -               -
@@ -72,23 +74,31 @@ def room(usage: Usage, priority: Priority) -> int:
     in the segment that is granted now: twice the smaller of state and segment. *letter* lets a dead letter of the
     default maximum size fit: it grows from 0 to 1 MiB between bounds of 16 and 32 MiB.
 
+    The other two are for the index. *increment* is 256 KiB: an operation is refused only after it has enlarged the
+    index. *pages* is 1/16 of the bound, at most 1 MiB: tombstones copy the pages that have their keys. Neither exceeds
+    what the index holds beyond its first 256 KiB, because a small index has free pages.
+
     A store can be larger than a bound that was set later. That bound then limits only APPEND.
     """
-    bound, segment_bytes, used, disk_room, state = usage
+    bound, segment_bytes, used, disk_room, state, index_bytes = usage
     whole_segment = min(segment_bytes, bound // SEGMENTS_PER_BOUND)
     bound_room = bound - used
     reserved = RESERVED_FROM[priority]
+    max_index_room = max(0, index_bytes - INDEX_INCREMENT)
 
     if priority < Priority.FREEING:
         bound_room -= whole_segment
     if priority < Priority.DRAINING:
         reserved += 2 * state
+    if priority <= Priority.COPYING:
+        bound_room -= min(INDEX_INCREMENT, max_index_room)
     if priority is Priority.APPEND:
         state_growth = 2 * min(state, whole_segment)
         dead_letter_room = min(MIB, max(0, bound // 16 - MIB))
+        tombstone_pages = min(MIB, bound // 16, max_index_room)
         reserved += state_growth
         disk_room -= SMALL_FILES_BYTES
-        bound_room -= dead_letter_room
+        bound_room -= max(dead_letter_room, tombstone_pages)
 
     is_bounded = bound != 0 and (used <= bound or priority is Priority.APPEND)
     if is_bounded:

@@ -162,6 +162,7 @@ class _UpdatePass:
 
         ledger.set_totals(self._transaction, log_id, due_ms=ledger.NEVER)  # This deletes the row in `ledger.DUE`.
         self._transaction.delete(key_of(ledger.TOTALS, log_id))
+        self._transaction.delete(key_of(ledger.KEY_INDEX_SIZE, log_id))
         self._transaction.delete(key_of(ledger.CHANGED, log_id))
         return True
 

@@ -2,6 +2,7 @@
 
 Two functions over index rows decide that: `expired` for `retention_ms`, and `exceeding` for `retention_bytes`.
 `apply_retention` then raises the log start offsets. `due_ms` says when it will next have something to remove.
+`retention_bytes` counts a log's batches and its key index (`key_index_size`).
 
 A *copy* is a batch that the cleaner has written in place of others, for example by compacting or merging them.
 """
@@ -18,7 +19,7 @@ from kafkalite.errors import CorruptRecordError, UnsupportedError
 from kafkalite.formats.records import batch, native
 from kafkalite.formats.records.envelope import parse
 from kafkalite.formats.records.native import Columns
-from kafkalite.storage.cleaner import published
+from kafkalite.storage.cleaner import key_index_size, published
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger
@@ -60,12 +61,18 @@ def expired(
     return end
 
 
-def exceeding(rows: Iterable[BatchRow], excess: int) -> int | None:
-    """Return the end of a log's leading batches that have at most `excess` bytes together; None if there are none."""
+def exceeding(
+    rows: Iterable[BatchRow], excess: int, index_bytes_from: Callable[[int], int] = lambda _: 0
+) -> int | None:
+    """Return the end of the leading batches that a log can lose without falling below its limit; None without any.
+
+    `excess` is the size of all batches minus that limit. `index_bytes_from` returns the size of the key index for the
+    records from an offset on.
+    """
     end = None
     for row in rows:
         excess -= row.length
-        if excess < 0:
+        if excess < 0 and excess + index_bytes_from(row.last_offset + 1) < 0:
             break
         end = row.last_offset + 1
     return end
@@ -91,9 +98,12 @@ def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, topic: To
         return ledger.NEVER
 
     if retention_bytes >= 0:
+        index_size = key_index_size.known(transaction, log_id, topic)
+        if index_size is None:
+            return 0  # `apply_retention` has to measure it.
         # The ledger, the cleaner's own tables in the index, has the total bytes of the log's batches.
-        size_without_first = ledger.totals(transaction, log_id).size - first_row.length
-        if size_without_first >= retention_bytes:
+        excess = ledger.totals(transaction, log_id).size - retention_bytes
+        if exceeding([first_row], excess, index_size.from_offset) is not None:
             return 0
     if topic.settings["delete_finished"]:  # A group may finish records at any time.
         return 0
@@ -140,8 +150,9 @@ def apply_retention(engine: Engine, topic: TopicState, logs: Mapping[int, int]) 
 
         end_by_size = None
         if retention_bytes >= 0:
+            index_size = key_index_size.current(engine, log_id, topic)
             # The size includes removed batches as long as they have rows, so the scan includes them too.
-            end_by_size = exceeding(published.stored(engine, log_id), size - retention_bytes)
+            end_by_size = exceeding(published.stored(engine, log_id), size - retention_bytes, index_size.from_offset)
 
         new_start = max(end_by_time or 0, end_by_size or 0)
         if new_start > start:

@@ -920,6 +920,12 @@ def segment_size(value: bytes) -> int:
     return int(size)
 
 
+def live_bytes(transaction: lmdb.Transaction) -> int:
+    """Return the size of the index's pages that hold rows."""
+    tree = transaction.stat()
+    return tree["psize"] * (tree["branch_pages"] + tree["leaf_pages"] + tree["overflow_pages"])
+
+
 def segment_sizes(transaction: lmdb.Transaction) -> dict[int, int]:
     """Return the size of each segment by its number."""
     return {segment_number(key): segment_size(value) for key, value in rows(transaction, SEGMENTS)}

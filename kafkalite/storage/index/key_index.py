@@ -34,7 +34,7 @@ from kafkalite.formats.records.envelope import CODEC_BITS, CONTROL, MAGIC_NATIVE
 from kafkalite.formats.records.native import SMALL_BYTES, Columns
 from kafkalite.noop import do_nothing
 from kafkalite.storage import batch_reads, catalog
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal.journal import Journal
 
@@ -44,6 +44,8 @@ DIGEST_SIZE: Final = 32
 ENTRY: Final = Struct(">q")
 MAX_ROW_BYTES: Final = 32 * ENTRY.size
 MAX_HISTORY_ROW_BYTES: Final = 4 * MAX_ROW_BYTES
+MAX_BYTES_PER_RECORD: Final = 560
+"""What a record adds to the index if its key is new, and has the longest token."""
 TABLES: Final = (index.KEYS, index.HISTORY)
 RECORDS_PER_CHUNK: Final = 1000
 """Records that `KeyIndexBuilder` indexes at a time, in whole batches. That blocks appends for a few milliseconds."""
@@ -198,7 +200,12 @@ def remove_dropped(
     Call this before the copy replaces its batches in the index: without `dropped`, it reads those batches.
     """
     has_every_offset = copy.count > copy.last_offset_delta
-    if has_every_offset or not has_rows(transaction, log_id):
+    if has_every_offset:
+        return
+
+    # The measured size would be too large now, also for a key index that is off and is built again later.
+    transaction.delete(ledger.key_of(ledger.KEY_INDEX_SIZE, log_id))
+    if not has_rows(transaction, log_id):
         return
 
     if dropped is None:

@@ -47,6 +47,10 @@ MERGED: Final = MEMOS + b"merged"
 """The key of the row with the last segment that a full store has tried to merge. Changing a topic deletes the row."""
 COUNTED: Final = MEMOS + b"counted"
 """In a bounded store: a position, and the live bytes of the users' batches before it (`storage.free_space`)."""
+KEY_INDEX_SIZE: Final = MEMOS + b"keys"
+"""With a log id: the last measurement of the log's key index (`cleaner.key_index_size`)."""
+CLEANED_INDEX_BYTES: Final = MEMOS + b"index"
+"""In a bounded store: the index's size after its growth last caused a cleaning (`storage.allocator`)."""
 DUE_KEY: Final = Struct(">cQI")
 SHARE_KEY: Final = Struct(">cII?")
 SHARE_ROW: Final = Struct(">QQ")
