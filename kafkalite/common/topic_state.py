@@ -191,7 +191,9 @@ class TopicState:
         return self.log_ids[partition]
 
 
-_COPIED_ATTRIBUTES: Final = [name for name in TopicState.__slots__ if name not in ("__weakref__", "epoch")]
+_COPIED_ATTRIBUTES: Final = [
+    name for name in TopicState.__slots__ if name not in ("__weakref__", "epoch", "was_compacted")
+]
 """What `TopicStates.keep` copies, in this order. As in `TopicState.update`, the limits must precede `settings`."""
 
 
@@ -217,6 +219,7 @@ class TopicStates:
         if state is not None and state.topic_id == new_state.topic_id:
             for attribute in _COPIED_ATTRIBUTES:
                 setattr(state, attribute, getattr(new_state, attribute))
+            state.was_compacted |= new_state.was_compacted
             # The epoch is set last, because other threads trust a state that has the current epoch.
             state.epoch = new_state.epoch
             return state
