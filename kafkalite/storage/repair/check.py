@@ -506,7 +506,7 @@ def _check_files(place: Place, journal: Journal, report: CheckReport) -> None:
             report.notes.append(f"segment {extent.number} is prepared and still empty ({extent.size} bytes)")
 
     if place.is_directory:
-        own_names = {path.name for path in (place.file, *place.index_files, place.run)}
+        own_names = {path.name for path in (place.file, *place.index_files, *place.upload_states(), place.run)}
         for name in place.entries():
             if name not in own_names and not name.endswith(".segment"):
                 report.notes.append(f"the file {name} does not belong to the store")

@@ -285,6 +285,14 @@ def test_empty_offsets_must_be_recorded_as_lost(path: Path) -> None:
         assert store.topic("t").append(b"1").offset == 5
 
 
+def test_the_file_of_a_continuous_backup_belongs_to_the_store(tmp_path: Path) -> None:
+    path = tmp_path / "store"
+    with kafkalite.connect(path) as store:
+        engine_of(store).place.upload_state("0123456789abcdef").touch()
+
+    assert kafkalite.check(path).notes == []
+
+
 def test_spare_segments_deleted_topics_and_strays_are_noted(tmp_path: Path) -> None:
     path = tmp_path / "store"
     with kafkalite.connect(path) as store:
