@@ -210,10 +210,13 @@ class Salvage:
         self.has_lost_deletions = False
         """Whether a damaged copy lacked records, which the batches that it replaced may still have."""
 
+        self._counts_at_commit = (0, 0, 0, 0)
+        """`batches`, `records`, `bytes` and the length of `lost`, after the last commit that was kept."""
+
         # The logs, by id
         self._end_offsets: dict[int, int] = {}
         self._claimed_ends: dict[int, int] = {}
-        """The end offsets according to the trusted headers of damaged batches."""
+        """The end offsets according to the trusted headers of damaged batches, and to uncommitted batches."""
         self._max_timestamps: dict[int, int] = {}
         self._filled_offset_count = 0
 
@@ -518,6 +521,7 @@ class Salvage:
         for envelope, data in self._pending_facts:
             self._read_facts(envelope, data)
         self._pending_facts.clear()
+        self._counts_at_commit = (self.batches, self.records, self.bytes, len(self.lost))
 
         survivors = [entry for entry in commit if entry.batch.count]
         if may_be_torn and survivors:
@@ -530,9 +534,12 @@ class Salvage:
         self._pending_facts.clear()
         for entry in reversed(entries):
             self._end_offsets[entry.log_id] = entry.base_offset
-            self.batches -= 1
-            self.records -= entry.batch.count
-            self.bytes -= entry.batch.size
+        self.batches, self.records, self.bytes, gap_count = self._counts_at_commit
+
+        # The fillers are dropped too, but their offsets are still lost. They are filled and recorded again later.
+        for gap in self.lost[gap_count:]:
+            self._claimed_ends[gap.log_id] = max(self._claimed_ends.get(gap.log_id, 0), gap.last + 1)
+        del self.lost[gap_count:]
 
     def _salvage_frame(self, valid_frame: Frame) -> list[SalvagedBatch] | None:
         """Return the copies and fillers that belong before a frame's batch, and then the batch if it counts.

@@ -117,6 +117,29 @@ def test_torn_tail_is_truncated_as_on_open(path: Path, tmp_path: Path, monkeypat
     assert read(path) == [b"0", b"2", b"4", b"both", b"last", b"1", b"3", b"5", b"both", b"last"]
 
 
+def test_an_unfinished_commit_after_a_lost_batch_does_not_count(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    store = kafkalite.connect(path)
+    topic = store.topic("t", partitions=2)
+    topic.append(b"lost", partition=0)
+    topic.append(b"kept", partition=1)
+    with store.transaction() as transaction:
+        transaction.send(topic, b"unfinished", partition=0)
+        transaction.send(topic, b"unfinished", partition=1)
+    abandon(store)
+    reboot(monkeypatch)
+    *catalog_frames, lost, kept, _, unwritten = frames_of(path)
+    zero(path, unwritten.position, unwritten.end)
+    zero(path, lost.position, lost.end)
+
+    report = reported(path)
+
+    assert report.batches == len(catalog_frames) + 1
+    assert report.bytes == sum(frame.length for frame in (*catalog_frames, kept))
+    assert report.lost == [LogRange(LOG, 0, 0, "t", 0)]
+    with kafkalite.connect(path) as store:
+        assert store.topic("t").append(b"new", partition=0).offset == 1
+
+
 # One damage
 
 
