@@ -356,7 +356,9 @@ class Engine:
                 self.hooks.reclaim(deadline.left())
                 error.operation.has_reclaimed = True
             elif isinstance(error, NeedsSpace) and tombstones.needs_higher_priority(error.operation):
-                # The store may still accept this priority, so try that before any cleaning.
+                # The room is measured for each commit, because new keys reduce it before any file grows.
+                if self.space.room(tombstones.PRIORITY) < 0:
+                    self.allocator.make_room(0, tombstones.PRIORITY, deadline)
                 error.operation.priority = tombstones.PRIORITY
             elif isinstance(error, NeedsSpaceOnFollowers):
                 # Each round cleans with a greater effort. After the last one, this raises `StoreFullError`.

@@ -1,6 +1,7 @@
 """A full store accepts tombstones, up to a limit that leaves room for offsets and the cleaner."""
 
 import asyncio
+import contextlib
 import random
 from collections.abc import Callable
 from itertools import count, islice
@@ -11,6 +12,9 @@ import pytest
 import kafkalite
 import kafkalite.aio
 from kafkalite import GroupMetadata, Store, StoreFullError
+from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Priority
+from kafkalite.storage.journal.segment import FIRST_SIZE
 from tests.conftest import OpenStore
 from tests.unit.storage.space_kit import BOUND, VALUE, bounded, fill
 
@@ -38,6 +42,13 @@ def assert_keys_are_freed(store: Store) -> None:
     table.append(VALUE, key=b"new")
     values = {record.key: record.value for record in table.read()}
     assert {values[key] for key in KEYS} == {None}
+
+
+def assert_offsets_have_room(store: Store) -> None:
+    """Commit more than the reserve has, so that the cleaner must free it again."""
+    for offset in range(100):
+        with store.transaction() as transaction:
+            transaction.send_offsets({("table", 0): offset}, GroupMetadata("g"), metadata={("table", 0): "x" * 30_000})
 
 
 def by_append(store: Store) -> None:
@@ -137,6 +148,25 @@ def test_scattered_keys_of_a_large_key_index_are_deleted(store: Store) -> None:
     table.append(VALUE, key=b"new")
 
 
+def test_tombstones_stop_before_their_keys_enlarge_the_index(store: Store) -> None:
+    fill_table(store, key_index=True)
+    table = store.topic("table")
+    table.append(None, key=KEYS[0] * 10)
+    space = engine_of(store).space
+    # Leave almost no room for tombstones, apart from the rest of the last segment.
+    store.alter(max_store_bytes=BOUND + FIRST_SIZE - space.room(Priority.COPYING) % FIRST_SIZE + 30_000)
+    unknown_keys = (b"%30d" % -number for number in count(1))
+
+    with contextlib.suppress(StoreFullError):
+        while True:
+            table.append(bytes(10_000), key=next(unknown_keys))
+    with contextlib.suppress(StoreFullError):
+        while True:
+            table.append_many([None] * 20, keys=list(islice(unknown_keys, 20)))
+
+    assert_offsets_have_room(store)
+
+
 def test_other_records_are_still_refused(store: Store) -> None:
     events = store.topic("events")
     fill_table(store)
@@ -160,10 +190,6 @@ def test_endless_tombstones_leave_room_for_offsets_and_the_cleaner(store: Store,
     with bounded(path):
         assert fill(lambda _: table.append_many([None] * 50, keys=list(islice(unknown_keys, 50)))) > 0
 
-        # These offsets are larger than the reserve, so the cleaner must free them again.
-        for offset in range(100):
-            with store.transaction() as transaction:
-                metadata = {("table", 0): "x" * 30_000}
-                transaction.send_offsets({("table", 0): offset}, GroupMetadata("g"), metadata=metadata)
+        assert_offsets_have_room(store)
         store.delete_topic("table")
         store.topic("events").append(VALUE)
