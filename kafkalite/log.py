@@ -18,6 +18,7 @@ from functools import cache, partialmethod
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
+from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError
 
 if TYPE_CHECKING:
@@ -91,7 +92,7 @@ def _cut_middle(text: str, max_length: int) -> str:
 def sanitize(record: "logging.LogRecord") -> bool:
     """Escape and shorten a record. This is a filter for a logger or a handler, and returns True to keep the record."""
     # If the arguments do not fit the format string, the handler fails on them too, and reports that.
-    with contextlib.suppress(Exception):
+    with interrupts.suppress(Exception):
         message = record.getMessage()
         safe_message = _shortened(log_text(message))
         if safe_message != message:
@@ -265,7 +266,7 @@ class Outage:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
-        if isinstance(error, Exception):
+        if isinstance(error, Exception) and not interrupts.is_interrupt(error):
             self.fail(error)
             return True
         if error is None and not self._is_shared:

@@ -164,6 +164,7 @@ typedef struct {
 extern unsigned long long accepted[COUNTERS];
 extern unsigned long long declined[COUNTERS];
 extern PyObject *lmdb_error;
+extern PyObject *is_interrupt_function;
 
 PyObject *decline(enum Counter counter);
 bool check_argument_count(Py_ssize_t count, Py_ssize_t expected);

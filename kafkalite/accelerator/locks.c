@@ -30,17 +30,49 @@ static bool try_lock_file(Commit *commit, PyObject *parts)
     return own(commit, PyObject_CallNoArgs(record_holder)) != NULL;
 }
 
+/* Clear the exception if it is a system call's, as `except OSError: interrupts.reraise()` does. Returns false if an
+ * exception remains set. */
+static bool clear_system_error(void)
+{
+    if (!PyErr_ExceptionMatches(PyExc_OSError)) {
+        return false;
+    }
+
+    PyObject *type;
+    PyObject *error;
+    PyObject *traceback;
+    PyErr_Fetch(&type, &error, &traceback);
+
+    /* Without a traceback, no Python code has raised it, and so no signal handler. */
+    bool is_interrupt = false;
+    if (traceback != NULL) {
+        PyErr_NormalizeException(&type, &error, &traceback);
+        PyException_SetTraceback(error, traceback);
+        PyObject *answer = CALL(is_interrupt_function, error);
+        is_interrupt = answer == Py_True;
+        Py_XDECREF(answer);
+    }
+    if (is_interrupt) {
+        PyErr_Restore(type, error, traceback);
+        return false;
+    }
+
+    Py_DECREF(type);
+    Py_XDECREF(error);
+    Py_XDECREF(traceback);
+    return !PyErr_Occurred();
+}
+
 /* Take the file lock. If another process has it, wait in ProcessLock.take, or decline if `timeout` is None. */
 static bool lock_file(Commit *commit, PyObject *parts, PyObject *timeout)
 {
     if (try_lock_file(commit, parts)) {
         return true;
     }
-    if (!PyErr_ExceptionMatches(PyExc_OSError)) {
+    if (!clear_system_error()) {
         return false;
     }
 
-    PyErr_Clear();
     if (timeout == Py_None) {
         return false;
     }

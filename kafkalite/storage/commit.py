@@ -46,7 +46,7 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
-from kafkalite import accelerator, config
+from kafkalite import accelerator, config, interrupts
 from kafkalite.common.operation import Append, Operation, Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, RecordTooLargeError, SequenceError, StoreFailedError
@@ -370,7 +370,7 @@ class Committer:
             raise
         except BaseException as error:
             self._withdraw(operations, error)
-            if isinstance(error, Exception) and last_operation.is_done:
+            if isinstance(error, Exception) and last_operation.is_done and not interrupts.is_interrupt(error):
                 # The operations are done, probably by another thread, so only an interrupt still matters.
                 return
             raise

@@ -24,7 +24,7 @@ from typing import Any, Final
 
 import lmdb
 
-from kafkalite import accelerator
+from kafkalite import accelerator, interrupts
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -119,7 +119,9 @@ class Flusher:
                 raise OutcomeUnknownError(
                     f"the commit was appended, but could not be published within the timeout: {error}"
                 ) from error
-            except (KeyboardInterrupt, SystemExit) as error:
+            except BaseException as error:
+                if not isinstance(error, KeyboardInterrupt | SystemExit) and not interrupts.is_interrupt(error):
+                    raise
                 # The commit is already appended, so the first interrupt waits for its outcome. A second one does not.
                 if interrupt is not None:
                     raise

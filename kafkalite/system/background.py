@@ -21,6 +21,7 @@ from _queue import Empty, SimpleQueue  # gevent replaces the class in `queue` wi
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from kafkalite import interrupts
 from kafkalite.log import rarely
 from kafkalite.system import clock, disk, greenlets
 
@@ -36,12 +37,14 @@ _Task = tuple[float, int, Callable[[], object]]
 
 
 def hidden_interrupt(error: Exception) -> BaseException | None:
-    """Return the Ctrl-C that caused `error`, if any.
+    """Return the Ctrl-C, or another signal handler's exception, that caused `error`, if any.
 
     If Ctrl-C arrives as a wait of `threading` ends, for example in `Thread.start`, the wait fails to release its lock.
     The `RuntimeError` of that failure then replaces the `KeyboardInterrupt`.
     """
-    if "release unlocked lock" in str(error) and isinstance(error.__context__, KeyboardInterrupt):
+    if "release unlocked lock" not in str(error):
+        return None
+    if isinstance(error.__context__, KeyboardInterrupt) or interrupts.is_interrupt(error.__context__):
         return error.__context__
     return None
 

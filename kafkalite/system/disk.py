@@ -20,7 +20,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, cast
 
-from kafkalite import accelerator
+from kafkalite import accelerator, interrupts
 from kafkalite.errors import (
     KafkaliteError,
     NotAStoreError,
@@ -130,6 +130,7 @@ class translated:  # noqa: N801  (used like a function)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, OSError) and not isinstance(error, _UNTRANSLATED_ERRORS):
+            interrupts.reraise()
             raise translate_error(error, self._action) from error
 
 

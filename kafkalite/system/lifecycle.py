@@ -13,6 +13,7 @@ A deferred `close()` wakes a call that waits for records (`resumable`). That cal
 call starts again: it raises `ClosedError` if it needs the object, and continues to wait otherwise.
 
 Exceptions from handlers need no code here: locks are taken and released only by C code (see `locks.ProcessLock`).
+`interrupts` keeps them from being taken for the errors of system calls.
 
 **Fork.** The parent holds the registered locks during the fork. The child increments `forks`, and resets the registered
 objects. An object that must not be used in a child remembers `forks`, and compares it. uWSGI forks without
@@ -33,9 +34,10 @@ import threading
 import warnings
 import weakref
 from collections.abc import Callable
-from types import CodeType, FrameType, FunctionType, MethodType
+from types import FrameType, FunctionType, MethodType
 from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
+from kafkalite import interrupts
 from kafkalite.errors import InterruptedCallError
 from kafkalite.noop import do_nothing
 from kafkalite.scalars import plain_arguments
@@ -48,8 +50,6 @@ Action = Callable[[], object]
 EXIT_TIMEOUT_SECONDS: Final = 10.0
 _LIBRARIES: Final = sys.stdlib_module_names | {"kafkalite", "confluent_kafka", "msgpack", "msgspec", "zstandard"}
 """Packages whose frames are not user code."""
-_CO_VARARGS: Final = 0x04
-"""`inspect.CO_VARARGS`, the flag of a function that has `*args`. That module is slow to import."""
 _registry_keys: Final = itertools.count()
 """Provides unique keys for `_registered_locks` and `_child_resets`."""
 
@@ -263,6 +263,7 @@ def _close_deferred(close: Action) -> None:
     try:
         close()
     except Exception as error:  # noqa: BLE001  (no error may replace the interrupted call's outcome)
+        interrupts.reraise()
         sys.excepthook(type(error), error, error.__traceback__)
 
 
@@ -294,7 +295,7 @@ def _identify_caller(frame: FrameType | None) -> _Caller:
             # `system` calls test hooks, but never user code. A handler that interrupts a hook interrupts kafkalite.
             if has_handler and module.startswith("kafkalite.system."):
                 caller = "handler"
-        elif _is_handler(frame):
+        elif interrupts.is_handler(frame):
             caller = "handler"
             has_handler = True
         else:
@@ -305,38 +306,6 @@ def _identify_caller(frame: FrameType | None) -> _Caller:
 
     # No guarded call encloses the frame, so it interrupts none.
     return "user"
-
-
-def _is_handler(frame: FrameType) -> bool:
-    """Return whether a signal started this frame. Python passes a handler the frame that it interrupts."""
-    code = frame.f_code
-    variables = frame.f_locals
-
-    # The names of a function's variables begin with its named parameters, followed by that of its `*args`.
-    has_varargs = bool(code.co_flags & _CO_VARARGS)
-    parameter_count = code.co_argcount + code.co_kwonlyargcount
-    if has_varargs:
-        parameter_count += 1
-    parameters = code.co_varnames[:parameter_count]
-
-    arguments: list[Any] = [variables.get(name) for name in parameters]
-    if has_varargs and type(arguments[-1]) is tuple:
-        varargs = arguments.pop()
-        arguments += varargs
-    if any(argument is frame.f_back for argument in arguments):
-        return True
-
-    # A handler that has executed `del signum, frame` can be recognized only by its code.
-    has_deleted_parameter = any(name not in variables for name in parameters)
-    return has_deleted_parameter and _is_installed_handler(code)
-
-
-def _is_installed_handler(code: CodeType) -> bool:
-    """Return whether this is the code of the current handler of any signal."""
-    import signal  # noqa: PLC0415  (slow to import, and already imported if there is a handler)
-
-    handlers = map(signal.getsignal, signal.valid_signals())
-    return any(getattr(handler, "__code__", None) is code for handler in handlers)
 
 
 _GUARD_CODE: Final = call(do_nothing).__code__

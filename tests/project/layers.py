@@ -24,6 +24,7 @@ PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
     "accelerator errors noop scalars version",
+    "interrupts",
     "model log stats",
     "config extras interpreter",
     "formats",
@@ -61,6 +62,7 @@ PUBLIC: Final = (
     "log",
     "extras",
     "interpreter",
+    "interrupts",
     "noop",
 )
 PUBLIC_INIT: Final = ("aio", "workers", "tasks")

@@ -16,6 +16,7 @@ from itertools import count
 from struct import Struct as Layout
 from typing import Any, Final, NamedTuple, TypeVar
 
+from kafkalite import interrupts
 from kafkalite.common import calls
 from kafkalite.common.backoff import Backoff
 from kafkalite.errors import (
@@ -493,6 +494,9 @@ class Retries:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        if interrupts.is_interrupt(error):
+            return False
+
         is_network_error = isinstance(error, OSError) and not isinstance(error, KafkaliteError)
         if is_network_error or isinstance(error, NotLeaderError):
             self.error = error

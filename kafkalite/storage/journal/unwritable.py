@@ -10,6 +10,7 @@ derives a private one.
 import errno
 from typing import Final
 
+from kafkalite import interrupts
 from kafkalite.errors import StoreFailedError, StorePermissionError
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import Place
@@ -62,6 +63,7 @@ class explained:  # noqa: N801  (used like a function)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if isinstance(error, PermissionError) or (isinstance(error, OSError) and error.errno == errno.EROFS):
+            interrupts.reraise()
             raise _permission_error(self._place, error, read_only=self._read_only) from error
 
 

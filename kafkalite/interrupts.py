@@ -1,0 +1,103 @@
+"""Tells an *interrupt*, the exception of a signal handler, from a failure of the code that the handler interrupted.
+
+Python runs a handler between any two instructions, and most often right after a system call. The usual way to limit a
+job's time is a handler that raises `TimeoutError`, which is an `OSError`. So each clause that catches one begins with
+`reraise`, and `suppress` replaces that of `contextlib`. An interrupt then takes the same path as Ctrl-C.
+tests/project/test_interrupts.py enforces this.
+
+A missing `errno` alone cannot decide: a socket's timeout has none either, and a handler may set one. So the traceback
+is searched for the handler's frame.
+"""
+
+import sys
+from types import CodeType, FrameType
+from typing import Final
+
+from kafkalite.errors import KafkaliteError
+
+_CO_VARARGS: Final = 0x04
+"""`inspect.CO_VARARGS`, the flag of a function that has `*args`. That module is slow to import."""
+_SYSTEM_CALLERS: Final = ("kafkalite.system.", "kafkalite.storage.")
+"""The packages that expect an `OSError` only from the system, which always sets `errno`."""
+
+
+def reraise() -> None:
+    """In an `except` clause: raise the caught exception again if it is an interrupt."""
+    if is_interrupt(sys.exception()):
+        raise  # noqa: PLE0704  (the caller is handling it)
+
+
+class suppress:  # noqa: N801  (used like a function)
+    """Like `contextlib.suppress`, but never suppress an interrupt."""
+
+    __slots__ = ("_kinds",)
+
+    def __init__(self, *kinds: type[BaseException]) -> None:
+        self._kinds = kinds
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        return error is not None and isinstance(error, self._kinds) and not is_interrupt(error)
+
+
+def is_interrupt(error: BaseException | None) -> bool:
+    """Return whether a caught exception comes from a signal handler."""
+    if error is None:
+        return False
+
+    own_module = ""
+    is_raised_by_application = False
+    traceback = error.__traceback__
+    while traceback is not None:
+        module = str(traceback.tb_frame.f_globals.get("__name__"))
+        if module.startswith("kafkalite."):
+            own_module = module
+            is_raised_by_application = False
+        elif is_handler(traceback.tb_frame):
+            return True
+        else:
+            package, _, _ = module.partition(".")
+            is_raised_by_application = package not in sys.stdlib_module_names
+        traceback = traceback.tb_next
+
+    # A handler that is compiled, or that has reassigned its parameters, cannot be recognized by its frame.
+    if is_raised_by_application and own_module.startswith(_SYSTEM_CALLERS):
+        return isinstance(error, OSError) and error.errno is None and not isinstance(error, KafkaliteError)
+    return False
+
+
+def is_handler(frame: FrameType) -> bool:
+    """Return whether a signal started this frame. Python passes a handler the frame that it interrupts."""
+    if frame.f_back is None:  # A finished generator has no caller.
+        return False
+
+    code = frame.f_code
+    variables = frame.f_locals
+
+    # The names of a function's variables begin with its named parameters, followed by that of its `*args`.
+    has_varargs = bool(code.co_flags & _CO_VARARGS)
+    parameter_count = code.co_argcount + code.co_kwonlyargcount
+    if has_varargs:
+        parameter_count += 1
+    parameters = code.co_varnames[:parameter_count]
+
+    arguments: list[Any] = [variables.get(name) for name in parameters]
+    if has_varargs and type(arguments[-1]) is tuple:
+        varargs = arguments.pop()
+        arguments += varargs
+    if any(argument is frame.f_back for argument in arguments):
+        return True
+
+    # A handler that has executed `del signum, frame` can be recognized only by its code.
+    has_deleted_parameter = any(name not in variables for name in parameters)
+    return has_deleted_parameter and _is_installed_handler(code)
+
+
+def _is_installed_handler(code: CodeType) -> bool:
+    """Return whether this is the code of the current handler of any signal."""
+    import signal  # noqa: PLC0415  (slow to import, and already imported if there is a handler)
+
+    handlers = map(signal.getsignal, signal.valid_signals())
+    return any(getattr(handler, "__code__", None) is code for handler in handlers)
