@@ -13,12 +13,12 @@ A *follower* is a reader that waits for the new records of one key. The follower
 """
 
 import asyncio
-import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast
 
+from kafkalite import interrupts
 from kafkalite.aio.call_queue import CANCELLED, SingleTaskGuard
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
@@ -187,7 +187,7 @@ async def _sleep_while_idle(follower: Follower, deadline: Deadline) -> bool:
     # before the check, so that a record that arrives in between is not missed.
     follower.wakers = [partial(call_in_loop, asyncio.get_running_loop(), woken.set)]
 
-    with contextlib.suppress(TimeoutError):
+    with interrupts.suppress(TimeoutError):
         async with asyncio.timeout(deadline.timeout()):
             if not follower.is_idle():
                 return True

@@ -23,6 +23,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, Self, TypeVar, Unpack, overload
 
+from kafkalite import interrupts
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.task_sends import WaitingSend, take_errors_once_handled
@@ -627,6 +628,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
                 await self._wait_for_earlier_sends()
                 await self._context.threads.call(lambda: self._sync.flush(timeout))
         except TimeoutError:
+            interrupts.reraise()
             if scope.expired():
                 raise KafkaTimeoutError("records were not committed in the time allowed, and may still be") from None
             raise

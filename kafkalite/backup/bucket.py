@@ -4,7 +4,6 @@ obstore's errors quote requests and responses, which can contain a signature or 
 only a sanitized summary is passed on.
 """
 
-import contextlib
 import os
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -14,6 +13,7 @@ from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
+from kafkalite import interrupts
 from kafkalite.config import GIB, MIB
 from kafkalite.errors import AuthenticationError, BackupError, ConfigError, CorruptRecordError
 from kafkalite.extras import Extra
@@ -96,6 +96,7 @@ class Bucket:
         try:
             result = call()
         except (exceptions.BaseError, OSError, ValueError) as error:
+            interrupts.reraise()
             is_denied = isinstance(error, exceptions.PermissionDeniedError | exceptions.UnauthenticatedError)
             is_denied, problem = is_denied or bool(_DENIED.search(str(error))), sanitized(str(error))
         except BaseException as error:
@@ -141,7 +142,7 @@ class Bucket:
         """Return an object's bytes; None if there is no such object. Raises `CorruptRecordError` if it is huge."""
 
         def get() -> bytes | None:
-            with contextlib.suppress(FileNotFoundError, exceptions.NotFoundError):
+            with interrupts.suppress(FileNotFoundError, exceptions.NotFoundError):
                 found = obstore.get(self._store(), name)
                 if (size := found.meta["size"]) > MAX_OBJECT_BYTES:
                     raise CorruptRecordError(f"{self.url}/{name} has {size} bytes, more than an uploader writes")
@@ -171,7 +172,7 @@ class Bucket:
                 return
 
     def _exists(self) -> bool:
-        with contextlib.suppress(exceptions.BaseError, OSError):
+        with interrupts.suppress(exceptions.BaseError, OSError):
             self._store()
         return self._opened is not None
 
@@ -179,7 +180,7 @@ class Bucket:
         """Delete objects, if they exist."""
 
         def delete() -> None:
-            with contextlib.suppress(FileNotFoundError, exceptions.NotFoundError):
+            with interrupts.suppress(FileNotFoundError, exceptions.NotFoundError):
                 obstore.delete(self._store(), names)
 
         for name in names:

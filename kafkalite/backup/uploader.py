@@ -6,6 +6,7 @@ from concurrent.futures import Future, wait
 from math import inf
 from typing import Final, Self
 
+from kafkalite import interrupts
 from kafkalite.api.store import Store, check_writable, engine_of
 from kafkalite.backup.bucket import Bucket
 from kafkalite.backup.shipper import MIN_RETENTION, Policy, Shipper
@@ -232,7 +233,7 @@ class Uploader:
         first.set_result(self._resume())
         self._follow()
         if self._shipper.is_untried:  # otherwise the store would report the lag of a mistyped URL forever
-            with contextlib.suppress(KafkaliteError, OSError):
+            with interrupts.suppress(KafkaliteError, OSError):
                 self.release()
 
     def _follow(self) -> None:

@@ -24,6 +24,7 @@ from typing import Any, Final, Protocol
 import lmdb
 import msgpack
 
+from kafkalite import interrupts
 from kafkalite.common.operation import Priority
 from kafkalite.config import KIB
 from kafkalite.errors import ClosedError, KafkaliteError, StoreBusyError, StoreFullError
@@ -288,6 +289,7 @@ class Allocator:
             # The journal has grown, so a new checkpoint (a copy of the index that shortens recovery) may be due.
             self._store.check_checkpoint()
         except Exception as error:
+            interrupts.reraise()
             # `is_preparing` stays set for a while, or every commit would schedule another attempt.
             self._store.later(RETRY_SECONDS, lambda store: setattr(store.allocator, "is_preparing", False))
 

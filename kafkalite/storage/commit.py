@@ -698,9 +698,11 @@ class Committer:
             header = self._journal.next_header(size, group.era, group.tail + frame.HEADER_SIZE, chain)
             self._journal.begin_segment(header)
         except FileNotFoundError:
+            interrupts.reraise()
             # The prepared segment was deleted or damaged. Asking for a larger one has it replaced.
             raise NeedsSpace(group.spare_size, operation) from None
         except OSError as error:
+            interrupts.reraise()
             raise _append_failed(error) from error
 
         group.start = header.start
@@ -922,6 +924,7 @@ class Committer:
             if self.publishes_at_once:
                 self._journal.check_linked(end >> segment.NUMBER_SHIFT)
         except OSError as error:
+            interrupts.reraise()
             if isinstance(error, FileNotFoundError):
                 # If the segment was deleted, this raises the more precise `StoreGoneError`.
                 self._journal.check_linked(segment.number_of(end))

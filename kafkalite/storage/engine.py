@@ -32,7 +32,7 @@ from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple
 
 import lmdb
 
-from kafkalite import accelerator, config
+from kafkalite import accelerator, config, interrupts
 from kafkalite.common.operation import Append, Operation, Priority
 from kafkalite.common.topic_state import MAX_CACHED_TOPICS, TopicState, TopicStates
 from kafkalite.errors import (
@@ -513,7 +513,7 @@ class Engine:
         The process that serves the replica, and so holds the SERVER lock, keeps it wherever it was moved.
         """
         has_left_path = False
-        with contextlib.suppress(OSError):
+        with interrupts.suppress(OSError):
             has_left_path = disk.path_identity(self.place.file) != self._identity
 
         if self.index.is_retired() or (has_left_path and not self._is_served_by_this_process()):
@@ -583,7 +583,7 @@ class Engine:
 
         The cleaner passes `renews` when it has probably freed the segment in which the existing checkpoint ends.
         """
-        with contextlib.suppress(KafkaliteError, OSError):
+        with interrupts.suppress(KafkaliteError, OSError):
             uses_checkpoints = self.settings()["durability"] != "none"
             may_start = uses_checkpoints and is_free_within(self._taking_checkpoint, 0)
             place = self.current_location()
@@ -608,6 +608,7 @@ class Engine:
                     # `checkpoint.is_due` counts the batches that are appended from this number on.
                     self.write_index(checkpoint.set_covered, covered_batches)
         except (KafkaliteError, OSError) as error:
+            interrupts.reraise()
             rarely.info("%s has no new checkpoint: %s", self.place.path, str(error))
 
     @contextlib.contextmanager
@@ -1010,6 +1011,7 @@ def _find_open_engine(place: Place) -> Engine | None:
     try:
         identity = disk.path_identity(place.file)
     except PermissionError:
+        interrupts.reraise()
         # The caller then tries to open the store, and that error says which permission is missing.
         return None
 

@@ -218,6 +218,7 @@ class Flusher:
                 self._journal.write_again(start, end)
             self._journal.flush(start, end)
         except (OSError, StoreFailedError) as error:
+            interrupts.reraise()
             self._change_positions(deadline, _with_failure, FAILED)
             raise StoreFailedError(
                 f"the disk could not be flushed ({error}): what was appended since the last successful flush may be "

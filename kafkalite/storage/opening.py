@@ -43,6 +43,7 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
+from kafkalite import interrupts
 from kafkalite.common.operation import Priority
 from kafkalite.config import MIB
 from kafkalite.errors import (
@@ -153,6 +154,7 @@ def _find_file(place: Place, *, create: bool, read_only: bool) -> int:
         try:
             return _open_file(place, create=create and identity_before is None, read_only=read_only)
         except (FileNotFoundError, NotAStoreError):
+            interrupts.reraise()
             was_replaced = replacement.finish(place) or disk.path_identity(place.file) != identity_before
             if not was_replaced:
                 raise
@@ -757,6 +759,7 @@ def _private_index(place: Place, block: Superblock) -> Index:
     try:
         directory = Path(tempfile.mkdtemp(prefix="kafkalite-index-"))
     except OSError as error:
+        interrupts.reraise()
         raise unwritable.LocksNeededError("it needs a temporary index: set TMPDIR to a writable directory") from error
 
     private_place = place._replace(index=directory / "index")

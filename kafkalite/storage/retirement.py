@@ -11,6 +11,7 @@ retires one that the counter misses because it has no page, or because the host 
 import contextlib
 from pathlib import Path
 
+from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError
 from kafkalite.storage.journal.place import place_at
 from kafkalite.system.shared_page import ARMED_MASK, SharedPage, read_leftover_page
@@ -24,7 +25,7 @@ def retire(path: Path) -> None:
     It takes no lock and no disk space, and the directory may be damaged or missing.
     """
     run_directory = place_at(path, is_directory=True).run
-    with contextlib.suppress(OSError, KafkaliteError):
+    with interrupts.suppress(OSError, KafkaliteError):
         # Without a complete page, `SharedPage` would write a new one, which no process has mapped.
         if not read_leftover_page(run_directory):
             return

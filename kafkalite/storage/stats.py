@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
+from kafkalite import interrupts
 from kafkalite.common.topic_state import MAX_LISTED_PARTITIONS, log_ids_of
 from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.records import batch, control
@@ -83,6 +84,7 @@ def _disk_space(path: Path) -> tuple[int | None, int | None]:
         directory = path if path.is_dir() else path.parent
         return disk.free_bytes(directory), disk.total_bytes(directory)
     except OSError:
+        interrupts.reraise()
         # The store may just have been moved.
         return None, None
 

@@ -10,6 +10,7 @@ import os
 from collections.abc import Callable
 from typing import Final, Protocol, TypeVar
 
+from kafkalite import interrupts
 from kafkalite.errors import StoreLocationError
 
 STANDARD: Final = range(3)
@@ -35,6 +36,7 @@ def fill_standard() -> None:
                 break
             os.set_inheritable(fd, True)
     except FileNotFoundError as error:
+        interrupts.reraise()
         # Callers would take a `FileNotFoundError` for a missing file of the store.
         raise StoreLocationError(f"a standard stream is closed, and {os.devnull} is missing: create it") from error
     os.close(fd)
@@ -62,5 +64,6 @@ def _occupant(fd: int) -> object:
             return True
         status = os.fstat(fd)
     except OSError:
+        interrupts.reraise()
         return None
     return status.st_ino, status.st_dev

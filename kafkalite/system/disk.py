@@ -202,7 +202,7 @@ def open_file(
         fault_point(f"create {path.name}")
         if isinstance(create, FileAccess):
             # Only a file that this call has created gets the access. An existing one is opened below.
-            with contextlib.suppress(FileExistsError):
+            with interrupts.suppress(FileExistsError):
                 fd = native.open_file(path, flags | os.O_CREAT | os.O_EXCL, mode, directory)
                 grant(fd, create)
                 return fd
@@ -228,7 +228,7 @@ def _require_regular_file(fd: int, path: Path, may_have_links: bool) -> int:
 
 
 def close(fd: int) -> None:
-    with contextlib.suppress(OSError):
+    with interrupts.suppress(OSError):
         os.close(fd)
 
 
@@ -371,6 +371,7 @@ def punch_hole(fd: int, start: int, end: int) -> bool:
     except BlockingIOError:
         raise
     except OSError as error:
+        interrupts.reraise()
         raise translate_error(error, "cannot free space of the store") from error
 
 
@@ -435,6 +436,7 @@ def path_identity(path: Path) -> tuple[int, int] | None:
     try:
         return _identity(path.lstat())
     except (FileNotFoundError, NotADirectoryError):
+        interrupts.reraise()
         return None
 
 
@@ -443,6 +445,7 @@ def entry_identity(directory: int, name: str) -> tuple[int, int] | None:
     try:
         return _identity(native.stat_entry(directory, name))
     except FileNotFoundError:
+        interrupts.reraise()
         return None
 
 
@@ -451,6 +454,7 @@ def is_at(fd: int, path: Path) -> bool:
     try:
         return os.path.samestat(path.stat(), os.fstat(fd))
     except OSError:
+        interrupts.reraise()
         return False
 
 
@@ -459,6 +463,7 @@ def path_size(path: Path) -> int:
     try:
         return path.stat().st_size
     except FileNotFoundError:
+        interrupts.reraise()
         return 0
 
 
@@ -482,7 +487,7 @@ def unlink(path: Path, directory: int | None = None) -> None:
     """Remove a file or a link if it exists."""
     if directory is None:
         refuse_links(path.parent)
-    with translated(f"cannot remove {path}"), contextlib.suppress(FileNotFoundError):
+    with translated(f"cannot remove {path}"), interrupts.suppress(FileNotFoundError):
         fault_point(f"unlink {path.name}")
         native.unlink(path, directory)
 
@@ -503,8 +508,10 @@ def make_directory(path: Path, mode: int = 0o775) -> None:
         try:
             path.mkdir(mode=mode, parents=True, exist_ok=True)
         except (NotADirectoryError, FileExistsError) as error:
+            interrupts.reraise()
             raise NotAStoreError(f"{error.filename} is a file, not a directory: choose another path") from error
         except FileNotFoundError as error:
+            interrupts.reraise()
             # The drive or the share is missing, or the path is too long for Windows.
             raise StoreLocationError(f"cannot create {path}: {error.strerror}: choose another path") from error
 
@@ -517,10 +524,11 @@ def remove_files(path: Path, keep: str = "", directory: int | None = None) -> No
     The recursive calls pass `directory`, a descriptor of the parent of `path`. The name is opened or unlinked there, so
     that replacing a parent with a link meanwhile cannot redirect the removal to other files.
     """
-    with contextlib.suppress(OSError, RecursionError):
+    with interrupts.suppress(OSError, RecursionError):
         try:
             fd = native.open_directory(path, directory)
         except OSError:
+            interrupts.reraise()
             # The path is a file or a link, or else a directory that cannot be removed.
             native.unlink(path, directory)
             return
@@ -586,6 +594,7 @@ def used_bytes(path: Path) -> int:
     try:
         return native.used_bytes(path)
     except FileNotFoundError:
+        interrupts.reraise()
         return 0
 
 
@@ -648,6 +657,7 @@ def try_lock(take: Callable[[], object]) -> bool:
     try:
         take()
     except OSError as error:
+        interrupts.reraise()
         if error.errno in LOCK_CONFLICTS:
             return False
         raise

@@ -39,6 +39,7 @@ from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
+from kafkalite import interrupts
 from kafkalite.errors import ClosedError, StoreBusyError
 from kafkalite.noop import do_nothing
 from kafkalite.system import clock, disk, lifecycle
@@ -141,6 +142,7 @@ class ProcessLock:
                 try:
                     self._take()
                 except OSError:
+                    interrupts.reraise()
                     self._poll(Deadline(timeout))
                 self._record_holder()
                 return call(*arguments)
@@ -181,6 +183,7 @@ class ProcessLock:
         try:
             self._take()
         except OSError:
+            interrupts.reraise()
             self._poll(Deadline(timeout))
         self._record_holder()
 
@@ -195,6 +198,7 @@ class ProcessLock:
         try:
             self._take()
         except OSError as error:
+            interrupts.reraise()
             if error.errno in disk.LOCK_CONFLICTS:
                 return False
             raise disk.translate_error(error, f"cannot take the {self.name} lock") from error

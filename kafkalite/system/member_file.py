@@ -30,11 +30,11 @@ under which groups change.
 Member files are volatile. They survive if all processes are killed, but not a clean close or a power failure.
 """
 
-import contextlib
 from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
+from kafkalite import interrupts
 from kafkalite.errors import ClosedError, StoreFailedError, StorePermissionError
 from kafkalite.system import clock, disk
 from kafkalite.system.locks import FIRST_BYTE, FIRST_MEMBER, ProcessLock
@@ -227,6 +227,7 @@ class MemberFiles:
         try:
             fd = disk.open_file(Path(name), write=True, create=disk.access_of(directory.fd), directory=directory.fd)
         except FileNotFoundError as error:
+            interrupts.reraise()
             raise run_directory_removed(self._run_directory) from error
 
         try:
@@ -251,6 +252,7 @@ class MemberFiles:
         try:
             fd = disk.open_file(Path(name), write=True, directory=directory.fd)
         except (FileNotFoundError, StorePermissionError):
+            interrupts.reraise()
             # A file that another user is still creating does not have its final permissions yet.
             return None
 
@@ -315,7 +317,7 @@ class MemberFiles:
         if self.own.pop(file.name, None) is None:
             return
 
-        with contextlib.suppress(OSError):  # The store's descriptor may be closed already.
+        with interrupts.suppress(OSError):  # The store's descriptor may be closed already.
             unlock = disk.unlock_call(self._fd, _lock_byte(file.name))
             unlock()
         # Replace the map with a private copy. On Windows, a map would keep the directory from being removed.

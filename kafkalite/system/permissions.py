@@ -4,6 +4,7 @@ import stat
 from pathlib import Path
 from typing import Final
 
+from kafkalite import interrupts
 from kafkalite.system import disk
 from kafkalite.system.access import NAMES, READ_WRITE_BITS, ROOT_UID, FileAccess, RequiredPermission
 from kafkalite.system.platform import native
@@ -35,6 +36,7 @@ def is_foreign(path: Path, access: FileAccess) -> bool:
     try:
         file_access = disk.access_of(path)
     except FileNotFoundError:
+        interrupts.reraise()
         return False
     if native.user_id() in (ROOT_UID, file_access.uid):
         return False

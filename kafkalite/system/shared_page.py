@@ -37,6 +37,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kafkalite import interrupts
 from kafkalite.errors import StoreFailedError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.system import disk
@@ -251,6 +252,7 @@ def read_leftover_page(directory: Path) -> bytes:
     try:
         file = disk.OpenFile(disk.open_file(directory / FILE_NAME, write=False))
     except (OSError, StoreFailedError):
+        interrupts.reraise()
         return b""
 
     # The extra byte reveals a file that is too long.

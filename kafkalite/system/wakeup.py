@@ -16,7 +16,6 @@ its logs, a bit for each of these slots modulo 240, and the slots of its group. 
 loop gets every slot, and wakes the tasks that wait for it.
 """
 
-import contextlib
 import functools
 import select
 import sys
@@ -25,6 +24,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
+from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
@@ -128,7 +128,7 @@ class Wakeup:
 
         if armed_slots:
             # The caller's commit has succeeded, so a failure to wake readers must not be reported as its error.
-            with contextlib.suppress(OSError, ImportError, KafkaliteError):
+            with interrupts.suppress(OSError, ImportError, KafkaliteError):
                 self._send(armed_slots)
 
     def notify_groups(self, group_slots: Iterable[int]) -> None:
@@ -151,7 +151,7 @@ class Wakeup:
                 continue
 
             pid, _, _ = name.partition("-")
-            with contextlib.suppress(OSError, ValueError, KafkaliteError):  # The entry may just have been removed.
+            with interrupts.suppress(OSError, ValueError, KafkaliteError):  # The entry may just have been removed.
                 if native.is_running(int(pid)):
                     message = array("H", slots[:MAX_SLOTS]).tobytes()
                     native.notify(directory.fd, name, message)
@@ -245,7 +245,7 @@ class Sleeper:
         self.receiver: Receiver | None = None
         if directory is not None:
             # If there is no room for the entry, or the process has dropped its privileges, the sleeper polls instead.
-            with contextlib.suppress(OSError, ImportError):
+            with interrupts.suppress(OSError, ImportError):
                 self.receiver = native.listen(directory.fd, self._name, disk.access_of(directory.fd))
 
     @property
@@ -271,7 +271,7 @@ class Sleeper:
 
         `received` has the bytes that the caller has already read from the receiver.
         """
-        with contextlib.suppress(BlockingIOError):
+        with interrupts.suppress(BlockingIOError):
             while self.receiver is not None:
                 message = self.receiver.recv(RECEIVE_BYTES)
                 if not message:
@@ -289,7 +289,7 @@ class Sleeper:
             self.receiver.close()
         if self._directory is not None and self._owner_pid == disk.process_id():
             # If the name cannot be removed now, `Wakeup.notify` removes it after this process has exited.
-            with contextlib.suppress(OSError, KafkaliteError):
+            with interrupts.suppress(OSError, KafkaliteError):
                 disk.unlink(Path(self._name), self._directory.fd)
 
         self.receiver = None

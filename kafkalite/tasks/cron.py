@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 from cronsim import CronSim, CronSimError
 
-from kafkalite import Transaction
+from kafkalite import Transaction, interrupts
 from kafkalite.errors import ConfigError
 from kafkalite.tasks.state import TaskState, Time, encode, now
 from kafkalite.tasks.task_store import TaskStore, value_of
@@ -39,6 +39,7 @@ class Schedule:
             self._zone = UTC if timezone == "UTC" else ZoneInfo(timezone)
             self._after(now())
         except (CronSimError, LookupError, ValueError, TypeError, AttributeError, OSError, StopIteration) as error:
+            interrupts.reraise()
             raise ConfigError(
                 f"cron={expression!r} with timezone={timezone!r} is not valid ({error}): pass an expression such as "
                 "'0 3 * * *', and a time zone such as 'Europe/Berlin'"

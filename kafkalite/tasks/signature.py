@@ -14,6 +14,7 @@ from typing import Any, Final, Never, NoReturn, Union, get_args, get_type_hints
 import msgspec
 from msgspec import Raw
 
+from kafkalite import interrupts
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError
 from kafkalite.formats.serde.codecs import Codec, explain, make_codec
 from kafkalite.formats.serde.hints import is_model, is_union, walk
@@ -49,6 +50,7 @@ class Signature:
                 self._codecs[part] = _codec(kind := get_type_hints(holder, names, include_extras=True)[part])
                 self._has_models |= any(map(is_model, walk(kind, [], into_classes=True)))
             except Exception as error:  # a forward reference may fail in any way
+                interrupts.reraise()
                 raise ConfigError(
                     f"the type of {self._text(part)} cannot be converted to JSON: {error}; use a built-in type, a "
                     "dataclass or a Pydantic model, and import it at run time"
@@ -68,6 +70,7 @@ class Signature:
             except ValueError:
                 check_value(codec, _with_lists(value), data)
         except Exception as error:  # noqa: BLE001  (a value's own hooks may raise anything)
+            interrupts.reraise()
             why = str(error).partition(". Send ")[0]
             raise SerializationError(
                 f"{self._text(part)} is not valid: {why}; change the value, or annotate its type"
@@ -79,6 +82,7 @@ class Signature:
         try:
             return self._codecs[part].decode(bytes(data))
         except Exception as error:  # noqa: BLE001  (as above)
+            interrupts.reraise()
             raise DeserializationError(f"{self._text(part)} does not match its type: {explain(error)}") from None
 
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:

@@ -32,7 +32,7 @@ from typing import Any, Final, NamedTuple, TypeVar, get_args
 import msgspec
 from msgspec.structs import replace
 
-from kafkalite import KafkaliteError, OffsetConflictError, Record, Store, Topic, Transaction, aio, connect
+from kafkalite import KafkaliteError, OffsetConflictError, Record, Store, Topic, Transaction, aio, connect, interrupts
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import (
     ConfigError,
@@ -142,7 +142,7 @@ class TaskStore:
         return self.store.topic(f"{self.prefix}.{name}", create=False)
 
     def _compaction_lag_ms(self) -> int:
-        with suppress(PermissionError):
+        with interrupts.suppress(PermissionError):
             return 0 if self.store.settings["max_store_bytes"] > 0 else COMPACTION_LAG_MS
         return 0
 

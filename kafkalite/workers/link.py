@@ -2,10 +2,11 @@
 
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from kafkalite import interrupts
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.model import Record, TopicPartition
 from kafkalite.system import signals
@@ -61,6 +62,7 @@ class SupervisorLink:
                 else:
                     self._responses.put(response)
         except (EOFError, OSError):
+            interrupts.reraise()
             self._responses.put(None)
             self._interrupt()
 
@@ -101,7 +103,7 @@ class SupervisorLink:
 
     def send(self, message: object) -> None:
         """Send a message, unless the supervisor has exited: the in-flight records must still finish."""
-        with suppress(BrokenPipeError, ConnectionResetError):
+        with interrupts.suppress(BrokenPipeError, ConnectionResetError):
             self._connection.send(message)
 
     def log(self, level: int, text: str) -> None:

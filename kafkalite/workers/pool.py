@@ -34,6 +34,7 @@ from functools import partial
 from multiprocessing.connection import wait
 from typing import Any, Final, Literal, Unpack
 
+from kafkalite import interrupts
 from kafkalite.api.groups.subscription import CHOICES
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.api.topic import Topic
@@ -242,7 +243,7 @@ class _Pool:
                     watched.append(slot.connection)
         has_events = True
         if watched:
-            with suppress(InterruptedError):  # Ctrl-C on Windows, which the handler has recorded
+            with interrupts.suppress(InterruptedError):  # Ctrl-C on Windows, which the handler has recorded
                 waited = watched[: signals.MAX_WAITED]
                 has_events = bool(wait(waited, self._tick_seconds())) or len(waited) < len(watched)
         else:
@@ -329,6 +330,7 @@ class _Pool:
             with child_end, signals.blocked_in_children():
                 slot.process.start()
         except FileNotFoundError:
+            interrupts.reraise()
             own_end.close()
             slot.process = None
             self._fail("no worker can start, because the working directory was removed: restart the pool", None)
@@ -345,8 +347,10 @@ class _Pool:
             while slot.process is not None and slot.connection.poll():
                 self._handle_message(slot, slot.connection.recv())
         except InterruptedError:  # as in `_round`
+            interrupts.reraise()
             return
         except (EOFError, OSError):  # the pipe is closed, but the process may still be shutting down
+            interrupts.reraise()
             slot.connection.close()
         if has_ended and slot.process is not None:
             self._on_exit(slot)
@@ -405,7 +409,7 @@ class _Pool:
                 self._stop()
             self._job = self._job._replace(ends=dict(self._laps.ends))
 
-        with suppress(OSError):  # the worker has exited in the meantime
+        with interrupts.suppress(OSError):  # the worker has exited in the meantime
             connection.send(self._job.ends)
 
     def _respond(self, slot: Slot, request: HistoryRequest | TurnRequest, response: Callable[[], object]) -> None:
@@ -415,7 +419,7 @@ class _Pool:
                 other.process.join(DEATH_SECONDS)
                 self._poll(other)
         assert slot.connection is not None
-        with suppress(OSError):  # the worker has exited in the meantime
+        with interrupts.suppress(OSError):  # the worker has exited in the meantime
             slot.connection.send(response())
 
     def _on_exit(self, slot: Slot) -> None:
@@ -509,7 +513,7 @@ class _Pool:
             if signals.CAN_SEND:
                 slot.process.terminate()
             if slot.connection is not None:
-                with suppress(OSError):  # the worker has exited
+                with interrupts.suppress(OSError):  # the worker has exited
                     slot.connection.send(None)
 
     def _kill(self) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import BinaryIO
 
+from kafkalite import interrupts
 from kafkalite.formats.row_text import csv_line
 from kafkalite.system import descriptors
 
@@ -33,7 +34,7 @@ def replacing(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
             os.fsync(file.fileno())
         temporary.replace(target)
     except BaseException as error:
-        with contextlib.suppress(OSError):
+        with interrupts.suppress(OSError):
             temporary.unlink()
         # The error should name the user's path, and not a temporary file that the user has never heard of.
         if isinstance(error, OSError) and error.filename == str(temporary):

@@ -16,6 +16,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from kafkalite import interrupts
 from kafkalite.config import GIB, KIB, MIB
 from kafkalite.errors import CorruptRecordError, RecordTooLargeError, UnsupportedError
 from kafkalite.extras import Extra
@@ -128,6 +129,7 @@ def decompress(codec: int, payload: bytes | memoryview, max_bytes: int = MAX_PAY
             ) from error
         raise _corrupt(codec, payload, f"has more content than {possible} bytes, the limit for its size") from error
     except Exception as error:  # each library has its own errors
+        interrupts.reraise()
         raise _corrupt(codec, payload, f"cannot be decompressed: {error}") from error
 
 

@@ -18,6 +18,7 @@ from itertools import product
 from types import NoneType, UnionType
 from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origin
 
+from kafkalite import interrupts
 from kafkalite.errors import DeserializationError, SerializationError, text_of
 
 T = TypeVar("T")
@@ -122,6 +123,7 @@ def brief(value: object) -> str:
     try:
         text = _SHORT.repr(value)
     except Exception:  # noqa: BLE001  (a __repr__ may raise anything, and so does an int of 5000 digits)
+        interrupts.reraise()
         return f"<{type(value).__qualname__} without a repr>"
     return text if len(text) <= _TEXT_SHOWN else f"{text[:_TEXT_SHOWN]}..."
 

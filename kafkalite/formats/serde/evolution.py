@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from kafkalite import interrupts
 from kafkalite.formats.serde import codecs
 from kafkalite.formats.serde.base import type_name
 from kafkalite.formats.serde.hints import class_of, is_typed_class, members
@@ -145,6 +146,7 @@ class UntaggedReader:
             try:
                 fits.append((tp, decode(candidate, data, fields)))
             except Exception as error:  # noqa: BLE001  (__post_init__ may raise anything)
+                interrupts.reraise()
                 problems.append(f"{type_name(tp)}: {codecs.explain(error)}")
         if len(fits) == 1:
             return fits[0][1]
@@ -165,6 +167,7 @@ class UntaggedReader:
         try:
             return candidate.decode(data)
         except Exception:
+            interrupts.reraise()
             if not candidate.member.is_declared:
                 raise
         # The class may have gained a discriminator without a default, which a TypedDict cannot have.

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from types import NoneType
 from typing import TYPE_CHECKING, Annotated, Any, Generic, TypeVar, Union, cast, get_args, get_origin, overload
 
+from kafkalite import interrupts
 from kafkalite.errors import ConfigError, DeserializationError, KafkaliteError, SerializationError, text_of
 from kafkalite.formats.serde.base import BatchSerde, Immutable, Serde, brief, failed_read, failed_write, type_name
 from kafkalite.formats.serde.hints import expand, is_union, unwrap
@@ -181,6 +182,7 @@ class CustomSerde(Immutable, Generic[T]):
         except KafkaliteError:
             raise
         except Exception as error:
+            interrupts.reraise()
             raise failed_write(value, self._name, error) from error
         if data is None or type(data) is bytes:
             return data
@@ -197,6 +199,7 @@ class CustomSerde(Immutable, Generic[T]):
         except KafkaliteError:
             raise
         except Exception as error:
+            interrupts.reraise()
             if data is None:
                 raise DeserializationError(
                     f"{self._name}.deserialize cannot read a null: {text_of(error)} ({type(error).__name__}). Make it "

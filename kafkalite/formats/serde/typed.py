@@ -22,6 +22,7 @@ from operator import eq
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, get_args, get_origin
 
+from kafkalite import interrupts
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde.base import (
     NO_NAN,
@@ -137,6 +138,7 @@ class TypedSerde(Immutable, Generic[T]):
         try:
             data = codec.encode(value)
         except Exception as error:  # what a value's own hooks raise, and RecursionError, too
+            interrupts.reraise()
             raise failed_write(value, self.name, error) from error
         try:
             if self.validates:
@@ -146,6 +148,7 @@ class TypedSerde(Immutable, Generic[T]):
             if self.validates and self.is_sorted:
                 codec.check_key(value, data)
         except Exception as error:
+            interrupts.reraise()
             raise failed_write(value, self.name, str(error)) from error
         if not is_exact and not self.validates:
             self._check_reads_back(codec, value, data)
@@ -159,6 +162,7 @@ class TypedSerde(Immutable, Generic[T]):
         try:
             value: T = codec.decode(data if codec.tagged_reader is None else codec.tagged_reader.without_tag(data))
         except Exception as error:  # noqa: BLE001  (__post_init__ may raise anything)
+            interrupts.reraise()
             value = self._decode_untagged(codec, data, error)
         if value is None:
             raise failed_read(
@@ -174,6 +178,7 @@ class TypedSerde(Immutable, Generic[T]):
         try:
             return reader.decode(data, fields)
         except Exception as error:
+            interrupts.reraise()
             raise failed_read(data, self.name, codec.explain(error)) from error
 
     def serialize_many(self, values: Sequence[T], /) -> list[bytes | None]:
@@ -186,7 +191,7 @@ class TypedSerde(Immutable, Generic[T]):
                 if self._accepts(codec, values, datas):
                     return typing.cast("list[bytes | None]", datas)
             except Exception:  # noqa: BLE001, S110  (one by one finds the invalid value, and raises its error)
-                pass
+                interrupts.reraise()
         return [self.serialize(value) for value in values]
 
     def _accepts(self, codec: Converter, values: Sequence[T], datas: list[bytes]) -> bool:
@@ -209,6 +214,7 @@ class TypedSerde(Immutable, Generic[T]):
                 texts = map(codec.tagged_reader.without_tag, texts)
             values = list(map(codec.decode, texts))
         except Exception:  # noqa: BLE001  (as above)
+            interrupts.reraise()
             return [self.deserialize(data) for data in datas]
         if codec.classes is None and NoneType in set(map(type, values)):
             return [self.deserialize(data) for data in datas]
@@ -232,6 +238,7 @@ class TypedSerde(Immutable, Generic[T]):
         try:
             codec.decode(data)
         except Exception as error:
+            interrupts.reraise()
             raise failed_write(
                 value,
                 self.name,
@@ -296,6 +303,7 @@ def _make_codec(serde: TypedSerde[Any]) -> Converter:
     try:
         codec = codecs.make_codec(serde.tp, serde.format == "json", serde.is_sorted)
     except Exception as error:  # a forward reference may fail in any way
+        interrupts.reraise()
         raise ConfigError(
             f"{serde.name} cannot be a topic's type: {error} ({type(error).__name__}). Use types that msgspec or "
             "Pydantic supports, defined at the top level of a module, or pass an object with serialize() and "

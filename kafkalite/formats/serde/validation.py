@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
+from kafkalite import interrupts
 from kafkalite.formats.serde.base import NO_NAN, brief, redefinition
 from kafkalite.formats.serde.codecs import Codec, explain
 from kafkalite.formats.serde.hints import generic_of, is_model
@@ -31,6 +32,7 @@ def check_value(codec: Codec, value: Any, data: bytes) -> None:
     try:
         read = codec.decode(data)
     except Exception as error:
+        interrupts.reraise()
         _check_finite(value, "$")
         raise ValueError(f"it cannot be read back as that type: {explain(error)}") from error
     if _is_equal(value, read):
@@ -70,6 +72,7 @@ def _text(value: Any) -> str:
     try:
         return value.isoformat() if isinstance(value, datetime | time) else repr(value)
     except Exception:  # noqa: BLE001  (a __repr__ may raise anything)
+        interrupts.reraise()
         return brief(value)
 
 
@@ -149,6 +152,7 @@ def check_key(codec: Codec, key: Any, data: bytes) -> None:
         try:
             other = codec.decode(msgspec.json.encode(variant))
         except Exception:  # noqa: BLE001, S112  (the field does not accept an int)
+            interrupts.reraise()
             continue
         if not any(_differences(key, other, "$")) and codec.encode(other) != data:
             raise _ambiguous(

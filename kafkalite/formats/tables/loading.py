@@ -9,6 +9,7 @@ from uuid import UUID
 import msgspec
 from msgspec import Raw
 
+from kafkalite import interrupts
 from kafkalite.errors import DeserializationError, UnsupportedError
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.formats.serde.codecs import json_fields
@@ -105,6 +106,7 @@ def _guarded(decode: Callable[[Any], Any], data: bytes | Raw) -> Any:
     except UnsupportedError:  # an extra is missing
         raise
     except Exception as error:  # noqa: BLE001  (a user's serde may raise anything)
+        interrupts.reraise()
         return Undecodable(str(error) or type(error).__name__)
 
 

@@ -16,6 +16,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from kafkalite import interrupts
 from kafkalite.errors import (
     DeserializationError,
     StorePermissionError,
@@ -86,6 +87,7 @@ class Schemas:
         try:
             return decoded.to_json(read(content)) if read else msgspec.json.format(content, indent=-1)
         except Exception as error:  # each format has its own errors
+            interrupts.reraise()
             raise DeserializationError(str(error) or type(error).__name__) from error
 
     def has_schema_id(self, data: bytes) -> bool:
@@ -134,6 +136,7 @@ class Schemas:
         except (UnreadableError, UnsupportedError, OSError, MemoryError):  # these may be temporary
             raise
         except Exception as error:  # noqa: BLE001  (each parser has its own errors)
+            interrupts.reraise()
             return f"schema {schema_id} is not valid: {error}"
 
     def _collect(self, schema: Any, referenced: dict[tuple[str, str, int], Any]) -> None:

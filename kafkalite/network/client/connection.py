@@ -138,7 +138,7 @@ class BrokerLink:
 
     def interrupt(self) -> None:
         """Make another thread's current call fail."""
-        with contextlib.suppress(OSError):
+        with interrupts.suppress(OSError):
             socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # `SSLSocket`'s own would drop its TLS state
 
     def close(self) -> None:
@@ -165,6 +165,7 @@ class BrokerLink:
             try:
                 return move(argument)
             except TimeoutError as error:
+                interrupts.reraise()
                 if error.errno or unconfirmed.passed():  # with a number, TCP has given up
                     raise
             pause = Deadline(PROBE_SECONDS)
@@ -299,7 +300,7 @@ class ClusterConnection:
 
     def _ask_leader(self, deadline: Deadline) -> Address | None:
         """Return the leader's address, and update `leader`. Return None if one attempt does not reach it."""
-        with contextlib.suppress(OSError, KafkaliteError), self.link(deadline) as link:
+        with interrupts.suppress(OSError, KafkaliteError), self.link(deadline) as link:
             return self._find_leader(link, deadline)
         return None
 
@@ -541,6 +542,7 @@ def _tls_context(settings: Mapping[str, Any]) -> ssl.SSLContext:
             password = settings["ssl_key_password"] or ""  # with None, OpenSSL would prompt for one
             context.load_cert_chain(settings["ssl_certificate_location"], settings["ssl_key_location"], password)
     except OSError as error:
+        interrupts.reraise()
         raise ConfigError(
             f"a TLS file cannot be loaded ({error}): check ssl_ca_location, ssl_certificate_location, "
             "ssl_key_location and ssl_key_password"

@@ -51,6 +51,7 @@ from typing import Final, Protocol, TypeVar
 import lmdb
 import msgpack
 
+from kafkalite import interrupts
 from kafkalite.common.operation import Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import MIB
@@ -284,6 +285,7 @@ class Cleaner:
             with self.locked(engine, 0):
                 self._free(engine)
         except (KafkaliteError, OSError):
+            interrupts.reraise()
             # The caller's records are already removed, so its call must not fail.
             self._defer(RETRY_SECONDS)
 
@@ -393,8 +395,10 @@ class Cleaner:
         except (StoreBusyError, ClosedError):
             pass
         except (KafkaliteError, OSError) as error:
+            interrupts.reraise()
             self._outage.record(WARNING, f"{engine.place.path} could not be cleaned: {error}")
         except Exception as error:  # noqa: BLE001  (a bug, which must not keep the store from being closed or cleaned)
+            interrupts.reraise()
             # Closing the store releases the shared page during a cleaning in progress. That error is not a bug.
             if engine.is_open:
                 self._outage.record(ERROR, f"{engine.place.path} could not be cleaned", error)
@@ -680,6 +684,7 @@ class Cleaner:
         try:
             yield
         except Exception as error:
+            interrupts.reraise()
             is_bug = not isinstance(error, (KafkaliteError, OSError))
             is_caused_by_records = isinstance(error, (CorruptRecordError, UnsupportedError, RecordTooLargeError))
             if not is_bug and not is_caused_by_records:

@@ -14,6 +14,7 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
+from kafkalite import interrupts
 from kafkalite.errors import ClosedError, CorruptRecordError, KafkaliteError
 from kafkalite.log import Outage
 from kafkalite.storage.allocator import Effort
@@ -89,7 +90,7 @@ class CleanerScheduler:
     def _clean_for_space(self) -> None:
         if engine := self._engine():
             # If the cleaner cannot be imported, the append must not fail. The timer reports that error.
-            with contextlib.suppress(ImportError, OSError):
+            with interrupts.suppress(ImportError, OSError):
                 self.cleaner(engine).clean_for_space()
 
     def before_close(self) -> None:
@@ -101,7 +102,7 @@ class CleanerScheduler:
             return
 
         if engine := self._engine():
-            with contextlib.suppress(KafkaliteError, ImportError, OSError):
+            with interrupts.suppress(KafkaliteError, ImportError, OSError):
                 has_grown = engine.positions().tail != self._first_tail
                 if has_grown and _seconds_until_due(engine) <= 0:
                     self.cleaner(engine).clean_now()

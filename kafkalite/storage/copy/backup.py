@@ -38,6 +38,7 @@ from typing import Final
 
 import lmdb
 
+from kafkalite import interrupts
 from kafkalite.config import without_login
 from kafkalite.errors import (
     ConfigError,
@@ -109,6 +110,7 @@ def _translated_errors(place: Place) -> Iterator[None]:
     except KafkaliteError:
         raise
     except OSError as error:
+        interrupts.reraise()
         raise StoreFailedError(
             f"the backup {place.path} was not made: {error}: fix the cause, then retry; the store is unchanged"
         ) from error
@@ -164,7 +166,7 @@ def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
             disk.close(fd)
 
         # The directory is removed last, because Windows cannot remove a directory with an open file.
-        with contextlib.suppress(OSError):
+        with interrupts.suppress(OSError):
             disk.remove_directory(directory)
 
 
@@ -188,6 +190,7 @@ def _lock_staging(directory: Path, place: Place) -> int:
             disk.make_directory(directory)
             fd = disk.open_file(lock, write=True, create=True)
         except FileNotFoundError:
+            interrupts.reraise()
             continue  # Another backup has just ended, and removed the directory.
 
         try:
@@ -215,7 +218,7 @@ def _remove(directory: Path) -> None:
 
     A failure here must not hide the original error, and does not affect a backup that has finished.
     """
-    with contextlib.suppress(OSError, StoreFailedError):
+    with interrupts.suppress(OSError, StoreFailedError):
         _clear(directory)
         disk.unlink(directory / LOCK_NAME)
 
@@ -240,6 +243,7 @@ def rename_into_place(staging: Place, place: Place) -> None:
             disk.rename_new(staging.index, place.index)
         disk.rename_new(staging.path, place.path)
     except FileExistsError as error:
+        interrupts.reraise()
         raise StoreExistsError(
             f"{place.path} was created during the backup, and a backup never overwrites anything: choose another path"
         ) from error
@@ -380,6 +384,7 @@ class _Copier:
         try:
             source_fd, source_start, _keep_open = self._source.segments.open(number, write=False)
         except FileNotFoundError as error:
+            interrupts.reraise()
             raise CorruptRecordError(f"segment {number} is missing: `kafkalite check` reports what is left") from error
 
         copied = 0

@@ -26,6 +26,7 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from kafkalite import interrupts
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import SUFFIX, Row, Scheduled
 from kafkalite.common.topic_state import TopicState, check_name, check_partitions
@@ -251,7 +252,7 @@ def _available_bytes(engine: Engine) -> int:
 
 def _free_space(engine: Engine) -> None:
     """Free the logs that no topic has. After an error, the next regular cleaning does that."""
-    with contextlib.suppress(KafkaliteError, OSError), cleaner_of(engine).locked(engine, DEFAULT_TIMEOUT):
+    with interrupts.suppress(KafkaliteError, OSError), cleaner_of(engine).locked(engine, DEFAULT_TIMEOUT):
         segment_space.free_segments(engine)
 
 

@@ -23,13 +23,14 @@ must not happen during an open transaction, so they also acquire `Index.copying`
 """
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from struct import Struct
 from typing import Final, NamedTuple
 
 import lmdb
 import msgpack
 
+from kafkalite import interrupts
 from kafkalite.config import MIB
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.index import index, ledger
@@ -156,7 +157,7 @@ def _append_trailer(fd: int, tail: int) -> None:
 def remove(place: Place) -> None:
     """Free the space of the checkpoint, and of an unfinished one. A `take` that is in progress then fails."""
     unfinished = place.run / place.checkpoint.name
-    with suppress(FileNotFoundError):
+    with interrupts.suppress(FileNotFoundError):
         file = disk.OpenFile(disk.open_file(unfinished, write=True))
         disk.unlink(unfinished)
         disk.truncate(file.fd, 0)  # Unlinking alone frees nothing while `take` has the file open.
@@ -169,6 +170,7 @@ def restore(place: Place) -> bool:
     try:
         source = disk.open_file(place.checkpoint, write=False)
     except FileNotFoundError:
+        interrupts.reraise()
         return False
 
     try:
@@ -199,6 +201,7 @@ def _last_tail(place: Place) -> int:
         with disk.opened(place.checkpoint, write=False) as fd:
             trailer = _read_trailer(fd)
     except FileNotFoundError:
+        interrupts.reraise()
         return 0
     return trailer.tail if trailer else 0
 

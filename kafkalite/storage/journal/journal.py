@@ -26,6 +26,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary, ref
 
+from kafkalite import interrupts
 from kafkalite.errors import CorruptRecordError, StoreGoneError, StorePermissionError
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
@@ -232,6 +233,7 @@ class Journal:
             except StorePermissionError:
                 open_segment = self.segments.open(number, write=False)
         except FileNotFoundError as error:
+            interrupts.reraise()
             raise CorruptRecordError(f"segment {number} is missing: {HOW_TO_RECOVER}") from error
 
         fd, start, _ = open_segment

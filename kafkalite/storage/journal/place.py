@@ -20,6 +20,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kafkalite import interrupts
 from kafkalite.config import without_login
 from kafkalite.errors import ConfigError, StoreLocationError
 from kafkalite.storage.journal.journal import Journal
@@ -179,6 +180,7 @@ class Place(NamedTuple):
         try:
             file_access = disk.access_of(self.file)
         except FileNotFoundError:
+            interrupts.reraise()
             # The store has lost its superblock. Its segments were created with the same permissions.
             file_access = disk.access_of(min(self.path.glob("*.segment"), default=self.path))
         return permissions.of_directory_store(directory_access, file_access)

@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
+from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError, StorePermissionError
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, refuse_shared, resolve
 from kafkalite.system import descriptors, disk
@@ -93,7 +94,7 @@ def replace(place: Place, retired_place: Place, release: Callable[[], object]) -
                 disk.unlink(place.reserve)
         except Exception:
             # If this fails too, the intent file stays, and the next process completes the replacement.
-            with contextlib.suppress(KafkaliteError, OSError):
+            with interrupts.suppress(KafkaliteError, OSError):
                 _complete(place)
             raise
         _complete(place)
@@ -113,6 +114,7 @@ def _locked_intent(place: Place, *, create: bool | FileAccess) -> Iterator[bool]
         try:
             fd = disk.open_file(place.intent, write=True, create=create)
         except FileNotFoundError:
+            interrupts.reraise()
             if create:
                 raise
             break

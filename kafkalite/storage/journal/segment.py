@@ -39,7 +39,6 @@ A single-file store opens its file twice, for the locks and for the data. A Pyth
 OFD lock lasts while any duplicate is open, so a map in a forked child would keep a killed parent's locks.
 """
 
-import contextlib
 import errno
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -47,6 +46,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
+from kafkalite import interrupts
 from kafkalite.common.addresses import BYTE_MASK as BYTE_MASK  # noqa: PLC0414  (re-exported)
 from kafkalite.common.addresses import NUMBER_SHIFT as NUMBER_SHIFT  # noqa: PLC0414  (re-exported)
 from kafkalite.config import KIB
@@ -323,7 +323,7 @@ class DirectorySegments:
         root = self.root.verified()
         extents = []
         for name in sorted(filter(FILE_NAME.fullmatch, disk.names_in(root.fd))):
-            with contextlib.suppress(FileNotFoundError):  # The cleaner may remove a segment after the listing.
+            with interrupts.suppress(FileNotFoundError):  # The cleaner may remove a segment after the listing.
                 extents.append(self._read_extent(root.fd, name))
         return extents
 
@@ -360,6 +360,7 @@ class DirectorySegments:
         try:
             return of_directory_store(directory_access, disk.access_of(self._superblock_name, directory_fd))
         except FileNotFoundError:
+            interrupts.reraise()
             return directory_access
 
     def prepare(self, number: int, size: int, *, zeros: bool) -> None:
@@ -396,8 +397,10 @@ class DirectorySegments:
                         _truncate_unmapped(fd)
                 disk.unlink(self.path(number), root.fd)
             except BlockingIOError:
+                interrupts.reraise()
                 pinned_numbers.add(number)
             except FileNotFoundError:
+                interrupts.reraise()
                 continue
         return pinned_numbers
 
@@ -651,6 +654,7 @@ class SingleFileSegments:
                 try:
                     _zero(file.fd, start, start + size)
                 except BlockingIOError:
+                    interrupts.reraise()
                     pinned_numbers.add(number)
 
             # The zeros are durable before a range is marked as free, so that a free range never has old values.

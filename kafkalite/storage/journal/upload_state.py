@@ -15,12 +15,12 @@ The file is overwritten in place, and never flushed. Nothing relies on it: an up
 begins a new *generation* of the backup, with a complete snapshot.
 """
 
-import contextlib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
 
+from kafkalite import interrupts
 from kafkalite.errors import StorePermissionError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import rarely
@@ -59,7 +59,7 @@ def write(path: Path, state: UploadState, access: FileAccess) -> None:
 
 def read(path: Path, store_id: bytes) -> UploadState | None:
     """Return the state in a file; None if it is missing, damaged, or of another store."""
-    with contextlib.suppress(FileNotFoundError, StorePermissionError):
+    with interrupts.suppress(FileNotFoundError, StorePermissionError):
         file = disk.OpenFile(disk.open_file(path, write=False))
         for _ in range(READ_ATTEMPTS):
             data = disk.read(file.fd, SIZE, 0)

@@ -29,6 +29,7 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
+from kafkalite import interrupts
 from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedError
 from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
 from kafkalite.interpreter import helper_command
@@ -496,6 +497,7 @@ def _check_files(place: Place, journal: Journal, report: CheckReport) -> None:
     try:
         extents = journal.segments.extents()
     except (KafkaliteError, OSError) as error:
+        interrupts.reraise()
         report.problems.append(str(error))
         return
 

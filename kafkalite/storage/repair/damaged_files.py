@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kafkalite import interrupts
 from kafkalite.errors import CorruptRecordError, NotAStoreError
 from kafkalite.formats.records.checksum import batch_digest, hash64
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
@@ -142,6 +143,7 @@ def _segments_in_directory(place: Place, store_id: bytes) -> Iterator[FoundSegme
         try:
             header = segment.decode_header(disk.read_file(file, segment.HEADER_SIZE), store_id)
         except FileNotFoundError:
+            interrupts.reraise()
             continue  # During a check, the store is in use, and its cleaner may free segments.
 
         number = int(file.stem)

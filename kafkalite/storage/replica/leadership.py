@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
+from kafkalite import interrupts
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError
 from kafkalite.system import disk
 
@@ -80,6 +81,7 @@ def read_leader(run_directory: Path) -> str:
     try:
         return disk.read_file(run_directory / LEADER_FILE, MAX_ADDRESS_SIZE).decode()
     except OSError:
+        interrupts.reraise()
         return ""
 
 

@@ -4,7 +4,6 @@ Numbers and layouts are from XNU's headers, and are the same on arm64 and x86_64
 that was built with old headers lacks some of the names. `fcntl` is variadic, so it is never called through `ctypes`.
 """
 
-import contextlib
 import ctypes
 import errno
 import fcntl
@@ -17,6 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
+from kafkalite import interrupts
 from kafkalite.errors import UnsupportedError
 from kafkalite.system.platforms import posix
 from kafkalite.system.platforms.posix import *  # noqa: F403  (the shared part of this module)
@@ -105,6 +105,7 @@ def _fcntl_if_supported(fd: int, command: int, argument: bytes = b"") -> bool:
     try:
         fcntl.fcntl(fd, command, argument)
     except OSError as error:
+        interrupts.reraise()
         if error.errno not in _UNSUPPORTED:
             raise
         return False
@@ -212,6 +213,7 @@ def known_path(fd: int) -> str:
         # The kernel keeps reporting the last path of a deleted file, so the path is verified.
         is_current = os.path.samestat(os.stat(path), os.fstat(fd))  # noqa: PTH116  (a Path is slower)
     except OSError:
+        interrupts.reraise()
         return ""
     return path if is_current else ""
 
@@ -273,6 +275,7 @@ def _command_line(pid: int) -> str:
     try:
         data = _sysctl((_CTL_KERN, _KERN_PROCARGS2, pid))
     except OSError:
+        interrupts.reraise()
         return ""
 
     # The kernel returns the number of arguments, the program's path, padding, the arguments and the environment.
@@ -326,6 +329,7 @@ def boot_id() -> bytes:
         uuid = _decode_c_string(_sysctl(b"kern.bootsessionuuid"))
         return bytes.fromhex(uuid.replace("-", "")) or bytes(16)
     except (OSError, ValueError):
+        interrupts.reraise()
         return bytes(16)
 
 
@@ -348,7 +352,7 @@ def mount_number(fd: int) -> int:
 
     Unlike the device number, it is not reused in the same boot. An unmount of a connected disk loses no writes.
     """
-    with contextlib.suppress(OSError):
+    with interrupts.suppress(OSError):
         _, _, device = _describe_mount("fstatfs", fd)
         return Path("/", device).stat().st_ino
     return 0
@@ -359,6 +363,7 @@ def file_system_type(path: Path) -> str:
     try:
         flags, kind, _ = _describe_mount("statfs", os.fsencode(path))
     except OSError:
+        interrupts.reraise()
         return ""
 
     # The name of a FUSE file system does not show whether it is local, but its flags do.

@@ -1,6 +1,5 @@
 """`platform.Platform` on Linux."""
 
-import contextlib
 import errno
 import fcntl
 import functools
@@ -15,7 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from kafkalite import accelerator
+from kafkalite import accelerator, interrupts
 from kafkalite.system.platforms import posix
 from kafkalite.system.platforms.posix import *  # noqa: F403  (the shared part of this module)
 
@@ -89,6 +88,7 @@ def copy_range(source: int, source_start: int, target: int, target_start: int, s
     try:
         return os.copy_file_range(source, target, size, source_start, target_start)
     except OSError as error:
+        interrupts.reraise()
         if error.errno not in _NOT_COPIED_BY_THE_KERNEL:
             raise
         return 0
@@ -111,6 +111,7 @@ def known_path(fd: int) -> str:
     try:
         return os.readlink(f"/proc/self/fd/{fd}")  # noqa: PTH115  (for every flush: a Path takes twice as long)
     except OSError:
+        interrupts.reraise()
         return ""
 
 
@@ -149,6 +150,7 @@ def process_state(pid: int) -> str:
     try:
         status_line = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
+        interrupts.reraise()
         return "exited or owned by another user"
 
     # The line begins with "PID (COMMAND) STATE", and the command may itself contain parentheses.
@@ -162,6 +164,7 @@ def processes_with(file: Path) -> list[tuple[int, str]]:
     try:
         file_status = file.stat()
     except OSError:
+        interrupts.reraise()
         return []
     pids = sorted(int(directory.name) for directory in PROCESSES.glob("[0-9]*"))
     return [(pid, _command_line(pid)) for pid in pids if _has_open(pid, file_status)]
@@ -171,11 +174,11 @@ def _has_open(pid: int, file_status: os.stat_result) -> bool:
     """Return whether a process is known to have a descriptor of the file with this status."""
     try:
         for descriptor in (PROCESSES / str(pid) / "fd").iterdir():
-            with contextlib.suppress(OSError):  # The descriptor may have been closed in the meantime.
+            with interrupts.suppress(OSError):  # The descriptor may have been closed in the meantime.
                 if os.path.samestat(descriptor.stat(), file_status):
                     return True
     except OSError:  # The process belongs to another user, or has exited.
-        pass
+        interrupts.reraise()
     return False
 
 
@@ -183,6 +186,7 @@ def _command_line(pid: int) -> str:
     try:
         words = (PROCESSES / str(pid) / "cmdline").read_bytes().split(b"\0")
     except OSError:
+        interrupts.reraise()
         return ""
     return " ".join(word.decode("utf-8", "backslashreplace") for word in words if word)
 
@@ -214,6 +218,7 @@ def pid_namespace() -> int:
     try:
         return Path("/proc/self/ns/pid").stat().st_ino
     except OSError:
+        interrupts.reraise()
         return 0
 
 
@@ -246,6 +251,7 @@ def boot_id() -> bytes:
     try:
         return _read_boot_id()
     except (OSError, ValueError):
+        interrupts.reraise()
         return bytes(16)
 
 
@@ -260,6 +266,7 @@ def file_system_type(path: Path) -> str:
     try:
         mounts = Path("/proc/self/mountinfo").read_bytes()
     except OSError:
+        interrupts.reraise()
         return ""
     return type_in_mounts(mounts, path)
 
@@ -297,7 +304,7 @@ def mount_number(fd: int) -> int:
     containers and bind mounts see the same one. Unlike device numbers and mount ids, it is not reused in the same boot.
     """
     for directory in _directories_in_sysfs(fd):
-        with contextlib.suppress(OSError):
+        with interrupts.suppress(OSError):
             return directory.stat().st_ino
     return 0
 
@@ -308,6 +315,7 @@ def _directories_in_sysfs(fd: int) -> list[Path]:
     try:
         block_device = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
     except OSError:
+        interrupts.reraise()
         # Files on btrfs have no block device number.
         return _btrfs_directories_in_sysfs(fd)
     return [Path("/sys/fs", kind, block_device) for kind in ("ext4", "xfs", "f2fs")]
@@ -318,6 +326,7 @@ def _btrfs_directories_in_sysfs(fd: int) -> list[Path]:
     try:
         info = fcntl.ioctl(fd, _BTRFS_IOC_FS_INFO, bytes(_BTRFS_INFO_BYTES))
     except OSError:
+        interrupts.reraise()
         return []
     digits = info[_BTRFS_INFO_FSID].hex()
     uuid = f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
@@ -330,6 +339,7 @@ def wiped_by_fork() -> mmap.mmap | None:
         page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
         page.madvise(_MADV_WIPEONFORK)
     except OSError:  # MADV_WIPEONFORK is new in Linux 4.14.
+        interrupts.reraise()
         return None
     return page
 

@@ -21,6 +21,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
+from kafkalite import interrupts
 from kafkalite.system import descriptors
 from kafkalite.system.access import ROOT_UID, FileAccess, RequiredPermission
 
@@ -216,7 +217,7 @@ def grant(fd: int, access: FileAccess) -> None:
     if new_uid != status.st_uid or access.gid != status.st_gid:
         may_change = is_root or (own_uid == status.st_uid and access.gid in _own_group_ids())
         if may_change:
-            with contextlib.suppress(OSError):
+            with interrupts.suppress(OSError):
                 os.fchown(fd, new_uid, access.gid)
             status = os.fstat(fd)
 
@@ -230,13 +231,13 @@ def grant(fd: int, access: FileAccess) -> None:
         group_bits = (mode & stat.S_IRWXO) << 3
         mode = (mode & ~stat.S_IRWXG) | group_bits
 
-    with contextlib.suppress(OSError):  # The file may be another user's, or the file system may lack permissions.
+    with interrupts.suppress(OSError):  # The file may be another user's, or the file system may lack permissions.
         os.fchmod(fd, mode)
 
 
 def grant_all(path: Path, access: FileAccess, directory: int | None = None) -> None:
     """Apply `grant` to a file or a directory tree. Follow no link: another user may control the directory."""
-    with contextlib.suppress(OSError):  # The file may be gone, or belong to another user.
+    with interrupts.suppress(OSError):  # The file may be gone, or belong to another user.
         status = os.stat(path, dir_fd=directory, follow_symlinks=False)
         is_directory = stat.S_ISDIR(status.st_mode)
         if not is_directory and not _needs_grant(status, access):
@@ -319,7 +320,7 @@ def raise_open_file_limit() -> None:
     if hard_limit == resource.RLIM_INFINITY:
         soft_limit = max(open_file_limit(), _OPEN_MAX)
 
-    with contextlib.suppress(OSError, ValueError):
+    with interrupts.suppress(OSError, ValueError):
         if soft_limit != open_file_limit():
             resource.setrlimit(resource.RLIMIT_NOFILE, (soft_limit, hard_limit))
 
@@ -333,6 +334,7 @@ def is_running(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except OSError as error:
+        interrupts.reraise()
         return error.errno == errno.EPERM
     return True
 
@@ -355,5 +357,6 @@ def can_map(size: int) -> bool:
         # The trial map is not writable, so it reserves no memory.
         mmap.mmap(-1, size, mmap.MAP_PRIVATE, mmap.PROT_READ).close()
     except OSError:
+        interrupts.reraise()
         return False
     return True

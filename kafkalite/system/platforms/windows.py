@@ -23,6 +23,7 @@ from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPWSTR
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from kafkalite import interrupts
 from kafkalite.system import descriptors
 from kafkalite.system.access import FileAccess, RequiredPermission
 
@@ -265,6 +266,7 @@ def is_link(path: Path) -> bool:
     try:
         return bool(path.lstat().st_reparse_tag & _NAME_SURROGATE)
     except OSError:
+        interrupts.reraise()
         return False
 
 
@@ -394,6 +396,7 @@ def _move_with_retries(move: Callable[[Path], object], target: Path) -> None:
         try:
             move(target)
         except OSError as error:
+            interrupts.reraise()
             may_be_in_use = error.winerror in (_ERROR_ACCESS_DENIED, _ERROR_SHARING_VIOLATION)
             if not may_be_in_use or monotonic() >= deadline:
                 raise
@@ -427,7 +430,7 @@ def unlink(path: Path, directory: int | None) -> None:
 
 def _delete(path: Path) -> None:
     """Delete a link now, or a file as soon as its last handle is closed."""
-    with contextlib.suppress(OSError):  # The file's deletion may be pending already.
+    with interrupts.suppress(OSError):  # The file's deletion may be pending already.
         if is_link(path):
             path.unlink()
             return
@@ -440,6 +443,7 @@ def known_path(fd: int) -> str:
     try:
         return _path_of(fd).removeprefix("\\\\?\\")
     except OSError:
+        interrupts.reraise()
         return ""
 
 
@@ -488,6 +492,7 @@ def may_access(path: Path, mode: int) -> bool:
     try:
         _close_handle(_open_handle(path, access, flags=_FILE_FLAG_BACKUP_SEMANTICS))
     except OSError as error:
+        interrupts.reraise()
         # A sharing violation means only that another program has the file open.
         return error.winerror == _ERROR_SHARING_VIOLATION
     return True
@@ -497,6 +502,7 @@ def is_read_only_mount(path: Path) -> bool:
     try:
         _close_handle(_open_handle(path, _GENERIC_WRITE, flags=_FILE_FLAG_BACKUP_SEMANTICS))
     except OSError as error:
+        interrupts.reraise()
         return error.winerror == _ERROR_WRITE_PROTECT
     return False
 
@@ -687,6 +693,7 @@ def mount_number(fd: int) -> int:
         device_name = _path_of(fd, _VOLUME_NAME_NT).split("\\")[2]
         return zlib.crc32(device_name.encode())
     except (OSError, IndexError):
+        interrupts.reraise()
         return 0
 
 

@@ -15,6 +15,7 @@ import confluent_kafka.admin
 from confluent_kafka import KafkaError, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
+from kafkalite import interrupts
 from kafkalite.common import calls
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import without_login
@@ -285,6 +286,7 @@ class KafkaCluster:
         except KafkaException as error:
             raise failure(error, f"{self.name}: {what}") from error
         except TimeoutError as error:
+            interrupts.reraise()
             raise calls.timed_out(f"{self.name}: {what}: no response within {seconds:.3g} s") from error
 
     def request(self, what: str, method: str, *arguments: object, **options: object) -> dict[Any, Any]:

@@ -3,11 +3,11 @@
 A method of `Topics` or `Admin` that is not implemented here is sent to the server as it is (`extensions.call`).
 """
 
-import contextlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from kafkalite import interrupts
 from kafkalite.backend import Admin, Topics
 from kafkalite.common.scheduled import Row, check_row
 from kafkalite.common.shapes import require
@@ -161,5 +161,5 @@ class ServerAdmin:
         deadline = Deadline(LEAVE_SECONDS)
         for member_id in member_ids:
             request = ConsumerGroupHeartbeatRequest(group_id=group_id, member_id=member_id, member_epoch=LEAVE_EPOCH)
-            with contextlib.suppress(OSError), self._connection.link(deadline) as link:
+            with interrupts.suppress(OSError), self._connection.link(deadline) as link:
                 link.call(CONSUMER_GROUP_HEARTBEAT, request, deadline)
