@@ -185,7 +185,7 @@ class _Restore:
             self._progress(self._total, self._total)
             era = self._claim(archive.first_intact(bucket, LOG, reversed(entries)) or last, last) * RESTORE_ERAS
             records = builder.finish(last.end, era - 1, check_progress)
-        return RestoreReport(Path(os.path.realpath(path)), number, EPOCH + last.time_ms * MILLISECOND, records)
+        return RestoreReport(disk.real_path(Path(path)), number, EPOCH + last.time_ms * MILLISECOND, records)
 
     def _claim(self, newest: Entry, last: Entry) -> int:
         """Return a fencing token that is higher than the log's, and that no other restore from this URL has."""

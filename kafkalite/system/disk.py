@@ -310,7 +310,7 @@ def flush_directory(path: Path, directory: int | None = None) -> None:
             native.flush_directory(directory)
             return
 
-        fd = native.open_directory(path.resolve(), None)
+        fd = native.open_directory(real_path(path), None)
         try:
             native.flush_directory(fd)
         finally:
@@ -506,7 +506,7 @@ def make_directory(path: Path, mode: int = 0o775) -> None:
     with translated(f"cannot create the directory {path}"):
         fault_point(f"mkdir {path.name}")
         try:
-            path.mkdir(mode=mode, parents=True, exist_ok=True)
+            _make_directories(path, mode)
         except (NotADirectoryError, FileExistsError) as error:
             interrupts.reraise()
             raise NotAStoreError(f"{error.filename} is a file, not a directory: choose another path") from error
@@ -514,6 +514,19 @@ def make_directory(path: Path, mode: int = 0o775) -> None:
             interrupts.reraise()
             # The drive or the share is missing, or the path is too long for Windows.
             raise StoreLocationError(f"cannot create {path}: {error.strerror}: choose another path") from error
+
+
+def _make_directories(path: Path, mode: int = 0o777) -> None:
+    """Like `Path.mkdir` with `parents` and `exist_ok`, which would drop an interrupt."""
+    if path.parent != path and not exists(path.parent):
+        _make_directories(path.parent)
+
+    try:
+        path.mkdir(mode)
+    except OSError:
+        interrupts.reraise()
+        if not path.is_dir():
+            raise
 
 
 def remove_files(path: Path, keep: str = "", directory: int | None = None) -> None:
@@ -564,9 +577,26 @@ def names_in(directory: int) -> list[str]:
         return native.names_in(directory)
 
 
-def exists(path: Path) -> bool:
-    """Like `Path.exists`, but return False if access is denied."""
-    return os.path.exists(path)  # noqa: PTH110  (`Path.exists` raises if access is denied)
+def exists(path: Path, *, follow_links: bool = True) -> bool:
+    """Return whether a path exists and is accessible. `os.path.exists` would also return False for an interrupt."""
+    with interrupts.suppress(OSError, ValueError):
+        path.stat(follow_symlinks=follow_links)
+        return True
+    return False
+
+
+def real_path(path: Path) -> Path:
+    """Like `os.path.realpath`, which would drop an interrupt, and leave the link that it was examining unresolved."""
+    with interrupts.suppress(OSError):
+        return Path(os.path.realpath(path, strict=True))
+
+    if path.name in ("", "..") or exists(path, follow_links=False):
+        # This is rare: a broken link, a missing drive, or the parent of a missing directory.
+        return Path(os.path.realpath(path))
+
+    resolved = real_path(path.parent) / path.name
+    # With `missing/..` removed from it, the path may exist after all.
+    return real_path(resolved) if ".." in path.parts else resolved
 
 
 def may_write(path: Path) -> bool:

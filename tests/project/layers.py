@@ -252,7 +252,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "signal": {
         "tasks.reloading": "SIGTERM stops it as Ctrl-C does",
-        "system.lifecycle": "recognizes the frames of signal handlers",
+        "interrupts": "recognizes the frames of signal handlers",
         "network.replication.etcd_process": "ends an etcd that is not its child",
         "system.reaper": "a script, which cannot import `signals`",
         "system.signals": "hides the differences between platforms",

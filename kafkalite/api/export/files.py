@@ -10,13 +10,13 @@ from typing import BinaryIO
 
 from kafkalite import interrupts
 from kafkalite.formats.row_text import csv_line
-from kafkalite.system import descriptors
+from kafkalite.system import descriptors, disk
 
 
 @contextlib.contextmanager
 def replacing(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
     """Open a temporary file that replaces `path` if the block succeeds, and is removed otherwise."""
-    target = Path(os.path.realpath(path))
+    target = disk.real_path(Path(path))
     if target.exists() and not target.is_file():
         # The rename would replace a device such as /dev/null.
         raise OSError(errno.EINVAL, "Not a regular file", os.fspath(path))

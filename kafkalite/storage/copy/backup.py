@@ -172,7 +172,7 @@ def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
 
 def remove_staging(place: Place) -> None:
     """Remove what a killed backup or restore to this place has left. Raises `StoreBusyError` if one is running."""
-    if os.path.lexists(place.staging / LOCK_NAME):
+    if disk.exists(place.staging / LOCK_NAME, follow_links=False):
         # Entering the block takes the lock, and leaving it removes the directory.
         with staging_for(place, None):
             pass

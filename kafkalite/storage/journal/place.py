@@ -149,7 +149,7 @@ class Place(NamedTuple):
         if not self.is_directory:
             old_place = place_at(self.vacuumed, is_directory=False)
             paths += [old_place.index, old_place.index_lock, old_place.path]
-        return list(filter(os.path.lexists, paths))
+        return [path for path in paths if disk.exists(path, follow_links=False)]
 
     def damaged_originals(self) -> list[Path]:
         """Return the damaged stores that were set aside. They may have the last copy of a record."""
@@ -157,7 +157,7 @@ class Place(NamedTuple):
         candidates = self.path.parent.glob(glob.escape(prefix) + "*")
         originals = [path for path in candidates if path.name[len(prefix) :].isdecimal()]
         originals.append(self.old_replica(is_damaged=True))
-        return sorted(filter(os.path.lexists, originals))
+        return sorted(path for path in originals if disk.exists(path, follow_links=False))
 
     def entries(self) -> list[str]:
         """Return the sorted names in a directory store, without any `VOLUME_ENTRY`."""
@@ -226,7 +226,7 @@ def resolve(target: str | os.PathLike[str]) -> Place:
         _refuse_non_path(text)
         raise ConfigError(f"{text!r} is not a valid path, because {problem}: choose another one")
 
-    path = Path(os.path.realpath(text))
+    path = disk.real_path(Path(text))
     exists = disk.exists(path)
     if "://" in text or not exists:
         _refuse_non_path(text)

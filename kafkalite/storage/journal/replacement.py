@@ -101,7 +101,7 @@ def replace(place: Place, retired_place: Place, release: Callable[[], object]) -
 
 
 def _has_intent(place: Place) -> bool:
-    return os.path.exists(place.intent)  # noqa: PTH110  (a Path raises if the name is too long)
+    return disk.exists(place.intent)
 
 
 @contextlib.contextmanager

@@ -38,7 +38,6 @@ OPEN_FILE_LIMIT = "the limit of open files (ulimit -n)"
 pread = os.pread
 user_id = os.geteuid
 may_access = os.access
-is_link = os.path.islink
 at_fork = os.register_at_fork
 monotonic = time.monotonic
 
@@ -76,6 +75,13 @@ def call_if_supported(name: str, *arguments: object, path: Path | None = None) -
 
 def path_problem(text: str) -> str:
     return "file names cannot contain a null character" if "\0" in text else ""
+
+
+def is_link(path: Path) -> bool:
+    # `os.path.islink` would drop an interrupt.
+    with interrupts.suppress(OSError, ValueError):
+        return stat.S_ISLNK(os.lstat(path).st_mode)
+    return False
 
 
 def open_file(path: Path, flags: int, mode: int, directory: int | None) -> int:
