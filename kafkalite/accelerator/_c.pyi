@@ -8,6 +8,9 @@ _T = TypeVar("_T")
 # How often each kind of call was accepted and declined in this process.
 def counts() -> dict[str, tuple[int, int]]: ...
 
+# A sequentially consistent fence.
+def memory_barrier() -> None: ...
+
 # Returns whether all records have keys, the least and the greatest timestamp delta, and the number of headers.
 # Returns None unless the data is exactly `count` valid records, each with at most `max_headers` headers.
 def scan(data: bytes | memoryview, count: int, max_headers: int, /) -> tuple[bool, int, int, int] | None: ...

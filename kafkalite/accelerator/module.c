@@ -1,6 +1,12 @@
 /* The module `_c`, its counters, and the checksums that both commits and reads need. */
 #include "accelerator.h"
 
+#ifdef _MSC_VER
+#include <intrin.h> /* Microsoft's compiler has C11's atomics only as an experimental option. */
+#else
+#include <stdatomic.h>
+#endif
+
 enum {
     MIN_VIEW_BYTES = 2048, /* Copying fewer bytes than this is cheaper than creating a memoryview. */
 };
@@ -108,7 +114,21 @@ static PyObject *counts(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(argumen
     /* clang-format on */
 }
 
+/* _c.memory_barrier(), for system/barrier.py. Returns a new reference to None. */
+static PyObject *memory_barrier(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(arguments))
+{
+#if !defined(_MSC_VER)
+    atomic_thread_fence(memory_order_seq_cst);
+#elif defined(_M_ARM64)
+    __dmb(_ARM64_BARRIER_ISH);
+#else
+    _mm_mfence();
+#endif
+    return Py_NewRef(Py_None);
+}
+
 static PyMethodDef module_functions[] = {
+    {"memory_barrier", memory_barrier, METH_NOARGS, "See _c.pyi."},
     {"counts", counts, METH_NOARGS, "See _c.pyi."},
     {0},
 };

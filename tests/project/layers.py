@@ -162,6 +162,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "uvicorn": {"console": "its server (extra `console`)"},
     "pytest": {"pytest_plugin": "its fixtures"},
     "os": {
+        "system.barrier": "the kind of processor",
         "tasks.reloading": "marks its child",
         "accelerator": "reads KAFKALITE_PURE_PYTHON",
         "system.disk": "files, maps and locks for all other modules",

@@ -38,12 +38,12 @@ from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.member import Membership
-from kafkalite.local.groups.step import memory_barrier
 from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system.barrier import memory_barrier
 from kafkalite.system.clock import Deadline
 
 

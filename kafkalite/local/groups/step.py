@@ -20,7 +20,6 @@ The epoch is raised only under WRITE. An increment in shared memory is a read an
 concurrent step's increment could be lost.
 """
 
-import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -30,16 +29,9 @@ from kafkalite.local.groups.group_log import LoadedGroup, committed_offset, stor
 from kafkalite.local.groups.state_machine import GroupStateMachine
 from kafkalite.storage.internal_logs import KeyedRecord
 from kafkalite.system import clock
+from kafkalite.system.barrier import memory_barrier
 from kafkalite.system.member_file import HEARTBEAT, IN_FLIGHT, PASSIVE, MemberFiles, file_name
 from kafkalite.system.shared_page import SharedPage
-
-_barrier = threading.Lock()
-
-
-def memory_barrier() -> None:
-    """Make earlier writes visible before later reads: taking a lock is a full memory barrier."""
-    with _barrier:
-        pass
 
 
 @dataclass(slots=True)
