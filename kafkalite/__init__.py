@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from kafkalite import errors
 from kafkalite import extras as _extras
+from kafkalite import subinterpreters as _subinterpreters  # noqa: F401  (it refuses a second interpreter)
 from kafkalite.api import habits as _habits
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import RecordBatch

@@ -24,7 +24,7 @@ PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
     "accelerator errors noop scalars version",
-    "interrupts",
+    "interrupts subinterpreters",
     "model log stats",
     "config extras interpreter",
     "formats",
@@ -77,6 +77,7 @@ PLATFORMS: Final = {
 
 ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "lmdb": {
+        "subinterpreters": "its classes are shared by all interpreters",
         "storage": "the index",
     },
     "msgpack": {
