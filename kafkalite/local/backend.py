@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kafkalite import accelerator
+from kafkalite import accelerator, interrupts
 from kafkalite.backend import (
     MAX_UNUSED_CLAIMS,
     Backend,
@@ -33,7 +33,7 @@ from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import Row
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import INT64_MAX, describe_topic
-from kafkalite.errors import UnsupportedError
+from kafkalite.errors import StoreLocationError, UnsupportedError
 from kafkalite.local.cleaning import delete_key, start_cleaner
 from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
@@ -75,7 +75,14 @@ def open_local(
 def _private_directory() -> Path:
     import tempfile
 
-    return Path(tempfile.mkdtemp(prefix="kafkalite-", dir=disk.memory_directory()))
+    try:
+        return Path(tempfile.mkdtemp(prefix="kafkalite-", dir=disk.memory_directory()))
+    except OSError as error:
+        interrupts.reraise()
+        raise StoreLocationError(
+            f"a ':memory:' store needs /dev/shm or a temporary directory ({error}): set TMPDIR to a writable "
+            "directory, or pass a path"
+        ) from error
 
 
 class LocalBackend:

@@ -32,7 +32,6 @@ copy of the index from which a rebuild can continue. The *reserve* is a file tha
 store can still be opened and emptied.
 """
 
-import atexit
 import contextlib
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
@@ -754,25 +753,18 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
 
 def _private_index(place: Place, block: Superblock) -> Index:
     """Derive the index of a sealed store in a temporary file, which loses its name as soon as it is open."""
-    import tempfile  # noqa: PLC0415  (slow to import)
+    with contextlib.ExitStack() as stack:
+        try:
+            directory = stack.enter_context(place.scratch_directory())
+        except StorePermissionError as error:
+            problem = "it needs a temporary index: set TMPDIR to a writable directory"
+            raise unwritable.LocksNeededError(problem) from error
 
-    try:
-        directory = Path(tempfile.mkdtemp(prefix="kafkalite-index-"))
-    except OSError as error:
-        interrupts.reraise()
-        raise unwritable.LocksNeededError("it needs a temporary index: set TMPDIR to a writable directory") from error
-
-    private_place = place._replace(index=directory / "index")
-    try:
+        private_place = place._replace(index=directory / "index")
         _derive_index(private_place, _as_replica(block))
         # py-lmdb would remember the lock file's inode, which the system reuses once the directory is removed.
         disk.unlink(private_place.new_index_lock)
         return Index(private_place.new_index, read_only=True)
-    finally:
-        disk.remove_files(directory)
-        if directory.exists():
-            # Windows does not delete a file while it is mapped.
-            atexit.register(disk.remove_files, directory)
 
 
 def close_unused(opened: Opened) -> None:

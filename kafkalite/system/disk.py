@@ -716,6 +716,7 @@ binary_interface = native.binary_interface
 boot_id = native.boot_id
 mount_number = native.mount_number
 file_system_type = native.file_system_type
+memory_file = native.memory_file
 memory_directory = native.memory_directory
 wiped_by_fork = native.wiped_by_fork
 at_fork = native.at_fork

@@ -226,6 +226,9 @@ class Platform(Protocol):
     def wiped_by_fork(self) -> "mmap.mmap | None":
         """Return private memory that is zero in every forked child, if the system has such memory."""
 
+    def memory_file(self) -> int | None:
+        """Return the descriptor of a new file in memory that is in no directory, if the system has such files."""
+
     def memory_directory(self) -> Path | None:
         """Return a directory whose files are kept in memory."""
 

@@ -53,6 +53,7 @@ from kafkalite.workers.arguments import (
     checked_handling,
 )
 from kafkalite.workers.groups import CALL_SECONDS, AnyGroup, PooledConsumerGroup, PooledShareGroup, recording_signals
+from kafkalite.workers.memory import PoolMemory
 from kafkalite.workers.messages import (
     CLAIMED,
     HOLDS,
@@ -73,6 +74,7 @@ from kafkalite.workers.messages import (
     Retrying,
     TurnEnded,
     TurnRequest,
+    seats,
 )
 from kafkalite.workers.slot import Held, PoolStatus, Slot
 from kafkalite.workers.suspects import Suspects
@@ -185,7 +187,9 @@ class _Pool:
         self._is_idle = False
         descriptors.fill_standard()
         self._context = multiprocessing.get_context("spawn")
-        self._slots = [Slot(number, self._job.handling) for number in range(1, self._workers + 1)]
+        handling = self._job.handling
+        self._memory = PoolMemory(self._workers, seats(handling.concurrency).stop)
+        self._slots = [Slot(number, handling, self._memory.words_of(number)) for number in range(1, self._workers + 1)]
         self._histories: dict[int, History] = {}
         """By log id. Only the workers of a consumer group ask for them."""
         interrupted, is_remote = self._group.interrupted(), self._group.group._backend.is_remote
@@ -325,7 +329,7 @@ class _Pool:
             (self._job.handling.begin, pickle.dumps(self._job._replace(settings=self._job.settings | own)))
         )
         name = f"{WORKER_NAME}{slot.number}"
-        slot.process = self._context.Process(target=main, args=(child_end, slot.words, job), name=name)
+        slot.process = self._context.Process(target=main, args=(child_end, self._memory, slot.number, job), name=name)
         try:
             with child_end, signals.blocked_in_children():
                 slot.process.start()

@@ -1,7 +1,6 @@
 """The supervisor's view of one worker: its process, its in-flight jobs, and their time limits."""
 
 import math
-import multiprocessing
 import threading
 from collections.abc import Callable
 from typing import Any, Final, Literal, NamedTuple
@@ -94,10 +93,10 @@ class Held(NamedTuple):
 class Slot:
     """One worker's slot in the pool. Several processes may fill it, one after another."""
 
-    def __init__(self, number: int, handling: Handling) -> None:
+    def __init__(self, number: int, handling: Handling, words: Any) -> None:
         self.number = number
         self.seats = seats(handling.concurrency)
-        self.words: Any = multiprocessing.get_context("spawn").RawArray("q", self.seats.stop)
+        self.words = words
         self.partitions: dict[int, tuple[str, int]] = {}
         """By log id. A seat may have one before its message arrives."""
         self._timeout = handling.timeout or math.inf

@@ -52,6 +52,7 @@ from kafkalite.system import background, clock, signals
 from kafkalite.workers.attempt import Attempt, AttemptFailure, Outcome, call, call_async, current, failure_of
 from kafkalite.workers.consumer_work import POLL_SECONDS, ConsumerWork
 from kafkalite.workers.link import Pipe, SupervisorLink
+from kafkalite.workers.memory import PoolMemory
 from kafkalite.workers.messages import (
     ATTEMPT,
     BEGAN,
@@ -85,9 +86,9 @@ CRASH_EXIT_SECONDS: Final = 0.5
 """The same after a crash. It is less than the pool's `DEATH_SECONDS`, so that the next worker learns of the crash."""
 
 
-def main(connection: Pipe, words: Any, job: bytes) -> None:
+def main(connection: Pipe, memory: PoolMemory, number: int, job: bytes) -> None:
     """Run the process. Its supervisor has blocked the signals until this installs handlers for them."""
-    link = SupervisorLink(connection, words)
+    link = SupervisorLink(connection, memory.words_of(number))
     signals.start_child(link.terminate)
     link.send(Imported())
     with closing(asyncio.Runner()) as runner:  # closing it waits for leftover tasks, and for `asyncio.to_thread`

@@ -163,6 +163,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "uvicorn": {"console": "its server (extra `console`)"},
     "pytest": {"pytest_plugin": "its fixtures"},
     "os": {
+        "formats.protobuf.compiler": "files in memory",
+        "system.scratch": "lists and locks its directories",
         "system.barrier": "the kind of processor",
         "tasks.reloading": "marks its child",
         "accelerator": "reads KAFKALITE_PURE_PYTHON",
@@ -208,11 +210,12 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.protobuf.protoc": "a script, which cannot import `system`",
     },
     "open": {
+        "system.scratch": "creates its directories",
         "contrib.dlt_exports": "the lock files of exports",
         "system.platforms.linux": "reads /proc",
         "console.app": "serves its static files",
         "system.platforms.windows": "the files of wake-ups",
-        "formats.protobuf.compiler": "the input and output of protoc, in a temporary directory",
+        "formats.protobuf.compiler": "the input and output of protoc",
         "system.disk": "as `os`",
         "api.export.files": "writes the result of a query, which is not a file of the store",
         "cli.configuration": "reads the configuration file",
@@ -227,13 +230,12 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "network.replication.secret": "finds the program openssl",
     },
     "tempfile": {
-        "storage.opening": "derives the index of a read-only copy",
-        "formats.protobuf.compiler": "protoc sees only a directory with the schema",
+        "system.scratch": "finds the temporary directory",
+        "formats.protobuf.compiler": "the files of protoc, where they cannot be in memory",
         "network.replication.secret": "openssl needs the parts of a secret as files",
         "local.backend": "makes the temporary directory of a `:memory:` store",
         "cli.commands.bench": "makes the store that it measures",
         "cli.commands.console": "a private directory for the page that gives the token to the browser",
-        "storage.repair.check": "makes the index that it compares with the store's",
     },
     "socket": {
         "system.platforms.windows": "processes wake each other with datagrams",

@@ -13,7 +13,7 @@ import random
 import tempfile
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from time import perf_counter, sleep
 from typing import Any, Final, NamedTuple
@@ -270,8 +270,12 @@ def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
 @contextmanager
 def _store(options: dict[str, Any]) -> Iterator[tuple[kafkalite.Store, kafkalite.Topic[Any, Any]]]:
     """Open the named store, or a temporary one, and the topic in it."""
-    with tempfile.TemporaryDirectory(prefix="kafkalite-bench-") as temporary:
-        path = options.get("store") or options["store_named"] or Path(temporary) / "bench.klite"
+    with ExitStack() as stack:
+        path = options.get("store") or options["store_named"]
+        if not path:
+            temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-bench-"))
+            path = Path(temporary) / "bench.klite"
+
         with connect(str(path), durability=options["durability"]) as store:
             existing = options["topic"] in store.topics()
             yield store, store.topic(options["topic"], partitions=None if existing else options["partitions"])

@@ -2,6 +2,7 @@
 
 import tempfile
 import webbrowser
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import rich_click as click
@@ -43,10 +44,12 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
     def announce(address: str) -> None:
         output.print_message(f"{store} is shown at {address}", "Press Ctrl-C to stop")
         if not no_browser:
-            _open(address, Path(private))
+            with suppress(OSError):  # Without a temporary directory, the user opens the printed address.
+                private = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-console-"))
+                _open(address, Path(private))
 
     signals.terminate_like_ctrl_c()
-    with open_store(store, write=write) as opened, tempfile.TemporaryDirectory(prefix="kafkalite-console-") as private:
+    with open_store(store, write=write) as opened, ExitStack() as stack:
         try:
             with showing_log("WARNING"):
                 serve(opened, store, port, write=write, config=connection_config(store), on_ready=announce)

@@ -1,14 +1,16 @@
 """Compiles the text of a schema with protoc.
 
 The text comes from a client, and protoc can abort, overflow its stack or run for a long time. It therefore runs in a
-child process with limits. Its import path is a directory with only that text, and it receives the imports as
+child process with limits. Its import path has only the file with that text, and it receives the imports as
 descriptors, so no name that a client chose is ever used as a path.
 """
 
+import os
 import re
 import subprocess
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,6 +26,7 @@ MAX_WAIT_SECONDS: Final = 60
 MAX_MEMORY_BYTES: Final = 1 << 30
 MAX_ERROR_CHARACTERS: Final = 1000
 
+_OPEN_FILES: Final = Path("/proc/self/fd")
 _MAP_ENTRY: Final = re.compile(r'"(?:[^"\\\n]|\\.)*+"?|(\boption\s++map_entry\s*+=\s*+true\b)')
 """Confluent's Java client writes out the entry message of a map. protoc reserves this option for its own use."""
 _MARKER: Final = "deprecated_legacy_json_field_conflicts"
@@ -38,12 +41,14 @@ def compile_text(text: str, imports: Iterable[Any]) -> Any:
         OSError: The compiler could not be started.
     """
     marked = _MAP_ENTRY.sub(lambda match: f"option {_MARKER} = true" if match[1] else match[0], text)
-    with tempfile.TemporaryDirectory(prefix="kafkalite-protoc-") as directory:
-        sources, inputs, output = (Path(directory, name) for name in ("sources", "imports", "output"))
-        sources.mkdir()
-        (sources / FILE_NAME).write_bytes(marked.encode())
+    with _temporary_files("source", "imports", "output") as ((source, inputs, output), fds):
+        source.write_bytes(marked.encode())
         inputs.write_bytes(FileDescriptorSet(file=imports).SerializeToString())
-        _run([f"-I{sources}", f"--descriptor_set_in={inputs}", f"-o{output}", FILE_NAME], f"{sources}/")
+        _run(
+            [f"-I{FILE_NAME}={source.as_posix()}", f"--descriptor_set_in={inputs}", f"-o{output}", FILE_NAME],
+            source,
+            fds,
+        )
         try:
             file = FileDescriptorProto()
             file.CopyFrom(FileDescriptorSet.FromString(output.read_bytes()).file[0])
@@ -54,15 +59,36 @@ def compile_text(text: str, imports: Iterable[Any]) -> Any:
     return file
 
 
-def _run(arguments: list[str], hidden_prefix: str) -> None:
+@contextmanager
+def _temporary_files(*names: str) -> Iterator[tuple[list[Path], list[int]]]:
+    """Provide a path for each name, and the descriptors that a child must inherit to open them.
+
+    On Linux the files are in memory, because a container may have no writable temporary directory.
+    """
+    create_in_memory = getattr(os, "memfd_create", None)
+    if create_in_memory is None or not _OPEN_FILES.is_dir():
+        with tempfile.TemporaryDirectory(prefix="kafkalite-protoc-") as directory:
+            yield [Path(directory, name) for name in names], []
+        return
+
+    with ExitStack() as stack:
+        fds = []
+        for name in names:
+            fd = create_in_memory(name)
+            stack.callback(os.close, fd)
+            fds.append(fd)
+        yield [_OPEN_FILES / str(fd) for fd in fds], fds
+
+
+def _run(arguments: list[str], source: Path, fds: list[int]) -> None:
     command = [*helper_command(f"{__package__}.protoc"), str(MAX_CPU_SECONDS), str(MAX_MEMORY_BYTES), *arguments]
     try:
         child = subprocess.run(  # noqa: S603  (no argument comes from a client)
-            command, stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=MAX_WAIT_SECONDS
+            command, stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=MAX_WAIT_SECONDS, pass_fds=fds
         )
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"the Protobuf compiler did not finish in {MAX_WAIT_SECONDS} s: try again") from None
-    errors = child.stderr.decode(errors="replace").replace(hidden_prefix, "").strip()
+    errors = child.stderr.decode(errors="replace").replace(source.as_posix(), FILE_NAME).strip()
     if child.returncode < 0:
         raise ValueError(
             f"the compiler was terminated by signal {-child.returncode}. It may use {MAX_CPU_SECONDS} s of CPU time "

@@ -46,7 +46,7 @@ from kafkalite.storage.index import index, ledger
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal import frame, segment, upload_state
 from kafkalite.storage.journal.place import Place
-from kafkalite.system import clock, disk
+from kafkalite.system import clock, disk, scratch
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import MAX_SLEEP
 
@@ -247,6 +247,7 @@ class Purge:
 
         engine.locks.spare.holding(DEFAULT_TIMEOUT, self._erase_leftovers)
         remove_staging(place)
+        scratch.remove_abandoned(place.directory)  # A killed check leaves a copy of the index, which has keys.
         for path in place.unfinished_copies(is_replica=bool(engine.replica.id)):
             disk.remove_tree(path)
             disk.flush_directory(place.path.parent)

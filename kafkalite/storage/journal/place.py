@@ -16,7 +16,7 @@ records belongs in `unfinished_copies` or `damaged_originals`, or a purge would 
 import glob
 import os.path
 import re
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,7 +25,7 @@ from kafkalite.config import without_login
 from kafkalite.errors import ConfigError, StoreLocationError
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import DirectorySegments, Segments, SingleFileSegments
-from kafkalite.system import disk, permissions
+from kafkalite.system import disk, permissions, scratch
 from kafkalite.system.access import FileAccess
 
 SUPERBLOCK_NAME: Final = "superblock"
@@ -159,9 +159,14 @@ class Place(NamedTuple):
         originals.append(self.old_replica(is_damaged=True))
         return sorted(path for path in originals if disk.exists(path, follow_links=False))
 
+    def scratch_directory(self) -> AbstractContextManager[Path]:
+        """Provide a directory for temporary files during a `with` block: see `system.scratch`."""
+        return scratch.directory(self.directory, self.access)
+
     def entries(self) -> list[str]:
-        """Return the sorted names in a directory store, without any `VOLUME_ENTRY`."""
-        return sorted(entry.name for entry in self.path.iterdir() if not VOLUME_ENTRY.fullmatch(entry.name))
+        """Return the sorted names in a directory store, without any `VOLUME_ENTRY` or scratch directory."""
+        names = sorted(entry.name for entry in self.path.iterdir())
+        return [name for name in names if not VOLUME_ENTRY.fullmatch(name) and not scratch.NAME.fullmatch(name)]
 
     def refuse_mount_point(self) -> None:
         """Raise `ConfigError` if the store cannot be renamed, as a repair or a copy from the leader requires."""

@@ -18,7 +18,6 @@ named `environment` is the store's own index, or a copy of it.
 import contextlib
 import subprocess
 import sys
-import tempfile
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from functools import partial
@@ -97,14 +96,14 @@ def _check_snapshot(environment: Index, journal: Journal, place: Place, progress
     retained = None
 
     with contextlib.ExitStack() as stack:
-        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-check-"))
-        path = Path(directory, "index")
+        directory = stack.enter_context(place.scratch_directory())
+        path = directory / "index"
         try:
             # The segments are retained before the index is copied, so that all batches that the copy names still exist.
             retained = stack.enter_context(RetainedJournal(environment.positions, journal, place))
             positions = copy_index(environment, path)
             headers = [part.header for part in retained.snapshot(positions.tail)]
-            with contextlib.closing(Index(path, read_only=True)) as copy, _temporary_index() as derived:
+            with contextlib.closing(Index(path, read_only=True)) as copy, _temporary_index(directory) as derived:
                 _Comparison(copy, journal, derived, report, progress).run(SegmentPath(headers, ()))
         except CorruptRecordError as error:
             if retained:
@@ -118,13 +117,8 @@ def _check_snapshot(environment: Index, journal: Journal, place: Place, progress
     return report
 
 
-@contextlib.contextmanager
-def _temporary_index() -> Iterator[Index]:
-    with (
-        tempfile.TemporaryDirectory(prefix="kafkalite-check-") as directory,
-        contextlib.closing(Index(Path(directory) / "index", create=True)) as derived,
-    ):
-        yield derived
+def _temporary_index(directory: Path) -> "contextlib.closing[Index]":
+    return contextlib.closing(Index(directory / "derived", create=True))
 
 
 def check_journal(place: Place, superblock: Superblock, progress: Progress | None = None) -> CheckReport:
@@ -136,7 +130,7 @@ def check_journal(place: Place, superblock: Superblock, progress: Progress | Non
     with place.journal(superblock.store_id) as journal:
         sealed_at = recovery.sealed_end(superblock)
         path = recovery.find_path(journal, superblock.era_segment, sealed_at)
-        with _temporary_index() as derived:
+        with place.scratch_directory() as directory, _temporary_index(directory) as derived:
             replay = _Replay(journal, derived, report, progress)
             replay.read(path, sealed_at)
             replay.finish()

@@ -378,3 +378,7 @@ def wiped_by_fork() -> None:
 
 def memory_directory() -> Path | None:
     return None
+
+
+def memory_file() -> int | None:
+    return None

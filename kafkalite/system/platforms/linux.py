@@ -35,6 +35,7 @@ _FALLOC_FL_PUNCH_HOLE: Final = 0x02
 _NOT_COPIED_BY_THE_KERNEL: Final = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM)
 _RENAME_NOREPLACE: Final = 1
 _AT_FDCWD: Final = -100
+_MFD_CLOEXEC: Final = 1
 _MADV_WIPEONFORK: Final = 18
 _BTRFS_IOC_FS_INFO: Final = 0x8400941F
 _BTRFS_INFO_BYTES: Final = 1024
@@ -350,3 +351,13 @@ def memory_directory() -> Path | None:
     if directory.is_dir() and os.access(directory, os.W_OK):
         return directory
     return None
+
+
+def memory_file() -> int | None:
+    # `os.memfd_create` is missing from a Python that was built for an old C library.
+    create = getattr(posix.c_library(), "memfd_create", None)
+    if create is None:
+        return None
+
+    fd: int = create(b"kafkalite", _MFD_CLOEXEC)
+    return fd if fd >= 0 else None

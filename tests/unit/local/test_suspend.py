@@ -14,6 +14,8 @@ from kafkalite.workers.arguments import checked_handling
 from kafkalite.workers.slot import Held, Slot
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
+from kafkalite.workers.memory import PoolMemory
+from kafkalite.workers.messages import seats
 
 HOUR = 3600
 
@@ -85,7 +87,7 @@ def test_due_times_follow_the_calendar(store: kafkalite.Store, manual_clock: Man
 
 
 def test_a_pool_kills_a_job_only_for_its_running_time(manual_clock: ManualClock) -> None:
-    slot = Slot(1, checked_handling(print, job_timeout=60))
+    slot = Slot(1, checked_handling(print, job_timeout=60), PoolMemory(1, seats(1).stop).words_of(1))
     vars(slot)["held"] = Mock(return_value=[Held(clock.awake_ms(), 1, 0, 1, slot.seats[0])])
     slot.partitions[1] = "jobs", 0
     for pass_time, is_killed in ((manual_clock.suspend, False), (manual_clock.jump, True)):

@@ -13,6 +13,8 @@ from kafkalite.workers.slot import Slot
 from kafkalite.workers.suspects import ALONE_SECONDS, IDLE_SECONDS, REBALANCE_SECONDS, Suspects
 from tests.kit.manual_clock import ManualClock
 from tests.unit.workers.kit import fill, store
+from kafkalite.workers.memory import PoolMemory
+from kafkalite.workers.messages import seats
 
 __all__ = ["store"]
 pytestmark = pytest.mark.slow
@@ -21,7 +23,8 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def busy(monkeypatch: pytest.MonkeyPatch) -> list[Slot]:
     monkeypatch.setattr(Slot, "held", lambda _: [Mock()])
-    return [Slot(number, Mock(concurrency=2, timeout=None)) for number in (1, 2)]
+    memory = PoolMemory(2, seats(2).stop)
+    return [Slot(number, Mock(concurrency=2, timeout=None), memory.words_of(number)) for number in (1, 2)]
 
 
 def test_a_last_attempt_waits_for_an_idle_worker_but_not_forever(busy: list[Slot], manual_clock: ManualClock) -> None:
