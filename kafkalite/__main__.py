@@ -8,9 +8,10 @@ import sys
 from kafkalite.errors import UnsupportedError
 from kafkalite.extras import Extra
 from kafkalite.log import traceback_text
-from kafkalite.system import descriptors, streams
+from kafkalite.system import descriptors, init_process, streams
 
 
+@init_process.terminable()
 def main() -> None:
     """Run the command line. Exits 2 if the extra `cli` is missing or too old, 130 on Ctrl-C."""
     try:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from kafkalite import KafkaliteError, ShareRecord, workers
 from kafkalite.log import log
+from kafkalite.system import init_process
 from kafkalite.tasks.cron import Schedule
 from kafkalite.tasks.reloading import supervise
 from kafkalite.tasks.runner import LOGGER, PAUSE_SECONDS, process_name, rarely
@@ -26,6 +27,7 @@ MAX_REPORTED: Final = 20
 Handler = Callable[[ShareRecord[Any, Any]], object]
 
 
+@init_process.terminable()
 def run(
     tasks: TaskStore,
     start_worker: Callable[[], Handler],

@@ -9,6 +9,7 @@ from typing import Final
 
 from kafkalite.extras import Extra
 from kafkalite.log import log
+from kafkalite.system import init_process
 
 VARIABLE: Final = "KAFKALITE_RELOADED"
 STOP_SECONDS: Final = 5.0
@@ -22,12 +23,15 @@ def supervise() -> bool:
         from watchfiles import PythonFilter, watch  # noqa: PLC0415  (needs an extra)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     log("watchfiles").setLevel("WARNING")
-    changes = watch(".", watch_filter=PythonFilter(), ignore_permission_denied=True)
+    changes = watch(".", watch_filter=PythonFilter(), ignore_permission_denied=True, yield_on_timeout=True)
+    orphans = init_process.Orphans()
     with suppress(KeyboardInterrupt):
         while True:
             child = subprocess.Popen([sys.executable, *sys.orig_argv[1:]], env=os.environ | {VARIABLE: "1"})  # noqa: S603
             try:
-                log("kafkalite.tasks").warning("%s has changed: restarting", min(next(changes))[1])
+                while not (changed_files := next(changes)):
+                    orphans.reap()
+                log("kafkalite.tasks").warning("%s has changed: restarting", min(changed_files)[1])
             finally:
                 while child.poll() is None:  # the second signal kills the running tasks
                     child.terminate()

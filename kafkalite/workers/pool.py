@@ -42,7 +42,7 @@ from kafkalite.common import calls
 from kafkalite.common.backoff import Backoff
 from kafkalite.errors import ConfigError, KafkaliteError, WorkerError, text_of
 from kafkalite.log import RepeatedLog, log, log_text, printable
-from kafkalite.system import clock, descriptors, disk, greenlets, signals
+from kafkalite.system import clock, descriptors, disk, greenlets, init_process, signals
 from kafkalite.system.reaper import Reaper
 from kafkalite.workers.arguments import (
     MAX_WORKERS,
@@ -102,6 +102,7 @@ UNTIL_SECONDS: Final = 1.75
 """How often a busy pool calls `until`."""
 
 
+@init_process.terminable()
 def run(
     group: AnyGroup,
     handler: Callable[..., object],
@@ -202,6 +203,7 @@ class _Pool:
         self._has_reached_end = False
         self._has_joined = False
         """Whether any worker has joined the group. After that, a service outlasts an outage of its server."""
+        self._orphans = init_process.Orphans()
         self._reaper = _new_reaper()
 
     def run(self) -> PoolStatus:
@@ -264,6 +266,7 @@ class _Pool:
             with suppress(KafkaliteError):  # the end of the lap checks these offsets instead
                 calls.within(clock.Deadline(CALL_SECONDS), self._laps.pass_gaps)
             self._pass_gaps_at = clock.monotonic() + TICK_SECONDS
+        self._orphans.reap()
         self._check_until()
         if self._watch is not None and now >= self._watch_at:
             self._watch_at = now + self._watch_seconds

@@ -163,6 +163,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "uvicorn": {"console": "its server (extra `console`)"},
     "pytest": {"pytest_plugin": "its fixtures"},
     "os": {
+        "system.init_process": "waits for orphans",
         "formats.protobuf.compiler": "files in memory",
         "system.scratch": "lists and locks its directories",
         "system.barrier": "the kind of processor",
@@ -210,6 +211,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.protobuf.protoc": "a script, which cannot import `system`",
     },
     "open": {
+        "system.init_process": "reads /proc",
         "system.scratch": "creates its directories",
         "contrib.dlt_exports": "the lock files of exports",
         "system.platforms.linux": "reads /proc",
@@ -247,6 +249,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "console": "browsers connect to it",
     },
     "subprocess": {
+        "system.init_process": "finds the children that others wait for",
         "tasks.reloading": "runs the command again",
         "formats.protobuf.compiler": "a hostile schema can kill protoc, so a child runs it",
         "storage.repair.check": "a damaged index can kill its reader, so a child reads it",
@@ -255,6 +258,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "network.replication.secret": "starts openssl, which makes keys",
     },
     "signal": {
+        "system.init_process": "PID 1 needs a handler for SIGTERM",
         "tasks.reloading": "SIGTERM stops it as Ctrl-C does",
         "interrupts": "recognizes the frames of signal handlers",
         "network.replication.etcd_process": "ends an etcd that is not its child",
@@ -287,6 +291,8 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("api.store", "storage"): "`check`, `backup` and `compact`, and `engine_of` for the server",
     ("api.transaction", "storage.journal.frame"): "counts a frame's overhead toward `max_commit_bytes`",
     ("tasks", "system.clock"): "due times follow the store's clock, which tests replace",
+    ("tasks", "system.init_process"): "a pool may be PID 1",
+    ("contrib.django.worker", "system.init_process"): "as `tasks`",
     ("tasks.app", "api.store"): "a test must not write to the real store",
     ("console.tasks", "tasks.task_store"): "shows tasks without their application",
     ("contrib.django", "tasks"): "takes the place of `tasks.app`, on the same runner and pool",

@@ -12,6 +12,7 @@ from kafkalite.contrib.django import compat, startup
 from kafkalite.contrib.django.backend import KafkaliteBackend, stores
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.log import sanitize
+from kafkalite.system import init_process
 from kafkalite.tasks import app, pool
 
 
@@ -42,6 +43,7 @@ class Command(management.BaseCommand):  # type: ignore[misc]
             raise management.CommandError(str(error)) from error
 
 
+@init_process.terminable()
 def run(alias: str = "default", timeout: Any = None, *, queues: Any = (), begin: Any = None, **options: Any) -> Any:
     """Run a backend's tasks, as `Tasks.run` does. Workers call `begin` once Django is set up. Raises `ConfigError`."""
     app.check_options(timeout=timeout)
