@@ -1,39 +1,43 @@
 # docker compose -f examples/deploy/compose.yaml up --build
 # curl localhost:8000/orders --json '{"item": "tea"}'
 #
-# Only the server opens the store's files. The other containers connect to it, so they need no shared PID namespace.
+# The site and the workers open the same store, on one volume. For Kafka clients, add `--profile server` before `up`.
 name: shop
 
-x-client: &client
+x-shared: &shared
   build: {context: ../.., dockerfile: examples/deploy/Dockerfile, target: app}
-  environment:
-    KAFKALITE_STORE: kafka://kafkalite:9092
-  depends_on:
-    kafkalite: {condition: service_healthy}
-  init: true
+  volumes:
+    - store:/var/lib/kafkalite
+  read_only: true # kafkalite writes only to the volume
   restart: unless-stopped
 
 services:
+  web:
+    <<: *shared
+    environment:
+      KAFKALITE_STORE: /var/lib/kafkalite/shop.klite # the other services read this from kafkalite.toml
+    ports:
+      - 127.0.0.1:8000:8000
+    healthcheck:
+      test: [CMD, python, -c, "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8000/docs')"]
+      interval: 5s
+      start_period: 60s
+
+  worker:
+    <<: *shared
+    command: [kafkalite, work]
+    depends_on:
+      web: {condition: service_healthy} # the site creates the store and the topic
+    stop_grace_period: 60s # longer than the slowest job
+
   kafkalite:
+    <<: *shared
+    profiles: [server]
     build: {context: ../.., dockerfile: examples/deploy/Dockerfile, target: server}
     environment:
       KAFKALITE_SERVE_INSECURE: "true" # no login and no TLS, so do not publish its ports
       KAFKALITE_SERVE_CONFIG_ADVERTISED_LISTENERS: kafkalite:9092
-    volumes:
-      - store:/var/lib/kafkalite
-    init: true
-    restart: unless-stopped
     stop_grace_period: 30s
-
-  web:
-    <<: *client
-    ports:
-      - 127.0.0.1:8000:8000
-
-  worker:
-    <<: *client
-    command: [kafkalite, work]
-    stop_grace_period: 60s # longer than the slowest job
 
 volumes:
   store:

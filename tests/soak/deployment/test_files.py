@@ -1,7 +1,6 @@
 """The deployment files and alert rules: each passes its own tool, and their commands run, outside containers."""
 
 import configparser
-import contextlib
 import json
 import re
 import shlex
@@ -9,6 +8,7 @@ import subprocess
 import sys
 import urllib.request
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -69,37 +69,72 @@ def test_the_dockerfile_is_valid_and_copies_what_exists() -> None:
         assert source.startswith(tuple(included))
 
 
+def compose_services(*options: str) -> dict[str, Any]:
+    configuration = output_of("docker-compose", "-f", DEPLOY / "compose.yaml", *options, "config", "--format", "json")
+    return dict(json.loads(configuration)["services"])
+
+
+def start_service(machine: Machine, service: dict[str, Any]) -> Child:
+    variables, commands = image(service["build"]["target"])
+    return machine.start(service.get("command") or commands["CMD"], variables | service.get("environment", {}))
+
+
+def succeeds(machine: Machine, command: list[str]) -> bool:
+    with machine.start(command, {}) as check:
+        return check.wait() == 0
+
+
+def stop_without_problems(service: Child) -> None:
+    service.process.terminate()
+    service.succeed()
+    assert [line for line in service.complaints if json.loads(line)["level"] != "info"] == []
+
+
+def bill_an_order(machine: Machine) -> None:
+    """Run the site and the workers, in the order in which Compose starts them, until an order is billed."""
+    services = compose_services()
+    _, *health_check = services["web"]["healthcheck"]["test"]
+    url = f"http://127.0.0.1:{machine.web}/orders"
+    order = urllib.request.Request(url, b'{"item": "tea"}', {"Content-Type": "application/json"})
+    assert services["worker"]["depends_on"]["web"]["condition"] == "service_healthy"
+    assert not succeeds(machine, health_check)
+
+    with start_service(machine, services["web"]):
+        until(lambda: succeeds(machine, health_check))
+        with start_service(machine, services["worker"]) as worker:
+            urllib.request.urlopen(order).close()
+            until(lambda: any("billed tea" in line for line in worker.complaints))
+            stop_without_problems(worker)
+
+
+@pytest.mark.needs("docker-compose")
+def test_all_services_mount_one_named_volume() -> None:
+    for service in compose_services("--profile", "server").values():
+        (volume,) = service["volumes"]
+        assert volume["type"] == "volume"
+        assert volume["source"] == "store"
+        assert volume["target"] == "/var/lib/kafkalite"
+
+
+@pytest.mark.needs("docker-compose")
+def test_the_site_and_the_workers_bill_an_order_without_a_server(tmp_path: Path) -> None:
+    assert set(compose_services()) == {"web", "worker"}
+    bill_an_order(Machine(tmp_path))
+
+
 @pytest.mark.needs("docker-compose", "promtool")
-def test_the_services_of_the_compose_file_bill_an_order(tmp_path: Path) -> None:
-    machine, children = Machine(tmp_path), {}
-    services = json.loads(output_of("docker-compose", "-f", DEPLOY / "compose.yaml", "config", "--format", "json"))
+def test_the_optional_server_serves_the_same_store(tmp_path: Path) -> None:
+    machine = Machine(tmp_path)
+    _, commands = image("server")
+    assert not succeeds(machine, commands["HEALTHCHECK"])
 
-    def is_healthy() -> bool:
-        with machine.start(image("server")[1]["HEALTHCHECK"], {}) as check:
-            return check.wait() == 0
+    with start_service(machine, compose_services("--profile", "server")["kafkalite"]) as server:
+        until(lambda: succeeds(machine, commands["HEALTHCHECK"]))
+        bill_an_order(machine)
 
-    assert not is_healthy()
-    waiting = "topic 'orders' does not exist yet: waiting until it is created"
-    with contextlib.ExitStack() as stack:
-        for name in ("kafkalite", "worker", "web"):  # Compose starts the last two at once, and `web` creates the topic
-            service = services["services"][name]
-            variables, commands = image(service["build"]["target"])
-            command = service.get("command") or commands["CMD"]
-            children[name] = stack.enter_context(machine.start(command, variables | service["environment"]))
-            until(is_healthy)
-            if name == "worker":
-                until(lambda: any(waiting in line for line in children["worker"].complaints))
-        until(lambda: get(machine.web, "/docs")[0] == 200)
-        url, headers = f"http://127.0.0.1:{machine.web}/orders", {"Content-Type": "application/json"}
-        urllib.request.urlopen(urllib.request.Request(url, b'{"item": "tea"}', headers)).close()
-        until(lambda: any("billed tea" in line for line in children["worker"].complaints))
         until(lambda: scrape(machine.http).get("kafka_consumergroup_current_offset_sum billing orders") == 1)
         check_exposition(get(machine.http, "/metrics")[1] + "\n")
-        for name in ("worker", "kafkalite"):
-            children[name].process.terminate()
-            children[name].succeed()
-            problems = [one["message"] for one in map(json.loads, children[name].complaints) if one["level"] != "info"]
-            assert problems == ([waiting] if name == "worker" else [])
+        stop_without_problems(server)
 
 
 def check_exposition(text: str) -> None:
