@@ -10,8 +10,8 @@ is searched for the handler's frame.
 """
 
 import sys
-from types import CodeType, FrameType
-from typing import Final
+from types import CodeType, FrameType, TracebackType
+from typing import Any, Final
 
 from kafkalite.errors import KafkaliteError
 
@@ -44,28 +44,27 @@ class suppress:  # noqa: N801  (used like a function)
 
 def is_interrupt(error: BaseException | None) -> bool:
     """Return whether a caught exception comes from a signal handler."""
-    if error is None:
+    if error is None or error.__traceback__ is None:
         return False
 
-    own_module = ""
-    is_raised_by_application = False
-    traceback = error.__traceback__
+    modules = []
+    traceback: TracebackType | None = error.__traceback__
     while traceback is not None:
         module = str(traceback.tb_frame.f_globals.get("__name__"))
-        if module.startswith("kafkalite."):
-            own_module = module
-            is_raised_by_application = False
-        elif is_handler(traceback.tb_frame):
+        if not module.startswith("kafkalite.") and is_handler(traceback.tb_frame):
             return True
-        else:
-            package, _, _ = module.partition(".")
-            is_raised_by_application = package not in sys.stdlib_module_names
+        modules.append(module)
         traceback = traceback.tb_next
 
     # A handler that is compiled, or that has reassigned its parameters, cannot be recognized by its frame.
-    if is_raised_by_application and own_module.startswith(_SYSTEM_CALLERS):
-        return isinstance(error, OSError) and error.errno is None and not isinstance(error, KafkaliteError)
-    return False
+    if not isinstance(error, OSError) or error.errno is not None or isinstance(error, KafkaliteError):
+        return False
+    catching_module = modules[0]
+    raising_package, _, _ = modules[-1].partition(".")
+    is_raised_by_application = raising_package != "kafkalite" and raising_package not in sys.stdlib_module_names
+    # The accelerator has no frame of its own, and catches only around system calls.
+    expects_errno = catching_module.startswith(_SYSTEM_CALLERS) or not catching_module.startswith("kafkalite.")
+    return is_raised_by_application and expects_errno
 
 
 def is_handler(frame: FrameType) -> bool:

@@ -126,7 +126,7 @@ def _awaited_children() -> set[int | None]:
     # `subprocess` has no list of its objects, but each refers to its class.
     classes: list[Any] = [subprocess.Popen]
     for popen_class in classes:
-        classes.extend(popen_class.__subclasses__())  # noqa: B909  (the loop visits them too)
+        classes.extend(popen_class.__subclasses__())  # The loop visits these too.
     for referrer in gc.get_referrers(*classes):
         if type(referrer) in classes and getattr(referrer, "returncode", None) is None:
             pids.add(getattr(referrer, "pid", None))

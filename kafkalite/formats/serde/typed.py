@@ -190,7 +190,7 @@ class TypedSerde(Immutable, Generic[T]):
                 datas = list(map(codec.encode, values))
                 if self._accepts(codec, values, datas):
                     return typing.cast("list[bytes | None]", datas)
-            except Exception:  # noqa: BLE001, S110  (one by one finds the invalid value, and raises its error)
+            except Exception:  # noqa: BLE001  (one by one finds the invalid value, and raises its error)
                 interrupts.reraise()
         return [self.serialize(value) for value in values]
 

@@ -151,7 +151,7 @@ def check_key(codec: Codec, key: Any, data: bytes) -> None:
     for path, number, variant in _with_one_int(msgspec.json.decode(data), "$"):
         try:
             other = codec.decode(msgspec.json.encode(variant))
-        except Exception:  # noqa: BLE001, S112  (the field does not accept an int)
+        except Exception:  # noqa: BLE001  (the field does not accept an int)
             interrupts.reraise()
             continue
         if not any(_differences(key, other, "$")) and codec.encode(other) != data:

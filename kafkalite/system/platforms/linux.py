@@ -228,6 +228,7 @@ def sees_pids_of(namespace: int) -> bool:
     try:
         status = Path("/proc/self/status").read_bytes()
     except OSError:
+        interrupts.reraise()
         return False
 
     # This line has the pid in each namespace, from that of /proc down to that of the process.

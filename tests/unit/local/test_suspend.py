@@ -11,11 +11,11 @@ from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.system import clock
 from kafkalite.workers import attempt
 from kafkalite.workers.arguments import checked_handling
+from kafkalite.workers.memory import PoolMemory
+from kafkalite.workers.messages import seats
 from kafkalite.workers.slot import Held, Slot
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
-from kafkalite.workers.memory import PoolMemory
-from kafkalite.workers.messages import seats
 
 HOUR = 3600
 

@@ -8,13 +8,12 @@ import pytest
 import kafkalite
 from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.system import clock
-from kafkalite.workers.messages import Turn, TurnRequest
+from kafkalite.workers.memory import PoolMemory
+from kafkalite.workers.messages import Turn, TurnRequest, seats
 from kafkalite.workers.slot import Slot
 from kafkalite.workers.suspects import ALONE_SECONDS, IDLE_SECONDS, REBALANCE_SECONDS, Suspects
 from tests.kit.manual_clock import ManualClock
 from tests.unit.workers.kit import fill, store
-from kafkalite.workers.memory import PoolMemory
-from kafkalite.workers.messages import seats
 
 __all__ = ["store"]
 pytestmark = pytest.mark.slow

@@ -1,0 +1,43 @@
+"""mod_wsgi runs each application in a subinterpreter. Only the first that imports kafkalite may use it."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.kit import procs
+
+APPLICATION = """
+try:
+    import kafkalite
+except Exception as error:
+    print(repr(error))
+else:
+    with kafkalite.connect("shop.klite") as store:
+        print(store.topic("orders").append(b"tea").offset)
+"""
+HOST = """
+import os, sys
+if sys.version_info >= (3, 13):
+    import _interpreters as interpreters
+    first, second = interpreters.create("legacy"), interpreters.create("legacy")
+else:
+    import _xxsubinterpreters as interpreters
+    first, second = interpreters.create(isolated=False), interpreters.create(isolated=False)
+
+interpreters.run_string(first, "import kafkalite")
+interpreters.run_string(second, sys.argv[1])
+exec(sys.argv[1])
+interpreters.run_string(first, sys.argv[1])
+os._exit(0)  # These modules cannot end an interpreter that has a daemon thread.
+"""
+
+
+@pytest.mark.parametrize("pure_python", ["0", "1"])
+def test_only_the_first_interpreter_works(tmp_path: Path, pure_python: str) -> None:
+    with procs.python(HOST, APPLICATION, env={"KAFKALITE_PURE_PYTHON": pure_python}, cwd=tmp_path) as host:
+        second, main, first = host.succeed()
+
+    assert first == "0"
+    assert second.startswith("UnsupportedError")
+    assert "WSGIApplicationGroup %{GLOBAL}" in second
+    assert main == second
