@@ -26,7 +26,6 @@ Two words of the shared page belong to this module. Both change only under WRITE
     oldest live   No live process has an older snapshot. Step 2 thus skips dead readers without a system call.
 """
 
-import contextlib
 from collections.abc import Callable
 from pathlib import Path
 from struct import Struct
@@ -34,6 +33,7 @@ from typing import Final, NamedTuple
 
 import lmdb
 
+from kafkalite import interrupts
 from kafkalite.errors import StoreBusyError, StoreFailedError, StoreLocationError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.index import reader_table
@@ -271,7 +271,7 @@ class ReaderTables:
         """Open a table, and make sure that it is the file that its other users have."""
         path = self._path(entry.number)
         directory = self._run_directory.fd if self._run_directory and entry.number else None
-        with contextlib.suppress(FileNotFoundError):
+        with interrupts.suppress(FileNotFoundError):
             file = disk.OpenFile(disk.open_file(path, write=True, directory=directory))
             _, inode = disk.identity(file.fd)
             if inode == entry.inode and disk.file_size(file.fd) >= reader_table.LOCK_FILE_SIZE:

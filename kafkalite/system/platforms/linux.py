@@ -244,6 +244,7 @@ def binary_interface() -> str:
     try:
         os.confstr("CS_GNU_LIBC_VERSION")
     except (ValueError, OSError):
+        interrupts.reraise()
         c_library = "musl"
     return f"{os.uname().machine} {c_library}"
 

@@ -80,7 +80,7 @@ def interrupt_everywhere(
                 try:
                     sys.setprofile(alarm)
                     call()
-                except Exception as error:  # noqa: BLE001
+                except Exception as error:
                     raised.append(error)
                 finally:
                     sys.setprofile(None)

@@ -127,11 +127,12 @@ def test_a_check_removes_the_temporary_files_of_another_only_after_its_death(
 
 DJANGO_SITE = {
     "site_settings.py": """
+import os
+STORE = os.path.abspath("shop.klite")
 SECRET_KEY = "test"
 INSTALLED_APPS = ["kafkalite.contrib.django"]
-TASKS = {"default": {"BACKEND": "kafkalite.contrib.django.KafkaliteBackend", "OPTIONS": {"STORE": "%s/shop.klite"}}}
-"""
-    % VOLUME,
+TASKS = {"default": {"BACKEND": "kafkalite.contrib.django.KafkaliteBackend", "OPTIONS": {"STORE": STORE}}}
+""",
     "site_tasks.py": f"""
 from kafkalite.contrib.django.compat import tasks
 from {APP} import leave_orphans
