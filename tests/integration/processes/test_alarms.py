@@ -7,7 +7,6 @@ import random
 import signal
 import socket
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
@@ -23,7 +22,9 @@ from kafkalite.config import resolved
 from kafkalite.errors import DeliveryError
 from kafkalite.network.client.connection import ClusterConnection
 from kafkalite.system import disk, locks
+from kafkalite.system.shared_page import SharedPage
 from tests.kit import procs
+from tests.kit.manual_clock import until
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")
 
@@ -32,6 +33,13 @@ Place = tuple[str, int, str, int]
 """The name and the current instruction of a function, and of its caller."""
 WATCHED_MODULES = ("kafkalite.", "genericpath", "posixpath", "socket")
 """Some functions of `os.path` drop every `OSError`, so kafkalite must not call them."""
+
+
+@pytest.fixture(autouse=True)
+def collect_garbage() -> Iterator[None]:
+    """An interrupt right after `open` leaves a file to the collector, whose warning must not fail a later test."""
+    yield
+    gc.collect()
 
 
 class Alarm:
@@ -87,7 +95,6 @@ def interrupt_everywhere(
 
             if not alarm.place:
                 assert len(visited) > 10
-                print("PLACES", len(visited), *failures, sep="\nPLACES ")
                 return failures
             if alarm.error not in raised:
                 failures.append(f"{alarm.place}: {raised}")
@@ -150,22 +157,22 @@ def test_a_timeout_passes_every_place_of_a_call(store: kafkalite.Store, prepare:
 @pytest.mark.parametrize(
     "make_error", [OSError, FileNotFoundError, RuntimeError, partial(TimeoutError, errno.ETIMEDOUT, "too slow")]
 )
-def test_any_exception_passes_an_append_that_wakes_a_reader(store: kafkalite.Store, make_error: Any) -> None:
+def test_any_exception_passes_an_append_that_wakes_a_reader(
+    store: kafkalite.Store, make_error: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     store.topic("orders", value=kafkalite.JSON).append({})
     follow = (
         "import sys, kafkalite\nfor _ in kafkalite.connect(sys.argv[1]).topic('orders').read(until=None): print('read')"
     )
 
-    @contextmanager
-    def prepare() -> Iterator[Call]:
-        time.sleep(0.02)  # Only a reader that has fallen asleep again is woken.
-        with appending(store) as call:
-            yield call
+    # An interrupted wake-up leaves the log disarmed for a second, so later appends would not try again.
+    monkeypatch.setattr(SharedPage, "disarm", lambda *_: True)
 
     with procs.python(follow, store.location) as reader:
         reader.wait_for("read")
+        until(lambda: any(engine_of(store).place.run.glob("*.wake")))
 
-        assert interrupt_everywhere(prepare, make_error) == []
+        assert interrupt_everywhere(partial(appending, store), make_error) == []
 
 
 @pytest.mark.full
