@@ -180,7 +180,7 @@ class Allocator:
         self._records_until_check = max_growth // 4 // key_index.MAX_BYTES_PER_RECORD
 
         # The caller's records are committed, so its call must not fail. The cleaner's own thread logs lasting errors.
-        with contextlib.suppress(KafkaliteError, OSError):
+        with interrupts.suppress(KafkaliteError, OSError):
             cleaned_bytes = environment.read(ledger.memo, ledger.CLEANED_INDEX_BYTES) or 0
             # If the index has shrunk instead, its growth must count from the smaller size.
             if abs(environment.read(index.live_bytes) - cleaned_bytes) < max_growth:

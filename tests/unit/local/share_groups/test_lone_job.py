@@ -1,5 +1,6 @@
 """One job at a time: the work that it takes, and that what a member remembers between jobs is never stale."""
 
+import errno
 import random
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -81,7 +82,7 @@ def test_member_sees_what_another_handle_did_between_its_jobs(
 
 def test_state_of_an_aborted_commit_is_not_used(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
-        raise OSError("injected")
+        raise OSError(errno.EIO, "injected")
 
     store.topic("jobs").append_many([b"job"] * 3)
     with store.share_group("g", "jobs") as group:

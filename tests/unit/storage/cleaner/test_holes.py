@@ -1,6 +1,7 @@
 """Freeing space where a hole cannot be punched: not at present, or not on this file system."""
 
 import contextlib
+import errno
 import logging
 from collections.abc import Callable
 from pathlib import Path
@@ -80,7 +81,7 @@ def test_a_hole_that_a_map_prevents_is_punched_later(
 ) -> None:
     def refuse(step: str) -> None:
         if step == "punch hole":
-            raise BlockingIOError
+            raise BlockingIOError(errno.EAGAIN, "the file is mapped")
 
     path = tmp_path / name
     store = filled(open_store, path)
