@@ -143,6 +143,7 @@ class Engine:
         self.index = opened.environment
         self.journal = opened.journal
         self.wakeup = Wakeup(opened.run, opened.page)
+        self.wakeup.remove_abandoned()
         self.member_files = MemberFiles(opened.fd, opened.run)
 
         self._needs_flush = False

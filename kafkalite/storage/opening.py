@@ -61,12 +61,12 @@ from kafkalite.storage import catalog, recovery, space
 from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.index.reader_tables import ReaderTables, index_replaced_error
-from kafkalite.storage.journal import frame, replacement, segment, superblock, unwritable
+from kafkalite.storage.journal import frame, mounts, replacement, segment, superblock, unwritable
 from kafkalite.storage.journal.journal import Journal, valid_frames
 from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, Place, resolve
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
-from kafkalite.system import clock, disk, member_file, permissions, shared_page
+from kafkalite.system import clock, disk, machine, member_file, permissions, shared_page
 from kafkalite.system.locks import RECOVER, Locks, shared_lock
 from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, read_leftover_page
 
@@ -174,6 +174,7 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
 
     if place.file.exists():
         _check_is_store_file(place)
+        mounts.refuse_unshared(place)
     elif not create:
         raise StoreNotFoundError(f"there is no store at {place.path}: check the path, or open it with create=True")
     else:
@@ -270,6 +271,7 @@ def _join(place: Place, fd: int, locks: Locks, block: Superblock | None) -> Open
         _check_can_join(place, block)
 
         page = SharedPage(place.run)
+        machine.check_is_same(bytes(page.machine), place.path)
         locks.attach(page)
 
         environment = _join_index(place, locks, page)
@@ -354,14 +356,17 @@ def _new_page(place: Place, *, is_same_boot: bool) -> SharedPage:
     directory_to_keep = ""
     if is_same_boot:
         old_contents = read_leftover_page(place.run)
-        directory_to_keep = member_file.DIRECTORY
+        if disk.may_write(place.run / member_file.DIRECTORY):
+            directory_to_keep = member_file.DIRECTORY
 
     disk.remove_files(place.run, keep=directory_to_keep)
-    disk.make_directory(place.run, 0o700)
-    disk.make_directory(place.run / member_file.DIRECTORY, 0o700)
-    permissions.apply_access(place.run, place.access())
+    for directory in (place.run, place.run / member_file.DIRECTORY):
+        # A directory is shared while it is still empty, so that another user can remove it after a kill.
+        disk.make_directory(directory, 0o700)
+        permissions.apply_access(directory, place.access())
 
     page = SharedPage(place.run, old_contents or EMPTY)
+    page.machine[:] = machine.signature()
     if is_same_boot and not old_contents:
         # The last flush may have failed without a report. Mark it as abandoned, so the next one rewrites its frames.
         page.set_flush_due(LONG_AGO)

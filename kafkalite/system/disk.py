@@ -201,6 +201,11 @@ def open_file(
 
         fault_point(f"create {path.name}")
         if isinstance(create, FileAccess):
+            # Another user must never find the file without its permissions, even if this process is killed.
+            is_shared = create.mode & (stat.S_IWGRP | stat.S_IWOTH) or create.uid != native.user_id()
+            if is_shared and native.create_granted(path, create, directory):
+                return _require_regular_file(native.open_file(path, flags, mode, directory), path, may_have_links)
+
             # Only a file that this call has created gets the access. An existing one is opened below.
             with interrupts.suppress(FileExistsError):
                 fd = native.open_file(path, flags | os.O_CREAT | os.O_EXCL, mode, directory)
@@ -540,8 +545,12 @@ def remove_files(path: Path, keep: str = "", directory: int | None = None) -> No
     with interrupts.suppress(OSError, RecursionError):
         try:
             fd = native.open_directory(path, directory)
-        except OSError:
+        except OSError as error:
             interrupts.reraise()
+            if error.errno == errno.EACCES and path.is_dir():
+                # Another user was killed before it could share its new directory, which is therefore empty.
+                path.rmdir()
+                return
             # The path is a file or a link, or else a directory that cannot be removed.
             native.unlink(path, directory)
             return
@@ -696,9 +705,9 @@ def try_lock(take: Callable[[], object]) -> bool:
 
 # The machine
 
+OVERLAY_MOUNT: Final = 1
 OPEN_FILE_LIMIT: Final = native.OPEN_FILE_LIMIT
 path_problem = native.path_problem
-how_to_resume = native.how_to_resume
 LISTS_PROCESSES: Final = native.LISTS_PROCESSES
 CAN_REPLICATE: Final = native.CAN_REPLICATE
 LMDB_USES_SEMAPHORES: Final = native.LMDB_USES_SEMAPHORES
@@ -714,12 +723,23 @@ processes_with = native.processes_with
 pid_namespace = native.pid_namespace
 binary_interface = native.binary_interface
 boot_id = native.boot_id
-mount_number = native.mount_number
+is_mounted_file = native.is_mounted_file
 file_system_type = native.file_system_type
 memory_file = native.memory_file
 memory_directory = native.memory_directory
 wiped_by_fork = native.wiped_by_fork
 at_fork = native.at_fork
+
+
+def mount_number(fd: int) -> int:
+    """Return a number that changes when the file system of an open file is mounted again.
+
+    If there is no such number, return `OVERLAY_MOUNT` for an overlay file system, and 0 for any other.
+    """
+    number = native.mount_number(fd)
+    if not number and native.NAME == "Linux" and file_system_type(Path(known_path(fd))) == "overlay":
+        return OVERLAY_MOUNT
+    return number
 
 
 def process_id() -> int:

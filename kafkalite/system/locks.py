@@ -28,7 +28,7 @@ own mutex has no timeout. `Index.reading` is innermost, except for the lock unde
 (`index_map`).
 
 Locks are polled. A wait inside the kernel would ignore the timeout, so a stopped holder would block all other processes
-forever. The holder writes its pid to the shared page, so that the timeout error can name it.
+forever. The holder writes its identity to the shared page, so that the timeout error can name it.
 """
 
 import functools
@@ -44,6 +44,7 @@ from kafkalite.errors import ClosedError, StoreBusyError
 from kafkalite.noop import do_nothing
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
+from kafkalite.system.processes import Process
 from kafkalite.system.shared_page import SharedPage
 
 FIRST_BYTE: Final = 1 << 61
@@ -88,8 +89,8 @@ def is_free_within(threads: "threading.Lock | threading.RLock", timeout: float |
     return bool(results)
 
 
-def _unknown_holder() -> int:
-    return 0
+def _unknown_holder() -> None:
+    return None
 
 
 class ProcessLock:
@@ -108,7 +109,7 @@ class ProcessLock:
         take: Callable[[], object] = do_nothing,
         release: Callable[[], object] = do_nothing,
         record_holder: Callable[[], object] = do_nothing,
-        holder: Callable[[], int] = _unknown_holder,
+        holder: Callable[[], Process | None] = _unknown_holder,
     ) -> None:
         self.name = name
         self.threads = threading.RLock()
@@ -122,7 +123,7 @@ class ProcessLock:
         """Releases the lock between processes. That is harmless when the lock is not held."""
         self._record_holder = record_holder
         self.holder = holder
-        """Returns the pid of the last process that acquired the lock."""
+        """Returns the last process that acquired the lock, if it is known."""
 
     def holding(self, timeout: float | None, call: Callable[..., T], *arguments: Any) -> T:
         """Call a function while holding the lock. Raises `StoreBusyError` after `timeout` seconds."""
@@ -220,12 +221,10 @@ class ProcessLock:
 
     def busy_message(self) -> str:
         """Return an error message that names the holder."""
-        pid = self.holder()
-        holder = f"process {pid} ({disk.process_state(pid)})" if pid else "another process"
-        return (
-            f"the {self.name} lock is held by {holder}: resume or stop that process{disk.how_to_resume(pid)}, "
-            "or allow more time"
-        )
+        holder = self.holder()
+        name = holder.describe() if holder else "another process"
+        advice = holder.how_to_resume() if holder else ""
+        return f"the {self.name} lock is held by {name}: resume or stop that process{advice}, or allow more time"
 
 
 def shared_lock(fd: int, number: int) -> ProcessLock:
@@ -234,6 +233,11 @@ def shared_lock(fd: int, number: int) -> ProcessLock:
     take = disk.lock_call(fd, byte, exclusive=False)
     release = disk.unlock_call(fd, byte)
     return ProcessLock(f"store's {NAMES[number]}", take, release)
+
+
+def is_store_open(fd: int) -> bool:
+    """Return whether a store is open, in any container, through another descriptor of the file with its superblock."""
+    return disk.is_locked(fd, FIRST_BYTE + OPEN, also_shared=True)
 
 
 class OpenLock:
@@ -362,7 +366,7 @@ class Locks:
             lifecycle.register_lock(lock.threads)
 
     def _lock(self, number: int, page: SharedPage | None = None) -> ProcessLock:
-        """Create the exclusive lock with this number. With `page`, it records the pid of its holder there."""
+        """Create the exclusive lock with this number. With `page`, it records its holder there."""
         name = f"store's {NAMES[number]}"
         byte = FIRST_BYTE + number
         take = disk.lock_call(self._fd, byte)

@@ -179,6 +179,10 @@ class MemberFiles:
             self._directory = disk.OpenFile(disk.open_directory(run_directory / DIRECTORY))
         self._run_directory = run_directory
         self.own: dict[str, MemberFile] = {}
+        self._joining: set[str] = set()
+        """The names whose files this process is creating, and which are not in `own` yet."""
+        self.is_swept = False
+        """Whether this process has removed what killed members had left (`local.groups.leftovers`)."""
 
     def _require_open(self) -> disk.OpenFile:
         """Return the directory of the member files. Raises `ClosedError` if the store is closed."""
@@ -194,6 +198,7 @@ class MemberFiles:
         self._require_open()
 
         try:
+            self._joining.add(name)
             # The lock comes first, so that a process which finds the new file also finds its member alive.
             if name not in self.own:
                 lock = ProcessLock("member's", disk.lock_call(self._fd, _lock_byte(name)))
@@ -208,6 +213,8 @@ class MemberFiles:
             unlock()
             self.remove(name)
             raise
+        finally:
+            self._joining.discard(name)
 
         file.words[PASSIVE] = is_passive
         file.words[HEARTBEAT] = clock.awake_ms()
@@ -283,6 +290,10 @@ class MemberFiles:
         name = file_name(member_id)
         # Testing a lock finds only other processes' locks, so this process's members are looked up instead.
         return name in self.own or disk.is_locked(self._fd, _lock_byte(name))
+
+    def unlocked(self) -> set[str]:
+        """Return the names of the files that no process holds, including incomplete ones and those of away members."""
+        return {name for name in self.names() if name not in self._joining and not self.is_alive(name)}
 
     def dead(self, among: Iterable[str] | None = None) -> set[str]:
         """Return the names of members whose processes have exited, and that are neither removed nor away.

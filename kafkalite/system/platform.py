@@ -131,6 +131,9 @@ class Platform(Protocol):
     def grant(self, fd: int, access: FileAccess, /) -> None:
         """Set the mode and group of an open file or directory, and as root its owner, as far as permitted."""
 
+    def create_granted(self, path: Path, access: FileAccess, directory: int | None, /) -> bool:
+        """Create an empty file that has this access from the start. Return False if it exists or that is impossible."""
+
     def grant_all(self, path: Path, access: FileAccess, /) -> None:
         """Apply `grant` to a file or a directory tree. Follow no link: another user may control the directory."""
 
@@ -151,10 +154,16 @@ class Platform(Protocol):
     # Wake-ups
 
     def listen(self, directory: int, name: str, access: FileAccess, /) -> Receiver:
-        """Create an entry in a directory through which other processes can `notify`."""
+        """Create an entry in a directory through which other processes can `notify`.
 
-    def notify(self, directory: int, name: str, message: bytes, /) -> None:
-        """Send at most 512 bytes to a `Receiver`, without blocking. If it is full, it gets none of them."""
+        A kill may leave an entry whose name has a further suffix. Any process may remove such an entry at any time.
+        """
+
+    def is_listening(self, directory: int, name: str, /) -> bool:
+        """Return whether an entry may still have its `Receiver`. Its name begins with its creator's pid and a dash."""
+
+    def notify(self, directory: int, name: str, message: bytes, /) -> bool:
+        """Send at most 512 bytes to a `Receiver`, without blocking, and return `is_listening`. A full one gets none."""
 
     # Processes
 
@@ -171,9 +180,6 @@ class Platform(Protocol):
 
     def raise_open_file_limit(self) -> None:
         """Raise `open_file_limit` as far as permitted."""
-
-    def is_running(self, pid: int, /) -> bool:
-        """Return whether a process has this pid. That may be a later process, because pids are reused."""
 
     def how_to_resume(self, pid: int, /) -> str:
         """Return the command that resumes a suspended process, in parentheses after a space, or ""."""
@@ -208,6 +214,9 @@ class Platform(Protocol):
     def binary_interface(self) -> str:
         """Name this program's processor and C library, if programs on one machine can differ in their mutexes."""
 
+    def clock_skew_ms(self) -> int:
+        """Return how far `awake_ns` is ahead of a clock that no time namespace changes, or 0 without namespaces."""
+
     def boot_id(self) -> bytes:
         """Return 16 bytes that change with every boot, or zeros if they are unknown."""
 
@@ -216,6 +225,9 @@ class Platform(Protocol):
 
     def file_system_type(self, path: Path, /) -> str:
         """Return the type of the file system that contains a real path, as mount(8) names it, or "" if unknown."""
+
+    def is_mounted_file(self, path: Path, /) -> bool:
+        """Return whether the file at a real path is known to be a mount point."""
 
     def address_space_limit(self) -> int:
         """Return the bytes that this process may map in total (`ulimit -v`), or 0 if there is no limit."""

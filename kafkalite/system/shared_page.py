@@ -4,7 +4,6 @@ It is little-endian, and has no lock of its own: each field is written atomicall
 *position* is a byte address in the journal. WRITE, FLUSH and SPARE are locks of the store (`system.locks`).
 
       at  size  field
-      64    28  the pid that last took each lock (4 each, by the lock's number)
      128     8  number of successful flushes, as the index counts them
      136     8  time that they took together, in microseconds
      144     8  flush due: when the current flush should have ended, by `awake_ns`. Until then, waiting processes need
@@ -19,6 +18,9 @@ It is little-endian, and has no lock of its own: each field is written atomicall
      224     8  full: the lowest `Priority` whose operations are appended; 0 unless the reserve is in use
      232     8  retirements: incremented when the processes that have a replica open must stop reading it
      240    16  the state of the index's tables of readers (`storage.index.reader_tables`)
+     512   896  the process that last took each lock (128 each, by the lock's number): see `processes`. It is not
+                written atomically, and used only for messages
+    1536    24  the signature of the first process's kernel and clock: see `machine`
     4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
    12288 16384  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes
@@ -40,11 +42,9 @@ from typing import Final, NamedTuple
 from kafkalite import interrupts
 from kafkalite.errors import StoreFailedError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.system import disk
+from kafkalite.system import disk, machine, processes
 
 FILE_NAME: Final = "page"
-LOCKS: Final = 7
-"""The number of locks that have a field for their last holder."""
 GROUPS: Final = 1024
 """The number of slots for the epochs of groups."""
 MAX_TABLES: Final = 256
@@ -52,11 +52,10 @@ MAX_TABLES: Final = 256
 TABLE_ENTRY_BYTES: Final = 96
 ARMED_MASK: Final = 0x3FFF
 """Turns a log id into the index of its byte in the field "armed"."""
-_PID_BYTES: Final = 4
+_HOLDER_BYTES: Final = 128
 _WORD_BYTES: Final = 8
 
 # The offsets of the fields.
-_AT_HOLDERS: Final = 64
 _AT_FLUSH_WORDS: Final = 128
 _AT_SCHEDULE_CHANGES: Final = 192
 _AT_SEGMENT_CHANGES: Final = 200
@@ -64,6 +63,8 @@ _AT_CLAIMS: Final = 208
 _AT_FULL: Final = 224
 _AT_RETIREMENTS: Final = 232
 _AT_TABLE_WORDS: Final = 240
+_AT_HOLDERS: Final = 512
+_AT_MACHINE: Final = 1536
 _AT_EPOCHS: Final = 4096
 _AT_ARMED: Final = _AT_EPOCHS + _WORD_BYTES * GROUPS
 _AT_TABLE_INODES: Final = _AT_ARMED + ARMED_MASK + 1
@@ -110,7 +111,7 @@ class SharedPage:
 
         self.armed = memoryview(self._map)[_AT_ARMED : _AT_ARMED + ARMED_MASK + 1]
         """The byte at `log_id & ARMED_MASK` is 1 while a reader sleeps on that log, or on one that shares the byte."""
-        self._holders = memoryview(self._map)[_AT_HOLDERS : _AT_HOLDERS + _PID_BYTES * LOCKS].cast("I")
+        self.machine = memoryview(self._map)[_AT_MACHINE : _AT_MACHINE + machine.SIGNATURE_BYTES]
         self.flush_words = self._words(_AT_FLUSH_WORDS, _ENDS + 2 * _WORDS_PER_END)
         self.flush_count = self.flush_words[_COUNT : _COUNT + 1]
         """A counter that changes with every flush, and is cheap to read."""
@@ -130,11 +131,12 @@ class SharedPage:
 
     def holder_setter(self, lock: int) -> Callable[[], None]:
         """Return a reusable function that records this process as the last holder of the lock."""
-        return functools.partial(operator.setitem, self._holders, lock, disk.process_id())
+        return functools.partial(operator.setitem, self._map, _holder_field(lock), processes.current().encode())
 
-    def holder(self, lock: int) -> int:
-        """Return the pid of the last holder of the lock, or 0."""
-        return self._holders[lock]
+    def holder(self, lock: int) -> processes.Process | None:
+        """Return the last holder of the lock, if it has had one."""
+        holder = processes.decode(bytes(self._map[_holder_field(lock)]))
+        return holder if holder.pid else None
 
     def set_flush_due(self, due_ns: int) -> None:
         """Record when the flush that is starting is expected to finish."""
@@ -221,7 +223,7 @@ class SharedPage:
     def close(self) -> None:
         """Close the map. Its views are released first, because a map that still has one cannot be closed."""
         views = (
-            self._holders,
+            self.machine,
             self.armed,
             self.segment_changes,
             self.claims,
@@ -240,6 +242,11 @@ class SharedPage:
 
         if isinstance(self._map, disk.Map):
             self._map.close()
+
+
+def _holder_field(lock: int) -> slice:
+    start = _AT_HOLDERS + lock * _HOLDER_BYTES
+    return slice(start, start + processes.ENCODED_BYTES)
 
 
 def epoch_slot(group_id: str) -> int:

@@ -14,6 +14,9 @@ from the last slot down, by the group's *epoch slot*, a hash of its name (`share
 An entry's name is `PID-RANDOM-FILTER.wake`. The filter is a list of hexadecimal numbers: the first and last slot of
 its logs, a bit for each of these slots modulo 240, and the slots of its group. An event loop's entry has no filter. The
 loop gets every slot, and wakes the tasks that wait for it.
+
+Containers have the same pids, so the random part makes a name unique, and a pipe is abandoned when it has no reader.
+Only Windows uses the pid. An abandoned entry is removed by the next process that notifies it or opens the store.
 """
 
 import functools
@@ -150,12 +153,24 @@ class Wakeup:
             if not any(map(matches, slots)):
                 continue
 
-            pid, _, _ = name.partition("-")
             with interrupts.suppress(OSError, ValueError, KafkaliteError):  # The entry may just have been removed.
-                if native.is_running(int(pid)):
-                    message = array("H", slots[:MAX_SLOTS]).tobytes()
-                    native.notify(directory.fd, name, message)
-                else:
+                message = array("H", slots[:MAX_SLOTS]).tobytes()
+                is_listening = native.notify(directory.fd, name, message)
+                if not is_listening:
+                    disk.unlink(Path(name), directory.fd)
+
+    def remove_abandoned(self) -> None:
+        """Remove the entries of killed processes. `notify` does not find those that waited for an idle log."""
+        directory = self._directory
+        if directory is None:
+            return
+
+        for name in disk.names_in(directory.fd):
+            _, suffix, unfinished_suffix = name.partition(_SUFFIX)
+            if not suffix:
+                continue
+            with interrupts.suppress(OSError, ValueError, KafkaliteError):  # The entry may just have been removed.
+                if unfinished_suffix or not native.is_listening(directory.fd, name):
                     disk.unlink(Path(name), directory.fd)
 
     def wait(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline, *, keeps: bool = False) -> bool:
@@ -288,7 +303,7 @@ class Sleeper:
         if self.receiver is not None:
             self.receiver.close()
         if self._directory is not None and self._owner_pid == disk.process_id():
-            # If the name cannot be removed now, `Wakeup.notify` removes it after this process has exited.
+            # If the name cannot be removed now, `Wakeup.notify` removes it later.
             with interrupts.suppress(OSError, KafkaliteError):
                 disk.unlink(Path(self._name), self._directory.fd)
 

@@ -16,7 +16,6 @@ counts are in the task's state, and not in the group: a record that the group di
 
 import asyncio
 import os
-import platform
 import secrets
 import threading
 from collections.abc import Awaitable, Callable
@@ -30,7 +29,7 @@ from msgspec.structs import replace
 from kafkalite import Backoff, Defer, KafkaliteError, OffsetConflictError, ShareRecord, Transaction, errors
 from kafkalite.common.unstored_sends import temporary_barrier
 from kafkalite.log import RepeatedLog, log
-from kafkalite.system import clock, descriptors
+from kafkalite.system import clock, descriptors, processes
 from kafkalite.tasks.state import TaskState, error_of, failed, limited, now, seconds_until_due, unblocked, with_error
 from kafkalite.tasks.task_store import TaskStore, Unfinished, id_of
 from kafkalite.workers import failure_of, time_limit
@@ -354,8 +353,9 @@ class Runner:
 
 
 def process_name(pid: int) -> str:
-    """Return how the worker ids of a process on this host begin."""
-    return f"{platform.node()[:40]}-{pid}-"
+    """Return how the worker ids of a process in this container begin. Others may have the same host name and pid."""
+    process = processes.with_pid(pid)
+    return f"{process.host[:40]}-{pid}-{process.namespace:08x}"
 
 
 def _unstarted(state: TaskState) -> TaskState:

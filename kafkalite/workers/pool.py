@@ -42,7 +42,7 @@ from kafkalite.common import calls
 from kafkalite.common.backoff import Backoff
 from kafkalite.errors import ConfigError, KafkaliteError, WorkerError, text_of
 from kafkalite.log import RepeatedLog, log, log_text, printable
-from kafkalite.system import clock, descriptors, disk, greenlets, init_process, signals
+from kafkalite.system import clock, descriptors, greenlets, init_process, processes, signals
 from kafkalite.system.reaper import Reaper
 from kafkalite.workers.arguments import (
     MAX_WORKERS,
@@ -317,7 +317,8 @@ class _Pool:
 
     def _renew(self) -> None:
         """Keep the locks or the membership of each running worker alive. After a failure, the next round does."""
-        member_ids = {one.member_id for one in self._slots if one.member_id and not disk.is_stopped(one.process.pid)}
+        member_slots = [slot for slot in self._slots if slot.member_id]
+        member_ids = {slot.member_id for slot in member_slots if not processes.with_pid(slot.process.pid).is_stopped()}
         with _warning_of("the workers' locks were not renewed"):
             self._group.renew(member_ids)
             self._renew_at = clock.monotonic() + self._group.timeout_ms / 1000 / RENEWALS

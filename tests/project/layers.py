@@ -302,6 +302,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("tasks", "system.loop.threads"): "a wait that can be abandoned, and the threads of `astore`",
     ("backup", "storage"): "ships the journal's bytes, and builds a store from them",
     ("cli.journal_walk", "storage"): "reads the journal of a store that may not open",
+    ("tasks.runner", "system.processes"): "a worker's id must differ from those in other containers",
     ("cli.commands.log", "storage"): "prints frames",
     ("cli.commands.info", "storage"): "describes the files",
     ("cli.commands.acl", "storage.access"): "warns before the first entry restricts the store",

@@ -20,6 +20,7 @@ from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import Place
 from kafkalite.system import disk
+from kafkalite.system.locks import is_store_open
 
 Partitions = Sequence[PartitionStats]
 
@@ -37,7 +38,7 @@ def info(store: str, *, as_json: bool) -> None:
     """Show a store: its files, settings, topics, journal, and the processes that have it open.
 
     `disk` is the space that its files use. `unflushed` is the data that a power failure could lose now; with durability
-    "commit", readers do not see it. Only root can see the processes of other users.
+    "commit", readers do not see it. Only root can see the processes of other users, and a container sees only its own.
 
     For kafka://HOST:PORT, it shows what the server reports, without the details of files and processes.
     """
@@ -47,11 +48,13 @@ def info(store: str, *, as_json: bool) -> None:
     with open_journal(store) as journal:
         state = journal.superblock.state.name.lower()
     holders = disk.processes_with(journal.place.file)  # this process is not among them: it has closed the file
+    with disk.opened(journal.place.file, write=False) as fd:
+        is_in_use = is_store_open(fd)
     with open_store(store) as opened, open_journal(store) as journal:
         partitions = counts.partitions_of(opened, opened.topics())
         found = _fields(opened, journal, _positions(opened), partitions)
         open_by = [{"pid": pid, "command": command} for pid, command in holders] if disk.LISTS_PROCESSES else None
-        found |= {"state": state, "open_by": open_by}
+        found |= {"state": state, "in_use": is_in_use, "open_by": open_by}
         if as_json:
             output.print_json(found)
         else:
@@ -140,13 +143,13 @@ def _print(found: dict[str, Any], partitions: Partitions) -> None:
         "layout": f"{found['layout']}, format {found['format']}",
         "id": found["store_id"],
         "created": output.format_timestamp(created) if created is not None else None,
-        "state": "in use" if found["open_by"] else STATES.get(found["state"], found["state"]),
+        "state": "in use" if found["in_use"] else STATES.get(found["state"], found["state"]),
         **_settings(settings),
         "disk": f"{output.size(sum(sizes.values()))} ({', '.join(f'{k} {output.size(v)}' for k, v in sizes.items())})",
         "holds": _contents(partitions),
         "journal": f"{output.plural(len(found['segments']), 'segment')}, era {found['era']}, ends at {where['tail']}",
         "unflushed": _unflushed(where),
-        "open by": _names(found["open_by"]),
+        "open by": _names(found["open_by"], is_in_use=found["in_use"]),
     }
     output.print_fields(fields)
     _print_topics(partitions)
@@ -168,9 +171,11 @@ def _print_topics(partitions: Partitions) -> None:
         counts.print_topics(counts.by_topic(partitions))
 
 
-def _names(processes: Sequence[dict[str, Any]] | None) -> str | list[str]:
+def _names(processes: Sequence[dict[str, Any]] | None, *, is_in_use: bool) -> str | list[str]:
     if processes is None:
         return "unknown on this system"
+    if is_in_use and not processes:
+        return "a process of another user or container"
     return [f"{each['pid']} {each['command']}" for each in processes] or "no other process"
 
 

@@ -34,6 +34,7 @@ from operator import setitem
 
 from kafkalite.backend import Backlog, Fetched, MemberConfig
 from kafkalite.errors import FencedMemberError, OffsetOutOfRangeError
+from kafkalite.local.groups import leftovers
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import heartbeat_service
@@ -78,6 +79,7 @@ class LocalMember:
         is_passive = self._auto_commits and not self._listener.has_callbacks
         # Dead members are removed first, so that this one can take over their partitions immediately.
         heartbeat_service(self._engine).remove_dead_members(group_ids=[self.group_id])
+        leftovers.sweep_once(self._engine)
 
         membership = Membership(self._engine, self.group_id, self._config.settings, is_passive=is_passive)
         try:

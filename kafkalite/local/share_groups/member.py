@@ -23,6 +23,7 @@ from kafkalite.common.operation import Append
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.records.budget import is_budget_spent
 from kafkalite.formats.serde import resolve, resolve_key
+from kafkalite.local.groups import leftovers
 from kafkalite.local.share_groups import membership
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.records import HeldRecords, SharePartitionReader, letter_size, max_letter_bytes
@@ -116,6 +117,7 @@ class LocalShareMember:
             assignment = membership.assign(snapshot, self._config.group_id, existing_topics)
             return [*self._state.enter(snapshot, self.member_id, names), *assignment]
 
+        leftovers.sweep_once(self._engine)
         # The file comes first, because other processes consider a member without one dead.
         file = self._engine.member_files.create(self._file_name)
         try:

@@ -87,7 +87,7 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, SHARE_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.storage.state_records import find_record
-from kafkalite.system import clock, disk
+from kafkalite.system import clock, disk, machine
 from kafkalite.system.wakeup import NO_LOGS, Interest
 
 MAX_CANDIDATES: Final = 8
@@ -991,7 +991,7 @@ def _unpack_locks(row: bytes | None) -> list[AcquisitionLock]:
     if row is None:
         return []
 
-    is_of_this_boot = row[:_BOOT_ID_SIZE] == disk.boot_id()
+    is_of_another_boot = machine.are_different_boots(row[:_BOOT_ID_SIZE], disk.boot_id())
     locks: list[AcquisitionLock] = []
     position = _BOOT_ID_SIZE
     try:
@@ -1004,7 +1004,7 @@ def _unpack_locks(row: bytes | None) -> list[AcquisitionLock]:
                 return []
 
             until_ms = max(_EXPIRED_MS, until_ms - _suspended_ms(owner))
-            if not is_of_this_boot:
+            if is_of_another_boot:
                 # The lock times out instead of being dropped, so that its delivery counts.
                 until_ms = _EXPIRED_MS
             locks.append(AcquisitionLock(first, last, delivery_count, owner, until_ms))

@@ -32,7 +32,7 @@ from kafkalite.network.server.security.tls import StrPath, server_context
 from kafkalite.scalars import accepts_numpy
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
-from kafkalite.system import descriptors, disk, lifecycle
+from kafkalite.system import descriptors, lifecycle, processes
 from kafkalite.system.loop import event_loop
 from kafkalite.system.loop.threads import call_in_loop
 from kafkalite.system.network import host_and_port
@@ -253,18 +253,18 @@ def _claim(engine: Engine) -> None:
     """Acquire the SERVER lock. Raises `StoreBusyError` if the store is already being served."""
     lock = engine.locks.server
     with lock.threads:
-        pid = disk.process_id()
+        holder: processes.Process | None = processes.current()
         if not lock.is_held:
             try:
                 lock.take(0)
             except StoreBusyError:
-                pid = lock.holder()
+                holder = lock.holder()
             else:
                 lock.is_held = True
                 return
-    raise StoreBusyError(
-        f"{engine.place.path} is served already, by process {pid}: connect to that server, or stop it first"
-    )
+
+    name = f"process {holder}" if holder else "another process"
+    raise StoreBusyError(f"{engine.place.path} is served already, by {name}: connect to that server, or stop it first")
 
 
 def _release(engine: Engine) -> None:

@@ -33,7 +33,7 @@ import lmdb
 from kafkalite.errors import StoreBusyError, UnsupportedError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.log import rarely
-from kafkalite.system import descriptors, disk, lifecycle
+from kafkalite.system import descriptors, disk, lifecycle, processes
 from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 HEADER_SIZE: Final = 96
@@ -107,7 +107,9 @@ class _Environment:
             acquire = disk.lock_call(fd, FIRST_BYTE)
             release = disk.unlock_call(fd, FIRST_BYTE)
             record_holder = functools.partial(operator.setitem, holder, 0, disk.process_id())
-            self._readers_lock = ProcessLock("index's reader", acquire, release, record_holder, lambda: holder[0])
+            self._readers_lock = ProcessLock(
+                "index's reader", acquire, release, record_holder, lambda: processes.with_pid(holder[0])
+            )
 
             file_id = hash64(repr(disk.identity(fd)).encode())
             self._env = self._locked(self._open, path, file_id, options)

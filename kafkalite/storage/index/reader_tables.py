@@ -403,5 +403,5 @@ def _own_key() -> int:
 def index_replaced_error(path: Path) -> StoreFailedError:
     return StoreFailedError(
         f"{path}, a part of the index, was removed or replaced while the store is open: close the store in all "
-        "processes, then reopen it to rebuild the index"
+        "processes, then reopen it to rebuild the index. Containers must all mount the directory that contains it"
     )

@@ -17,7 +17,7 @@ from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.system import disk, permissions
 from kafkalite.system.access import READ, SEARCH, WRITE, RequiredPermission
-from kafkalite.system.locks import FIRST_BYTE, OPEN
+from kafkalite.system.locks import is_store_open
 from kafkalite.system.shared_page import FILE_NAME
 
 MAX_NAMED_PATHS: Final = 6
@@ -42,8 +42,7 @@ def is_readable(place: Place) -> bool:
 
 def why_locks_are_needed(fd: int) -> str:
     """Say why a store that is not sealed cannot be read without locks. The caller shares the RECOVER lock."""
-    # Each process that has the store open shares the lock OPEN, which is a byte of the superblock's file, `fd`.
-    if disk.is_locked(fd, FIRST_BYTE + OPEN, also_shared=True):
+    if is_store_open(fd):
         return "another process has it open, and reading a store that is in use requires write permission for its locks"
     return "it was not closed cleanly, so a user with write permission must open and close it first"
 

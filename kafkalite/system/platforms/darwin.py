@@ -18,6 +18,7 @@ from typing import Final
 
 from kafkalite import interrupts
 from kafkalite.errors import UnsupportedError
+from kafkalite.system.access import FileAccess
 from kafkalite.system.platforms import posix
 from kafkalite.system.platforms.posix import *  # noqa: F403  (the shared part of this module)
 
@@ -206,6 +207,10 @@ def rename_new(source: Path, target: Path) -> bool:
     return posix.call_if_supported("renamex_np", os.fsencode(source), os.fsencode(target), _RENAME_EXCL, path=target)
 
 
+def create_granted(_path: Path, _access: FileAccess, _directory: int | None) -> bool:
+    return False
+
+
 def known_path(fd: int) -> str:
     """Return the current path of an open file, or "" if it is unknown."""
     try:
@@ -316,11 +321,19 @@ def pid_namespace() -> int:
     return 0
 
 
-def sees_pids_of(namespace: int) -> bool:
+def sees_pids_of(_namespace: int) -> bool:
     return True
 
 
 # The machine
+
+
+def clock_skew_ms() -> int:
+    return 0
+
+
+def is_mounted_file(_path: Path) -> bool:
+    return False
 
 
 def boot_id() -> bytes:

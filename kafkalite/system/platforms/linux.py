@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kafkalite import accelerator, interrupts
+from kafkalite.system.access import FileAccess
 from kafkalite.system.platforms import posix
 from kafkalite.system.platforms.posix import *  # noqa: F403  (the shared part of this module)
 
@@ -52,6 +53,7 @@ _TCP_LISTEN: Final = "0A"
 _MOUNT_POINT_COLUMN: Final = 4
 _OCTAL_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
 
+_SKEW_SAMPLES: Final = 3
 _TCP_TABLE_ATTEMPTS: Final = 3
 """The maximum number of reads of the socket table. The kernel may skip a row while other sockets come and go."""
 
@@ -60,8 +62,48 @@ _set_lock = accelerator.c.set_lock if accelerator.is_enabled else fcntl.fcntl
 pwritev = os.pwritev
 flush = os.fdatasync
 flush_directory = os.fsync
-awake_ns = time.monotonic_ns
-boot_ns = functools.partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
+
+
+# Clocks
+
+
+def _time_offset_ns(clock_name: str) -> int:
+    """Return what this process's time namespace adds to a clock, or 0 if that is unknown (time_namespaces(7))."""
+    try:
+        # The file has the offsets for this process's children, which may be in another namespace.
+        if not Path("/proc/self/ns/time").samefile("/proc/self/ns/time_for_children"):
+            return 0
+        lines = Path("/proc/self/timens_offsets").read_text().splitlines()
+    except OSError:
+        interrupts.reraise()
+        return 0
+
+    for name, seconds, nanoseconds in map(str.split, lines):
+        if name == clock_name:
+            return int(seconds) * 1_000_000_000 + int(nanoseconds)
+    return 0
+
+
+def _host_clock(read_ns: Callable[[], int], clock_name: str) -> Callable[[], int]:
+    """Return a clock without the offset of the time namespace, so that all containers read the same time."""
+    offset_ns = _time_offset_ns(clock_name)
+    if not offset_ns:
+        return read_ns
+    return lambda: read_ns() - offset_ns
+
+
+awake_ns = _host_clock(time.monotonic_ns, "monotonic")
+boot_ns = _host_clock(functools.partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME), "boottime")
+
+
+def clock_skew_ms() -> int:
+    """Return how far the awake clock is ahead of the kernel's tick count, which no time namespace changes."""
+    samples = []
+    for _ in range(_SKEW_SAMPLES):
+        ticks_ms = round(os.times().elapsed * 1000)
+        samples.append(awake_ns() // 1_000_000 - ticks_ms)
+    # A pause between the two readings makes a sample too large.
+    return min(samples)
 
 
 # Files
@@ -102,6 +144,26 @@ def rename_new(source: Path, target: Path) -> bool:
     return posix.call_if_supported(
         "renameat2", _AT_FDCWD, old_path, _AT_FDCWD, new_path, _RENAME_NOREPLACE, path=target
     )
+
+
+def create_granted(path: Path, access: FileAccess, directory: int | None) -> bool:
+    """Create an empty file that has this access from the start. Return False if it exists or that is impossible."""
+    name = path if directory is None else Path(path.name)
+    if os.access(name, os.F_OK, dir_fd=directory):
+        return False
+
+    try:
+        fd = posix.open_file(name.parent, os.O_RDWR | os.O_TMPFILE, 0o600, directory)
+        try:
+            posix.grant(fd, access)
+            # An absolute path ignores `src_dir_fd`. It makes Python call linkat(2), which follows the link in /proc.
+            os.link(f"/proc/self/fd/{fd}", name, src_dir_fd=fd, dst_dir_fd=directory)
+        finally:
+            os.close(fd)
+    except OSError:
+        interrupts.reraise()
+        return False
+    return True
 
 
 def known_path(fd: int) -> str:
@@ -162,6 +224,9 @@ def process_state(pid: int) -> str:
 
 def processes_with(file: Path) -> list[tuple[int, str]]:
     """Return the pid and command of each process that is known to have a file open."""
+    if not sees_pids_of(pid_namespace()):
+        # The pids in /proc would name other processes here, and the caller may send signals to them.
+        return []
     try:
         file_status = file.stat()
     except OSError:
@@ -272,6 +337,25 @@ def file_system_type(path: Path) -> str:
         interrupts.reraise()
         return ""
     return type_in_mounts(mounts, path)
+
+
+def is_mounted_file(path: Path) -> bool:
+    """Return whether the file at a real path is known to be a mount point."""
+    return _mount_id(path) != _mount_id(path.parent)
+
+
+def _mount_id(path: Path) -> bytes:
+    """Return the id of the mount that contains a path, or empty bytes without /proc."""
+    fd = os.open(path, os.O_PATH)
+    try:
+        description = Path(f"/proc/self/fdinfo/{fd}").read_bytes()
+    except (FileNotFoundError, PermissionError):
+        interrupts.reraise()
+        return b""
+    finally:
+        os.close(fd)
+    mount_id = re.search(rb"mnt_id:\s*(\d+)", description)
+    return mount_id[1] if mount_id else b""
 
 
 def type_in_mounts(mounts: bytes, path: Path) -> str:

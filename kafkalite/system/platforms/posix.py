@@ -282,7 +282,7 @@ class Fifo:
     """A named pipe, opened for reading and writing: it then never reports an end of file, and never causes SIGPIPE."""
 
     def __init__(self, directory: int, name: str) -> None:
-        self._file = io.FileIO(open_file(Path(name), os.O_RDWR, 0, directory), "r+")
+        self._file = io.FileIO(_open(name, os.O_RDWR, 0, directory), "r+")
         self.fileno = self._file.fileno
         self.close = self._file.close
         self.send = self._file.write
@@ -299,16 +299,52 @@ class Fifo:
 
 def listen(directory: int, name: str, access: FileAccess) -> Fifo:
     """Create a named pipe in a directory, through which other processes can `notify` this one."""
-    os.mkfifo(name, 0o600, dir_fd=directory)
-    fifo = Fifo(directory, name)
-    grant(fifo.fileno(), access)
+    # A pipe without a reader counts as abandoned. So it gets its name only when it is open, and other users may write.
+    new_name = f"{name}-new"
+    while True:
+        os.mkfifo(new_name, 0o600, dir_fd=directory)
+        try:
+            return _publish_fifo(directory, new_name, name, access)
+        except FileNotFoundError:
+            interrupts.reraise()
+            continue  # A process that was opening the store has removed the unfinished pipe.
+
+
+def _publish_fifo(directory: int, new_name: str, name: str, access: FileAccess) -> Fifo:
+    """Open a new pipe, and give it its permissions and its final name. After an error, the pipe is removed."""
+    fifo = None
+    try:
+        fifo = Fifo(directory, new_name)
+        grant(fifo.fileno(), access)
+        os.rename(new_name, name, src_dir_fd=directory, dst_dir_fd=directory)
+    except BaseException:
+        if fifo is not None:
+            fifo.close()
+        with interrupts.suppress(FileNotFoundError):
+            os.unlink(new_name, dir_fd=directory)
+        raise
     return fifo
 
 
-def notify(directory: int, name: str, message: bytes) -> None:
-    """Write a message to the named pipe that `listen` has created. If the pipe is full, the message is dropped."""
+def is_listening(directory: int, name: str) -> bool:
+    """Return whether a named pipe has a reader, in any container."""
+    try:
+        # `notify` cannot use this descriptor: if the reader exited first, the write would cause SIGPIPE.
+        os.close(_open(name, os.O_WRONLY, 0, directory))
+    except OSError as error:
+        interrupts.reraise()
+        if error.errno != errno.ENXIO:
+            raise
+        return False
+    return True
+
+
+def notify(directory: int, name: str, message: bytes) -> bool:
+    """Write a message to a pipe of `listen`, and return whether it has a reader. A full pipe drops the message."""
     with contextlib.closing(Fifo(directory, name)) as fifo:
         fifo.send(message)
+    # The test comes last, so that it does not delay the reader.
+    return is_listening(directory, name)
 
 
 # Processes
@@ -332,17 +368,7 @@ def raise_open_file_limit() -> None:
 
 
 def how_to_resume(pid: int) -> str:
-    return f" (kill -CONT {pid or 'PID'})"
-
-
-def is_running(pid: int) -> bool:
-    # Signal 0 only tests for the process. EPERM means that it exists, and belongs to another user.
-    try:
-        os.kill(pid, 0)
-    except OSError as error:
-        interrupts.reraise()
-        return error.errno == errno.EPERM
-    return True
+    return f" (kill -CONT {pid})"
 
 
 # The machine

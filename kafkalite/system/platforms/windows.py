@@ -438,6 +438,10 @@ def _delete(path: Path) -> None:
         _close_handle(_open_handle(path, _DELETE, flags=_FILE_FLAG_DELETE_ON_CLOSE))
 
 
+def create_granted(_path: Path, _access: FileAccess, _directory: int | None) -> bool:
+    return False
+
+
 def known_path(fd: int) -> str:
     """Return the current path of an open file, without the prefix for long paths, or "" if it is unknown."""
     try:
@@ -598,15 +602,24 @@ def listen(directory: int, name: str, _access: FileAccess) -> "socket.socket":
     return receiver
 
 
-def notify(directory: int, name: str, message: bytes) -> None:
-    """Send a message to the socket whose port `listen` has written to this file."""
+def is_listening(_directory: int, name: str) -> bool:
+    pid, _, _ = name.partition("-")
+    return _is_running(int(pid))
+
+
+def notify(directory: int, name: str, message: bytes) -> bool:
+    """Send a message to the socket whose port `listen` has written to this file. Return False if it is gone."""
     import socket  # noqa: PLC0415  (needed only for waiting and waking)
+
+    if not is_listening(directory, name):
+        return False
 
     with open(open_file(Path(name), os.O_RDONLY, 0, directory), "rb") as file:
         port = int.from_bytes(file.read(_PORT_BYTES))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         sender.setblocking(False)
         sender.sendto(message, ("127.0.0.1", port))
+    return True
 
 
 # Processes
@@ -628,7 +641,7 @@ def raise_open_file_limit() -> None:
     pass
 
 
-def is_running(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     handle = _open_process(_SYNCHRONIZE, False, pid)
     if not handle:
         # Access can be denied only to a process that exists.
@@ -646,7 +659,7 @@ def how_to_resume(_pid: int) -> str:
 
 
 def process_state(pid: int) -> str:
-    return "running or suspended" if is_running(pid) else "exited"
+    return "running or suspended" if _is_running(pid) else "exited"
 
 
 def processes_with(_file: Path) -> list[tuple[int, str]]:
@@ -665,7 +678,7 @@ def pid_namespace() -> int:
     return 0
 
 
-def sees_pids_of(namespace: int) -> bool:
+def sees_pids_of(_namespace: int) -> bool:
     return True
 
 
@@ -674,6 +687,14 @@ def sees_pids_of(namespace: int) -> bool:
 
 def host_name() -> str:
     return os.environ.get("COMPUTERNAME", "localhost")
+
+
+def clock_skew_ms() -> int:
+    return 0
+
+
+def is_mounted_file(_path: Path) -> bool:
+    return False
 
 
 def boot_id() -> bytes:

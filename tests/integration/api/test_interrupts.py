@@ -9,7 +9,7 @@ import pytest
 
 from kafkalite import Store
 from kafkalite.errors import StoreBusyError
-from kafkalite.system import disk
+from kafkalite.system import disk, processes
 from tests.kit import procs
 from tests.kit.procs import Child
 
@@ -64,7 +64,7 @@ def test_stopped_writer_is_named_and_others_continue_when_it_resumes(store: Stor
             error = producer.send(topic, b"mine").exception(60)
         assert isinstance(error, StoreBusyError)
         assert isinstance(error, TimeoutError)
-        assert f"process {writer.pid} (stopped)" in str(error)
+        assert f"process {processes.with_pid(writer.pid)} (stopped)" in str(error)
         assert f"kill -CONT {writer.pid}" in str(error)
         writer.resume()
         writer.wait_for("done")

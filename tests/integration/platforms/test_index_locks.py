@@ -12,7 +12,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.storage.index.environment import NAME_FIELDS, TRANSACTION_FIELD
 from kafkalite.storage.journal.place import resolve
-from kafkalite.system import disk
+from kafkalite.system import disk, processes
 from tests.kit import procs
 
 needs_semaphores = pytest.mark.skipif(not disk.LMDB_USES_SEMAPHORES, reason="LMDB uses no semaphores here")
@@ -128,7 +128,9 @@ def test_readers_of_different_processes_take_turns_to_claim_a_slot(path: Path) -
 
         def while_locked() -> None:
             child.say("")
-            while not any(f"reader lock is held by process {os.getpid()} " in line for line in child.complaints):
+            while not any(
+                f"reader lock is held by process {processes.current()} " in line for line in child.complaints
+            ):
                 assert child.is_running()
                 time.sleep(0.05)
 

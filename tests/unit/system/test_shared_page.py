@@ -1,12 +1,11 @@
 """The shared page: who holds a lock, and who sleeps on a log, between maps of the same file."""
 
-import os
 import random
 from pathlib import Path
 
 import pytest
 
-from kafkalite.system import locks
+from kafkalite.system import locks, processes
 from kafkalite.system.shared_page import ARMED_MASK, GROUPS, SIZE, Flushed, SharedPage, epoch_slot
 
 
@@ -104,9 +103,9 @@ def test_closed_page_returns_zeros(tmp_path: Path) -> None:
 def test_each_lock_has_its_own_holder_slot(pages: tuple[SharedPage, SharedPage]) -> None:
     one, other = pages
     for number in range(len(locks.NAMES)):
-        assert other.holder(number) == 0
+        assert other.holder(number) is None
         one.holder_setter(number)()
-        assert other.holder(number) == os.getpid()
+        assert other.holder(number) == processes.current()
     assert other.flush_state() == (0, 0)
     assert not any(other.disarm(log_id) for log_id in range(256))
 
@@ -119,7 +118,7 @@ def test_disarm_finds_a_sleeper_once_and_only_for_its_log(pages: tuple[SharedPag
     assert not page.disarm(17)
     assert page.disarm(16)
     assert [log_id for log_id in range(256) if page.disarm(log_id)] == [0, 255]
-    assert (page.holder(len(locks.NAMES) - 1), page.flush_state()) == (0, (5, 0))
+    assert (page.holder(len(locks.NAMES) - 1), page.flush_state()) == (None, (5, 0))
 
 
 @pytest.mark.parametrize("log_id", [0, 15, 255, 256, 2**32 - 1])
@@ -139,7 +138,7 @@ def test_without_a_directory_there_is_private_memory() -> None:
     assert not SharedPage(None).disarm(3)
     assert page.disarm(3)
     page.holder_setter(locks.WRITE)()
-    assert page.holder(locks.WRITE) == os.getpid()
+    assert page.holder(locks.WRITE) == processes.current()
 
 
 def test_group_epochs_are_shared_and_isolated(pages: tuple[SharedPage, SharedPage]) -> None:
@@ -149,7 +148,7 @@ def test_group_epochs_are_shared_and_isolated(pages: tuple[SharedPage, SharedPag
     assert [at for at in range(GROUPS) if other.epochs[at]] == [0, GROUPS - 1]
     with pytest.raises(ValueError, match="format"):
         one.epochs[5] = 2**64
-    assert (other.flush_state(), other.holder(locks.WRITE)) == ((0, 0), 0)
+    assert (other.flush_state(), other.holder(locks.WRITE)) == ((0, 0), None)
     assert not any(other.disarm(log_id) for log_id in range(256))
     one.close()
     with pytest.raises(ValueError, match="released"):

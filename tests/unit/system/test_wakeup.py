@@ -1,6 +1,7 @@
 """Waiting for a log to grow, in one process: no wake-up is lost, and no file is left."""
 
 import errno
+import os
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -136,6 +137,28 @@ def test_the_entry_of_a_killed_process_is_removed(
     assert not entry.exists()
 
 
+@pytest.mark.needs("special files")
+def test_a_pipe_survives_a_cleanup_during_its_creation(
+    wakeups: tuple[Wakeup, Wakeup], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader, writer = wakeups
+    mkfifo = vars(os)["mkfifo"]
+
+    def create_and_clean_up(*arguments: object, **options: object) -> None:
+        monkeypatch.setattr(os, "mkfifo", mkfifo)
+        mkfifo(*arguments, **options)
+        writer.remove_abandoned()
+
+    monkeypatch.setattr(os, "mkfifo", create_and_clean_up)
+    sleeper = reader.sleeper()
+    sleeper.arm(Interest([16]))
+    writer.remove_abandoned()
+    writer.notify([16])
+
+    assert sleeper.drain() == [16]
+    sleeper.close()
+
+
 @pytest.mark.needs("symlinks", "modes")
 @pytest.mark.parametrize("link", [Path.symlink_to, Path.hardlink_to, lambda new, old: old.rename(new)])
 def test_notify_does_not_write_to_a_foreign_file(
@@ -163,7 +186,7 @@ def test_an_entry_that_cannot_be_removed_is_no_error(
         with Injector(failing(errno.EIO, lasting=False), 1) as fault:
             wakeups[0].sleeper().close()
         assert fault.struck
-    monkeypatch.setattr(wakeup.native, "is_running", lambda _: False)
+    monkeypatch.setattr(wakeup.native, "notify", lambda *_: False)
     wakeups[0].page.arm(16)
     wakeups[1].notify([16])
 

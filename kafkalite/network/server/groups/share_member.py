@@ -25,6 +25,7 @@ from kafkalite.formats.records.batch import decode
 from kafkalite.formats.records.budget import is_budget_spent
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.formats.records.limits import record_size
+from kafkalite.local.groups import leftovers
 from kafkalite.local.read.log_reader import between
 from kafkalite.local.share_groups.member import report_archived
 from kafkalite.local.share_groups.membership import Client, group_epoch, raise_epoch
@@ -144,6 +145,7 @@ class ServedMember:
 
     def _enter(self, topics: Sequence[str]) -> None:
         engine = self._engine
+        leftovers.sweep_once(engine)
         file = self._file or engine.member_files.create(new_name())
         owner = f"{self.member_id}-{file.name}"  # see `client_member_id`
         try:

@@ -9,6 +9,7 @@ import pytest
 import kafkalite
 from kafkalite.errors import StoreBusyError
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.system import processes
 from tests.kit import procs
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import is_open
@@ -24,10 +25,10 @@ except kafkalite.errors.StoreBusyError as error:
     print(error)
 """
     with kafkalite.serve(path, port=0) as server:
-        with pytest.raises(StoreBusyError, match=f"served already, by process {os.getpid()}"):
+        with pytest.raises(StoreBusyError, match=f"served already, by process {processes.current()}"):
             kafkalite.serve(path, port=0)
         with procs.python(code, path) as child:
-            assert f"served already, by process {os.getpid()}" in child.succeed()[-1]
+            assert f"served already, by process {processes.current()}" in child.succeed()[-1]
         assert is_open(server)
     kafkalite.serve(path, port=0).close()
 
