@@ -125,6 +125,13 @@ def function(reference: str, *arguments: object, **options: Any) -> Container:
     return python(procs.CALL, reference, json.dumps(arguments, default=os.fspath), **options)
 
 
+def share_with_group(volume: Path) -> None:
+    """Let all users of containers write to a directory, and to everything in it."""
+    for path in (volume, *volume.rglob("*")):
+        os.chown(path, -1, SHARED_GROUP)
+        path.chmod(0o770 if path.is_dir() else 0o660)
+
+
 def _descendants(pid: int) -> list[int]:
     children: dict[int, list[int]] = {}
     for directory in Path("/proc").glob("[0-9]*"):

@@ -1,0 +1,84 @@
+"""Killed containers leave nothing that grows, or that keeps another user out."""
+
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite.storage.journal.place import resolve
+from tests.integration.containers.kit import Start
+from tests.kit import containers
+from tests.unit.storage.kit import state_of
+
+pytestmark = pytest.mark.needs(*containers.NEEDS)
+
+
+def kill_when_ready(container: containers.Container) -> None:
+    container.wait_for("ready")
+    container.close()
+
+
+@pytest.mark.parametrize("program", ["follow", "join_new_group", "acquire_job", "run_pool"])
+def test_restarts_do_not_grow_the_run_directory_or_the_index(
+    host_store: kafkalite.Store, start: Start, path: Path, program: str, pytestconfig: pytest.Config
+) -> None:
+    place = resolve(path)
+    # The host writes too, so that a snapshot which a killed container still held would make the index grow.
+    counter = host_store.topic("counter")
+
+    def restart(count: int) -> None:
+        for number in range(count):
+            kill_when_ready(start(program, user=1001 + number % 2))
+            counter.append(b"")
+
+    restart(2)
+    entry_count = len(list(place.run.rglob("*")))
+    index_bytes = place.index.stat().st_size
+
+    restart(200 if pytestconfig.getoption("full") else 4)
+
+    assert len(list(place.run.rglob("*"))) <= entry_count
+    assert place.index.stat().st_size == index_bytes
+
+
+def test_the_file_of_a_member_that_was_killed_while_joining_is_removed(host_store: kafkalite.Store, path: Path) -> None:
+    leftover = resolve(path).run / "members" / "0123456789abcde"
+    leftover.touch()
+
+    with host_store.share_group("workers", "jobs") as group:
+        group.poll(0)
+
+    assert not leftover.exists()
+
+
+def test_a_restart_keeps_the_index_and_the_confirmed_positions(start: Start, path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("jobs", value=int).append_many(range(10))
+    own_sysfs = "mount -t sysfs sysfs /sys"
+
+    kill_when_ready(start("consume_until", 6, host="old", setup=own_sysfs))
+    kill_when_ready(start("follow", host="new", setup=own_sysfs))
+
+    with kafkalite.connect(path) as store, store.consumer_group("readers", "jobs") as group:
+        assert [record.offset for record in group.records(until="end")] == [6, 7, 8, 9]
+    assert state_of(path).era == 0
+
+
+def test_a_kill_leaves_no_segment_that_another_user_cannot_open(start: Start, tmp_path: Path) -> None:
+    path = tmp_path / "segments"
+    kafkalite.connect(path).close()
+    containers.share_with_group(tmp_path)
+
+    kill_when_ready(start("stop_before_sharing_a_segment", user=1001, env={"STORE": path.name}))
+
+    assert {file.stat().st_gid for file in path.iterdir()} == {containers.SHARED_GROUP}
+
+
+@pytest.mark.parametrize("directory", ["run", "members"])
+def test_a_kill_leaves_no_directory_that_keeps_another_user_out(start: Start, path: Path, directory: str) -> None:
+    kafkalite.connect(path).close()
+    containers.share_with_group(path.parent)
+
+    kill_when_ready(start("stop_before_sharing_a_directory", directory, user=1001))
+
+    assert start("append", user=1002).succeed() == ["appended"]
