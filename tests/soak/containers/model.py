@@ -24,7 +24,7 @@ MAX_STORE_BYTES: Final = 128 * MIB
 COUNTER_ACKS: Final = "counters.acks"
 ORDER_ACKS: Final = "orders.acks"
 LATEST_COUNTS: Final = "latest-counts"
-"""A file that all nodes map. It has one word for each key and node: the last count that was acknowledged to the node."""
+"""A file that all nodes map. It has one word for each node and key: the last count that was acknowledged."""
 
 
 def store_name() -> str:
