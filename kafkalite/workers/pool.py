@@ -317,8 +317,8 @@ class _Pool:
 
     def _renew(self) -> None:
         """Keep the locks or the membership of each running worker alive. After a failure, the next round does."""
-        member_slots = [slot for slot in self._slots if slot.member_id]
-        member_ids = {slot.member_id for slot in member_slots if not processes.with_pid(slot.process.pid).is_stopped()}
+        pids = {slot.member_id: slot.process.pid for slot in self._slots if slot.member_id}
+        member_ids = {member_id for member_id, pid in pids.items() if not processes.with_pid(pid).is_stopped()}
         with _warning_of("the workers' locks were not renewed"):
             self._group.renew(member_ids)
             self._renew_at = clock.monotonic() + self._group.timeout_ms / 1000 / RENEWALS

@@ -148,9 +148,9 @@ def _run_pool() -> None:
 
 def main(number: int, seed: int, has_step_2: bool) -> None:
     random.seed(seed)
-    trap = steps.Trap(on_trapped=lambda: report("trapped"))
     if not has_step_2:
         steps.remove_step_2()
+    trap = steps.Trap(on_trapped=lambda: report("trapped"))
 
     activities = Activities(number)
     draining = threading.Event()
