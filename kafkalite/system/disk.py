@@ -746,11 +746,6 @@ def process_id() -> int:
     return os.getpid()
 
 
-def is_stopped(pid: int) -> bool:
-    """Return whether a process is stopped by a signal or a debugger."""
-    return process_state(pid).startswith("stopped")
-
-
 def random_bytes(size: int) -> bytes:
     return os.urandom(size)
 

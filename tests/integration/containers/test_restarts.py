@@ -37,6 +37,7 @@ def test_restarts_do_not_grow_the_run_directory_or_the_index(
 
     restart(200 if pytestconfig.getoption("full") else 4)
 
+    print(f"before: {entry_count} entries in the run directory, and an index of {index_bytes} bytes")
     assert len(list(place.run.rglob("*"))) <= entry_count
     assert place.index.stat().st_size == index_bytes
 

@@ -141,8 +141,8 @@ def _repeat(activity: Callable[[], object], mean_pause_s: float, stop: threading
 
 
 def _run_pool() -> None:
-    arguments = ["tasks", "run", "tests.soak.containers.shop:app", "--workers", "1"]
-    pool = subprocess.run([sys.executable, "-m", "kafkalite", *arguments], stdin=subprocess.DEVNULL, check=False)
+    code = "from tests.soak.containers.shop import app; app.run(workers=1)"
+    pool = subprocess.run([sys.executable, "-c", code], stdin=subprocess.DEVNULL, check=False)
     raise AssertionError(f"the pool has exited with status {pool.returncode}")
 
 

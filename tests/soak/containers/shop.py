@@ -3,7 +3,7 @@
 from kafkalite.tasks import TaskContext, Tasks
 from tests.soak.containers.model import store_name
 
-app = Tasks(store_name(), max_lost_workers=1000)
+app = Tasks(store_name(), max_lost_workers=100)
 
 
 @app.task(takes_context=True, name="ship")

@@ -73,6 +73,10 @@ class Node:
 
     def inject_fault(self) -> str:
         """Kill or pause the node, and return a description of that."""
+        if self._chance.random() < 0.9:
+            # On a slow machine, most faults would otherwise hit a Python that is still starting.
+            self.child.wait_for("did count")
+
         moment = "anywhere"
         if self.is_pure_python and self._chance.random() < 0.7:
             moment = self._chance.choice(steps.NAMES)
@@ -122,11 +126,16 @@ def run(path: Path, seed: int, *, has_step_2: bool) -> None:
         for node in nodes:
             node.child.wait_for("ready")
 
+        start_time = time.monotonic()
         for _ in range(FAULTS):
             time.sleep(chance.uniform(0.2, 1))
             for node in nodes:
                 node.assert_is_running()
             faults[chance.choice(nodes).inject_fault()] += 1
+
+        with kafkalite.connect(path) as store:
+            task_count = len(model.numbers(store, "shipped"))
+        print(f"{task_count} tasks ran during {time.monotonic() - start_time:.0f} s of faults")
         wait_until_drained(path, nodes)
 
     with kafkalite.connect(path) as store:
