@@ -5,12 +5,22 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
+from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal.place import resolve
 from tests.integration.containers.kit import Start
 from tests.kit import containers
 from tests.unit.storage.kit import state_of
 
 pytestmark = pytest.mark.needs(*containers.NEEDS)
+
+MAX_FREE_PAGES = 64
+
+
+def free_pages(index: Index) -> int:
+    statistics = index.read(lambda transaction: transaction.stat())
+    used_pages = sum(statistics[f"{kind}_pages"] for kind in ("branch", "leaf", "overflow"))
+    return int(index.env.info()["last_pgno"] + 1 - used_pages)
 
 
 def kill_when_ready(container: containers.Container) -> None:
@@ -23,23 +33,26 @@ def test_restarts_do_not_grow_the_run_directory_or_the_index(
     host_store: kafkalite.Store, start: Start, path: Path, program: str, pytestconfig: pytest.Config
 ) -> None:
     place = resolve(path)
-    # The host writes too, so that a snapshot which a killed container still held would make the index grow.
-    counter = host_store.topic("counter")
+    index = engine_of(host_store).index
 
     def restart(count: int) -> None:
         for number in range(count):
             kill_when_ready(start(program, user=1001 + number % 2))
-            counter.append(b"")
 
     restart(2)
     entry_count = len(list(place.run.rglob("*")))
+    row_count = index.row_count()
     index_bytes = place.index.stat().st_size
 
     restart(200 if pytestconfig.getoption("full") else 4)
 
-    print(f"before: {entry_count} entries in the run directory, and an index of {index_bytes} bytes")
     assert len(list(place.run.rglob("*"))) <= entry_count
-    assert place.index.stat().st_size == index_bytes
+    # A member that stores records adds rows. Apart from those, the index has only the pages of the last commits.
+    assert free_pages(index) <= MAX_FREE_PAGES
+    if program == "follow":
+        assert place.index.stat().st_size == index_bytes
+    if program in ("follow", "acquire_job"):
+        assert index.row_count() == row_count
 
 
 def test_the_file_of_a_member_that_was_killed_while_joining_is_removed(host_store: kafkalite.Store, path: Path) -> None:
