@@ -45,6 +45,7 @@ from kafkalite.formats.records import runs
 from kafkalite.log import end_repeated
 from kafkalite.reports import CheckReport
 from kafkalite.storage.engine import Engine, open_engine
+from kafkalite.storage.journal import segment
 from kafkalite.storage.repair.check import check
 from kafkalite.system import disk
 from kafkalite.system.platform import native
@@ -522,6 +523,12 @@ def check_and_close(target: Path | str, store: kafkalite.Store) -> CheckReport |
         return None
     with kafkalite.connect(target, create=False) as reopened_store:
         return reopened_store.check()
+
+
+@pytest.fixture
+def regular_first_segment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Create stores without a small segment, for a test that depends on which segment has which batches."""
+    monkeypatch.setattr(segment, "SMALL_SIZE", segment.FIRST_SIZE)
 
 
 @pytest.fixture

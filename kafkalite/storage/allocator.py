@@ -339,7 +339,8 @@ class Allocator:
             size = self.create(number, min_size, min_size, priority)
 
         self.announce(number, size, deadline.timeout())
-        self.on_new_segment()
+        if not segment.is_small(positions.segment_size):  # A small store has nothing that is worth a cleaning.
+            self.on_new_segment()
 
     def prepare_for_leader(self, size: int, on_progress: Callable[[], object]) -> None:
         """Prepare a follower's next segment with at least the size that its leader has requested."""

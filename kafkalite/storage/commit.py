@@ -489,8 +489,8 @@ class Committer:
         if batches // checkpoint.CHECK_BATCHES != batches_before // checkpoint.CHECK_BATCHES:
             self.wants_checkpoint = True
         if not spare_size:
-            # The next segment is prepared once the current one is half full.
-            self.wants_segment = (tail & BYTE_MASK) > segment_size // 2
+            # The next segment is prepared once the current one is half full. A small store grows only when it must.
+            self.wants_segment = (tail & BYTE_MASK) > segment_size // 2 and not segment.is_small(segment_size)
 
     def _append_in_python(self, operations: Sequence[Operation]) -> None:
         """Append one group in one transaction, and mark its operations as done."""
@@ -512,6 +512,9 @@ class Committer:
         try:
             if self.leadership is not None:
                 self.leadership.check()
+            if self._settings_epoch < 0:
+                # This is the first commit of this process. C declines until `_begin` has read the settings.
+                self._index.before_write()
 
             try:
                 self._index.write_once(fill)

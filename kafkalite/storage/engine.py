@@ -54,7 +54,7 @@ from kafkalite.formats.records.compression import zstd_decompress_function
 from kafkalite.log import Outage, rarely
 from kafkalite.model import Record
 from kafkalite.noop import do_nothing
-from kafkalite.storage import catalog, opening, space, tombstones
+from kafkalite.storage import catalog, opening, space, tombstones, unsealing
 from kafkalite.storage.allocator import Allocator, Effort
 from kafkalite.storage.commit import (
     Barrier,
@@ -177,6 +177,7 @@ class Engine:
             # In a forked child, `self.settings` would start to reopen the store a second time.
             settings = partial(_settings_in, self.index)
             self.space = Space(self.current_location, settings, self.journal.segments, self.index, opened.page)
+            self.index.before_write = partial(unsealing.unseal, self.place, opened, self.space.release_for_era)
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
             self.flusher = Flusher(
                 self.index, self.journal, self.locks, opened.page, self._mark_failed, self.committer.fixed
@@ -203,6 +204,25 @@ class Engine:
     def _mark_failed(self) -> None:
         """Record in the superblock that a failed flush cannot be repaired."""
         opening.mark_failed(self.place, self._opened.fd)
+
+    def unseal(self) -> None:
+        """Unseal the store now (`storage.unsealing`). Commits and other writes to the index do that by themselves."""
+        self.check_open()
+        if self._opened.page.is_sealed[0]:
+            self.locks.write.holding(DEFAULT_TIMEOUT, self.index.before_write)
+
+    def unseal_if_urgent(self) -> None:
+        """Unseal a store that should not wait for its first write. Called when a handle is opened for writing."""
+        opened = self._opened
+        if self.is_read_only or not opened.superblock.is_sealed:
+            return
+
+        if self.replica.id:
+            # A host writes the journal ahead of the index, and first announces its id, which is new for a copy.
+            self.unseal()
+            self._opened = opened._replace(superblock=superblock.read_existing(opened.fd, str(self.place.path)))
+        elif superblock.has_damaged_slot(opened.fd):
+            self.unseal()  # This rewrites both slots.
 
     # Committing
 
@@ -488,6 +508,7 @@ class Engine:
 
     def set_replica(self, copy: int, epoch: int) -> None:
         """Durably set this replica's id (`copy`) and epoch. From then on only the leader appends."""
+        self.unseal()
         opening.write_replica(self.place, self._opened.fd, copy, epoch)
         new_superblock = self._opened.superblock._replace(copy=copy, epoch=epoch)
         self._opened = self._opened._replace(superblock=new_superblock)
@@ -692,10 +713,16 @@ class Engine:
         with contextlib.suppress(CorruptRecordError, NotAStoreError):
             if self.current_location() == self.place:
                 on_disk = superblock.read(self._opened.fd, str(self.place.path))
-                # A superblock has the inode of its index's file. If that differs, the store was overwritten.
-                if on_disk is not None and on_disk.index_inode == self._opened.superblock.index_inode:
+                if on_disk is not None and self._names_own_index(on_disk):
                     return
         raise StoreGoneError(f"the store {self.place.path} was moved or replaced while it was open: open it again")
+
+    def _names_own_index(self, block: superblock.Superblock) -> bool:
+        """Return whether a superblock has the inode of the index in use. If not, the store was overwritten."""
+        inodes = {block.index_inode}
+        if index_seal := opening.read_index_seal(self.place, block):
+            inodes.add(index_seal.index_inode)
+        return self._opened.superblock.index_inode in inodes
 
     def is_served(self) -> bool:
         """Return whether a server serves the store to Kafka clients, in this process or another."""
@@ -997,6 +1024,8 @@ def open_engine(
         engine.users += 1
 
     try:
+        if not read_only:
+            engine.unseal_if_urgent()
         engine.flush_leftovers()
         if not engine.is_read_only and engine.wakeup.page.is_full[0]:
             engine.allocator.restore_reserve()

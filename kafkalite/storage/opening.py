@@ -9,12 +9,15 @@ The superblock and the locks decide this, under RECOVER, before LMDB is opened:
     alone, anything else                      rebuild the index from the journal
     nothing there                             create the store; the superblock is written last
 
-The last process to close the store flushes it, syncs the index and seals the superblock. Before the next write to the
-index, the superblock's state durably returns to open.
+A sealed store stays sealed until a process writes to it (`storage.unsealing`), so reading changes none of its bytes.
+After a write, the last process to close the store flushes it, syncs the index and seals the superblock again.
+
+If the index of a sealed store is rebuilt, the superblock cannot name the new one. So the file `index-seal` has the
+superblock as it would be with that index. It spares later readers the rebuild, and says that a new era is due. It
+counts only for the very seal that it was made from.
 
 The decision precedes LMDB because opening a torn LMDB file can abort the process. After a machine crash the index is
-never trusted: it is not synced, so its pages may be of different ages. Opening a sealed store rewrites both superblock
-slots. Otherwise damage to the new slot would revive the old seal, and truncate all later records.
+never trusted: it is not synced, so its pages may be of different ages.
 
 Terms:
 
@@ -36,6 +39,7 @@ import contextlib
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
@@ -67,7 +71,7 @@ from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, Pla
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.system import clock, disk, machine, member_file, permissions, shared_page
-from kafkalite.system.locks import RECOVER, Locks, shared_lock
+from kafkalite.system.locks import RECOVER, Locks, is_store_open, shared_lock
 from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, read_leftover_page
 
 NO_BOOT_ID: Final = bytes(16)
@@ -88,7 +92,7 @@ class _WriteLockBusyError(Exception):
 
 
 class Opened(NamedTuple):
-    """An open store's resources. `superblock` is the one found at the opening, or written then."""
+    """An open store's resources. `superblock` is from the time of the opening, and names the index in use."""
 
     fd: int
     locks: Locks
@@ -210,6 +214,7 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
     if not is_alone:
         return _join(place, fd, locks, block)
 
+    stays_sealed = block is not None and block.is_sealed
     try:
         if block is None:
             _check_is_empty(place, fd)
@@ -241,7 +246,14 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
 
         if not is_index_trusted:
             block = _rebuild(place, fd, block)
-        open_block = _mark_open(place, fd, block)
+        index_seal = read_index_seal(place, block)
+        page.is_sealed[0] = stays_sealed
+        # Only an election begins an era of a replica.
+        page.is_era_due[0] = index_seal is not None and not block.copy
+        if stays_sealed:  # noqa: SIM108  (too long for one expression)
+            open_block = index_seal or block
+        else:
+            open_block = mark_open(place, fd, block)
 
         tables = ReaderTables(place.index, place.run, page)
         tables.reset(place.index, place.run)
@@ -268,6 +280,7 @@ def _join(place: Place, fd: int, locks: Locks, block: Superblock | None) -> Open
             raise StoreFailedError(
                 f"{place.path} is being created by a process that cannot finish: terminate it and try again"
             )
+        block = read_index_seal(place, block) or block
         _check_can_join(place, block)
 
         page = SharedPage(place.run)
@@ -426,7 +439,7 @@ def adopt(place: Place, epoch: int) -> None:
 def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
     """Create a store's journal and index, or restart an unfinished creation.
 
-    Returns the superblock without writing it. `_mark_open` does that, and only then does the store exist.
+    Returns the superblock without writing it. `mark_open` does that, and only then does the store exist.
     """
     _remove_index(place)
     disk.unlink(place.checkpoint)
@@ -448,7 +461,7 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
     header = Header(
         store_id,
         number=1,
-        size=segment.FIRST_SIZE,
+        size=segment.initial_size(),
         era=0,
         created_ms=clock.now_ms(),
         predecessor=0,
@@ -554,24 +567,57 @@ def _write_settings(journal: Journal, header: Header, settings: Mapping[str, Any
 
 def _remove_index(place: Place) -> None:
     """Delete an index that is not trusted, unopened, with its lock file."""
-    for path in (place.index, place.index_lock, place.new_index, place.new_index_lock):
+    for path in (place.index, place.index_lock, place.index_seal, place.new_index, place.new_index_lock):
         disk.unlink(path)
 
 
-def _mark_open(place: Place, fd: int, block: Superblock) -> Superblock:
-    """Durably mark the store as open, and return the new superblock. The caller is alone, and trusts the index."""
-    open_block = _next_superblock(place, fd, block)
+def mark_open(place: Place, fd: int, block: Superblock, **changes: Any) -> Superblock:
+    """Durably mark the store as open, and return the new superblock. The caller is alone, or holds WRITE."""
+    open_block = _next_superblock(place, fd, block, **changes)
     superblock.write(fd, open_block)
 
-    if block.state is SuperblockState.SEALED:
-        # Overwrite the other slot too. Its seal would count again if the slot just written were damaged.
-        open_block = open_block._replace(generation=open_block.generation + 1)
-        superblock.write(fd, open_block)
+    # Overwrite the other slot too. A seal there would count again if the slot just written were damaged. The slot may
+    # have one on disk even if it reads as open, after a failed flush.
+    open_block = open_block._replace(generation=open_block.generation + 1)
+    superblock.write(fd, open_block)
     return open_block
+
+
+def read_index_seal(place: Place, block: Superblock) -> Superblock | None:
+    """Return the superblock in `place.index_seal`; None unless the index was rebuilt under the seal of `block`."""
+    if not block.is_sealed:
+        return None
+    try:
+        index_seal = superblock.decode(disk.read_file(place.index_seal, superblock.SLOT_SIZE))
+    except (FileNotFoundError, PermissionError, StoreVersionError):
+        interrupts.reraise()
+        return None
+
+    seal_of = attrgetter("store_id", "generation", "tail", "tail_chain")
+    if index_seal is None or seal_of(index_seal) != seal_of(block):
+        return None
+    return index_seal
+
+
+def _write_index_seal(place: Place, fd: int, block: Superblock) -> None:
+    """Record that `place.new_index`, which is on disk, belongs to the sealed store."""
+    device, inode = disk.identity(fd)
+    index_seal = block._replace(
+        device=device,
+        journal_inode=inode,
+        index_inode=_inode(place.new_index),
+        index_schema=index.SCHEMA,
+        index_size=disk.path_size(place.new_index),
+        index_digest=_digest(place.new_index),
+    )
+    with disk.opened(place.index_seal, write=True, create=place.access()) as seal_fd:
+        disk.write(seal_fd, [superblock.encode(index_seal)], 0, superblock.SLOT_SIZE)
+        disk.flush(seal_fd)
 
 
 def is_trusted(place: Place, fd: int, block: Superblock) -> bool:
     """Return whether the index matches the superblock and the journal, so that it needs no rebuild."""
+    block = read_index_seal(place, block) or block
     device, journal_inode = disk.identity(fd)
     index_identity = disk.path_identity(place.index)
     if index_identity is None or block.index_schema != index.SCHEMA or block.state is SuperblockState.FAILED:
@@ -600,7 +646,13 @@ def is_trusted(place: Place, fd: int, block: Superblock) -> bool:
 
     # A replica's index may lag its journal.
     is_replica = block.copy != 0
-    return is_replica or not _is_journal_ahead(place, block, *end)
+    if is_replica:
+        return True
+
+    # A process that was killed while it unsealed the store may have begun an era that the index does not know.
+    tail, chain = end
+    lacks_era = segment.number_of(tail) < block.era_segment
+    return not lacks_era and not _is_journal_ahead(place, block, tail, chain)
 
 
 def _is_cache_kept(fd: int, block: Superblock) -> bool:
@@ -669,6 +721,9 @@ def _rebuild(place: Place, fd: int, block: Superblock) -> Superblock:
             # The checkpoint does not fit the journal, or may be the copy of a wrong index.
             disk.unlink(place.checkpoint)
             recovered = _derive_index(place, block)
+        if block.is_sealed:
+            # This precedes the renaming: the new index may have the old one's inode, and must not pass for it.
+            _write_index_seal(place, fd, block)
     except BaseException:
         disk.unlink(place.new_index)
         raise
@@ -690,7 +745,7 @@ def rebuild_sealed(place: Place) -> None:
     if block is None or block.state is not SuperblockState.SEALED:
         return
 
-    _rebuild(place, file.fd, _as_replica(block))
+    _rebuild(place, file.fd, block)
     sealed = _next_superblock(
         place,
         file.fd,
@@ -701,11 +756,7 @@ def rebuild_sealed(place: Place) -> None:
         index_digest=_digest(place.index),
     )
     superblock.write(file.fd, sealed)
-
-
-def _as_replica(block: Superblock) -> Superblock:
-    """Return a superblock with a dummy replica id: a replica's rebuild begins no era, and writes only the index."""
-    return block._replace(copy=1)
+    disk.unlink(place.index_seal)
 
 
 def _was_power_lost(place: Place, fd: int, block: Superblock) -> bool:
@@ -735,11 +786,12 @@ def _derive_index(place: Place, block: Superblock) -> Superblock:
 
 
 def _open_unwritable(place: Place, fd: int) -> Opened:
-    """Open a sealed store whose files this user may only read. It stays usable until a writer opens it."""
+    """Open a sealed store whose files this user may only read. It stays usable until a process writes to it."""
     if not unwritable.is_readable(place):
         raise PermissionError(f"cannot read {place.path}")
     block = superblock.read(fd, str(place.path))
-    if block is None or block.state is not SuperblockState.SEALED:
+    # A process that has a sealed store open may write at any moment, so say now which permission is missing.
+    if block is None or not block.is_sealed or is_store_open(fd):
         raise unwritable.LocksNeededError(unwritable.why_locks_are_needed(fd))
 
     if is_trusted(place, fd, block):  # noqa: SIM108  (too long for one expression)
@@ -747,7 +799,7 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
     else:
         # The index is missing or not trusted, as in a copy of the store, and this user cannot rebuild it in place.
         environment = _private_index(place, block)
-    # This process takes no LMDB locks, so each snapshot has to check that no writer has opened the store.
+    # This process takes no LMDB locks, so each snapshot has to check that no writer has unsealed the store.
     environment.verify_snapshots(partial(unwritable.refuse_changed, place, fd, block))
 
     page = SharedPage(None)
@@ -766,7 +818,7 @@ def _private_index(place: Place, block: Superblock) -> Index:
             raise unwritable.LocksNeededError(problem) from error
 
         private_place = place._replace(index=directory / "index")
-        _derive_index(private_place, _as_replica(block))
+        _derive_index(private_place, block)
         # py-lmdb would remember the lock file's inode, which the system reuses once the directory is removed.
         disk.unlink(private_place.new_index_lock)
         return Index(private_place.new_index, read_only=True)
@@ -856,6 +908,9 @@ def _seal(place: Place, opened: Opened) -> bool:
     """
     positions = opened.environment.read(index.read_positions)
     block = superblock.read_existing(opened.fd, str(place.path))
+    if opened.page.is_sealed[0]:
+        # Nothing was written. If unsealing was interrupted, the next process to open the store finishes that.
+        return block.is_sealed and _inode(place.index) == opened.superblock.index_inode
     if positions.durable < positions.tail or block.state is not SuperblockState.OPEN:
         # Either the last flush failed, which has been reported, or the index could not record it.
         return False
@@ -872,6 +927,11 @@ def _seal(place: Place, opened: Opened) -> bool:
         # No file has the inode 0, so the next opening rebuilds the index.
         sealed = sealed._replace(index_inode=0, index_size=0, index_digest=0)
     superblock.write(opened.fd, sealed)
+
+    if has_index and place.index_seal.exists():
+        # The superblock names the index now. Another user's file may have to stay, but no longer counts.
+        with contextlib.suppress(StorePermissionError):
+            disk.unlink(place.index_seal)
     return has_index
 
 
@@ -887,7 +947,7 @@ def shrink_index(place: Place, opened: Opened, pause_writers: Callable[[], Abstr
 
         with pause_writers():
             block = superblock.read_existing(opened.fd, str(place.path))
-            if block.state is SuperblockState.OPEN:
+            if block.state is SuperblockState.OPEN and not opened.page.is_sealed[0]:
                 has_shrunk = opened.environment.shrink(place.index, place.new_index, place.run)
                 if has_shrunk:
                     block = block._replace(index_inode=_inode(place.index), index_size=disk.path_size(place.index))

@@ -29,7 +29,8 @@ The rules:
   beyond the break was acknowledged as durable, or no later frame was written after the last flush.
 
 A rebuild writes the accepted frames again, from the last known `durable` on, and flushes them. Then it begins a new
-segment of the next era. The header of that segment is durable before anything is published.
+segment of the next era. The header of that segment is durable before anything is published. The rebuild of a sealed
+journal writes only the index, and leaves the new era to the first writer (`storage.unsealing`).
 
 The rewrite is needed because accepted frames may be only in the page cache, after a failed flush that no process
 noticed. Starting a new segment makes recovery repeatable: nothing that it accepted is overwritten, the header is
@@ -657,6 +658,8 @@ def rebuild(journal: Journal, target: Path, superblock: Superblock) -> Superbloc
 
     No other process has the store open. `target` is absent, or a checkpoint: then only the journal after it is read.
 
+    A sealed journal is not changed: its next era begins when it is unsealed.
+
     A replica starts no new era, because only leader elections assign epochs. Its index ends where the frames say that
     the journal was published, and `storage.replica.follower` continues from there.
 
@@ -688,7 +691,7 @@ def rebuild(journal: Journal, target: Path, superblock: Superblock) -> Superbloc
         last_header = path.headers[-1]
         end = scan.end
         era_segment = superblock.era_segment
-        if not is_replica:
+        if not is_replica and not superblock.is_sealed:
             next_era = max(superblock.era, last_header.era) + 1
             last_header = _begin_era(journal, scan, next_era)
             derivation.begin(last_header)
@@ -728,7 +731,7 @@ def derive_first(journal: Journal, target: Path, header: Header, end: JournalEnd
 
 
 def _begin_era(journal: Journal, scan: JournalScan, era: int) -> Header:
-    """Make the accepted frames durable, begin a new segment after them, then remove the segments that do not count."""
+    """Make the accepted frames durable, and begin a new segment after them."""
     # After a failed flush, frames may be only in the page cache, and another flush alone would not write them.
     for header, end in scan.entered:
         if end > scan.durable:
@@ -736,16 +739,30 @@ def _begin_era(journal: Journal, scan: JournalScan, era: int) -> Header:
             journal.copy_over(max(header.start, scan.durable), end)
             journal.flush(header.start, end)
 
+    return add_era_segment(journal, [header for header, _ in scan.entered], scan.end, era)
+
+
+def era_segment_size(last_header: Header) -> int:
+    """Return the size of the segment that begins an era after this one. A small store stays small."""
+    if segment.is_small(last_header.size):
+        return segment.SMALL_ERA_SIZE
+    return segment.FIRST_SIZE
+
+
+def add_era_segment(journal: Journal, headers: Sequence[Header], end: JournalEnd, era: int) -> Header:
+    """Begin an era after `end`, up to which the segments of `headers` are durable. Then remove all other segments."""
     extents = journal.segments.extents()
     number = max(extent.number for extent in extents) + 1
-    size = segment.FIRST_SIZE
+    size = era_segment_size(headers[-1])
     journal.segments.prepare(number, size, zeros=True)
-    new_header = journal.next_header(size, era, *scan.end, number=number)
+    # An interrupted attempt may have had this number in another range of the file, which a process still remembers.
+    journal.segments.changes[0] += 1
+    new_header = journal.next_header(size, era, *end, number=number)
     journal.begin_segment(new_header)
     # A flush covers the whole segment that its positions are in, and so the header.
     journal.flush(new_header.start, new_header.start)
 
     # The FREE ranges are freed again, because a copy of a single file may have lost its holes.
-    unused = {extent.number for extent in extents} - {header.number for header, _ in scan.entered}
+    unused = {extent.number for extent in extents} - {header.number for header in headers}
     journal.remove([*unused, segment.FREE])
     return new_header

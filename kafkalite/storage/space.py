@@ -135,7 +135,10 @@ class Space:
         # `fit` returns a size between the two limits that takes no more than the room, or 0 if there is none.
         size = self._segments.fit(min_size, preferred_size, self.room(Priority.APPEND))
         if size:
-            self.admit(Priority.APPEND, size)
+            # The reserve would be several times the size of a store that only outgrows its small segments.
+            stays_small = size == segment.FIRST_SIZE and segment.is_small(self._segments.used_bytes())
+            if self._page.is_full[0] or not stays_small:
+                self.admit(Priority.APPEND, size)
         else:
             if priority > Priority.APPEND:
                 size = self._segments.fit(min_size, min_size, self.room(priority))
@@ -222,6 +225,11 @@ class Space:
 
         self._page.is_full[0] = lowest_accepted
         return _shorten_reserve(self._locate(), size)
+
+    def release_for_era(self, size: int) -> None:
+        """Release the reserve for the first segment of an era, if necessary. Not even a deletion can do without it."""
+        if self.room(Priority.APPEND) < size and self._locate().reserve.exists():
+            self.release(size)
 
     def _release_for_index(self) -> bool:
         """Give a part of the reserve to an index that has found the disk full. Returns False if none is left."""

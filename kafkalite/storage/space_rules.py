@@ -15,7 +15,7 @@ from kafkalite.storage.index.reader_table import LOCK_FILE_SIZE
 from kafkalite.storage.journal import segment
 
 RESERVE_BYTES: Final = 2 * MIB
-"""The size of the reserve's file. A store gets one when it outgrows its first segment, or its index's first map."""
+"""The size of the reserve's file. A store gets one when it outgrows `FIRST_SIZE`, or its index's first map."""
 RESERVED_FROM: Final = {
     Priority.APPEND: RESERVE_BYTES,
     Priority.COPYING: 3 * MIB // 2,

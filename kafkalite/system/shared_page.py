@@ -18,6 +18,8 @@ It is little-endian, and has no lock of its own: each field is written atomicall
      224     8  full: the lowest `Priority` whose operations are appended; 0 unless the reserve is in use
      232     8  retirements: incremented when the processes that have a replica open must stop reading it
      240    16  the state of the index's tables of readers (`storage.index.reader_tables`)
+     256     8  sealed: 1 until the first writer has unsealed the store, under WRITE (`storage.unsealing`)
+     264     8  era due: 1 if unsealing includes a new era
      512   896  the process that last took each lock (128 each, by the lock's number): see `processes`. It is not
                 written atomically, and used only for messages
     1536    24  the signature of the first process's kernel and clock: see `machine`
@@ -63,6 +65,8 @@ _AT_CLAIMS: Final = 208
 _AT_FULL: Final = 224
 _AT_RETIREMENTS: Final = 232
 _AT_TABLE_WORDS: Final = 240
+_AT_SEALED: Final = 256
+_AT_ERA_DUE: Final = 264
 _AT_HOLDERS: Final = 512
 _AT_MACHINE: Final = 1536
 _AT_EPOCHS: Final = 4096
@@ -120,6 +124,8 @@ class SharedPage:
         self.claims = self._words(_AT_CLAIMS, 2)
         self.is_full = self._words(_AT_FULL, 1)
         self.retirements = self._words(_AT_RETIREMENTS, 1)
+        self.is_sealed = self._words(_AT_SEALED, 1)
+        self.is_era_due = self._words(_AT_ERA_DUE, 1)
         self.epochs = self._words(_AT_EPOCHS, GROUPS)
         self.table_words = self._words(_AT_TABLE_WORDS, 2)
         self.table_inodes = self._words(_AT_TABLE_INODES, MAX_TABLES)
@@ -235,6 +241,8 @@ class SharedPage:
             self.flush_words,
             self.schedule_changes,
             self.retirements,
+            self.is_sealed,
+            self.is_era_due,
             self.epochs,
         )
         for view in views:

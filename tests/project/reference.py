@@ -154,6 +154,12 @@ LIMITS = (
     ),
     Limit(
         "first segment",
+        "kafkalite.storage.journal.segment:SMALL_SIZE",
+        "bytes",
+        "the store gets a second segment",
+    ),
+    Limit(
+        "second segment",
         "kafkalite.storage.journal.segment:FIRST_SIZE",
         "bytes",
         "each later segment doubles in size, up to `segment_bytes`",

@@ -25,7 +25,7 @@ from kafkalite.system.locks import is_store_open
 Partitions = Sequence[PartitionStats]
 
 STATES: Final = {
-    "sealed": "closed cleanly",
+    "sealed": "closed cleanly, and not written since",
     "open": "in use, or left by a process that was killed",
     "failed": "a flush failed: the next process that opens the store alone rebuilds its index",
 }
@@ -121,7 +121,7 @@ def _files(place: Place) -> dict[str, list[Path]]:
     segments = sorted(place.path.glob("*.segment")) if place.is_directory else []
     return {
         "journal": [place.file, *segments],
-        "index": [place.index, place.index_lock, place.checkpoint, place.reserve],
+        "index": list(place.index_files),
         "run": sorted(place.run.glob("*")),
     }
 

@@ -79,6 +79,7 @@ class Broker:
         self.request_count = 0
         self.counters = Counters()
         self.faults = Faults()
+        self.engine.unseal()  # If a new era is due, it must begin before clients learn the epoch.
         self.leader_epoch = self.engine.positions().era if is_leading else NOT_LEADING
         """The leader epoch of all partitions; see `leader_epoch`."""
         self.cluster_id = store.admin.cluster_id

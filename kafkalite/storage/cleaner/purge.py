@@ -284,6 +284,7 @@ class Purge:
         The caller holds SPARE, the lock under which segments are prepared and removed.
         """
         engine = self._engine
+        engine.unseal()
         *finished_parts, last_part = current_parts(engine.positions, engine.journal)
         indexed_segments = published.segment_sizes(engine).keys()
         extents = engine.journal.segments.extents()

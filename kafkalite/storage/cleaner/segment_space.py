@@ -695,6 +695,8 @@ def _free_dead_segments(engine: Engine, usage: SegmentUsage, *, evicts: bool) ->
 
 def _remove_segments(engine: Engine, dead: Mapping[int, int], retained: Collection[int]) -> FreedSpace:
     """Remove dead segments, given with their sizes. The `retained` ones are dead too, but stay."""
+    engine.unseal()
+
     # The segments leave the path first, so that recovery never looks for a missing one. After an interrupted cleaning,
     # a dead segment may be off the path already. So each walk along the path starts at a live one.
     journal = engine.journal

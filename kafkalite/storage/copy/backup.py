@@ -260,7 +260,7 @@ def copy_index(environment: Index, target: Path) -> Positions:
 
 
 def superblock_of(engine: Engine) -> Superblock:
-    """Return the source's superblock. Its id and era do not change while the store is open."""
+    """Return the source's superblock."""
     place = engine.current_location()
     with disk.opened(place.file, write=False) as fd:
         return superblock.read_existing(fd, str(place.path))
@@ -288,6 +288,11 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
         assert index_identity is not None, "the index was written above"
         _, index_inode = index_identity
 
+        last_number = segment.number_of(tail)
+        if source.era_segment > last_number:
+            # A writer has unsealed the source, and begun an era that the snapshot does not have.
+            source = source._replace(era=positions.era, era_segment=last_number)
+
         sealed = source._replace(
             state=SuperblockState.SEALED,
             boot_id=disk.boot_id(),
@@ -299,6 +304,7 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
             tail=tail,
             tail_chain=positions.chain,
             index_size=disk.path_size(staging.index),
+            index_digest=0,  # A sealed source has the digest of its own index.
             copy=0,  # The backup of a replica is not a replica.
             epoch=0,
         )

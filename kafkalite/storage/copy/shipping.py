@@ -284,6 +284,7 @@ class StoreBuilder:
 
             engine = open_engine(self._staging.path)
             with contextlib.closing(engine):
+                engine.unseal()  # This begins the new era.
                 report = check_open_store(engine, progress)
                 if not report.ok:
                     raise CorruptRecordError(f"the restored store fails its check: {report}")

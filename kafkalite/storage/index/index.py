@@ -288,6 +288,8 @@ class Index:
         """Called when a writer needs a larger map. With a bound, it returns by how many bytes the file may grow."""
         self.on_disk_full: Callable[[], bool] = never
         """Frees space for the index, and returns whether it could."""
+        self.before_write: Callable[[], object] = do_nothing
+        """Called under WRITE before a write transaction begins. It unseals the store (`storage.unsealing`)."""
 
     def close(self) -> None:
         """Close, once no transaction of this process is open; keep the journal's last positions."""
@@ -539,6 +541,11 @@ class Index:
         If the map is too small, the transaction is aborted and `change` is called again, even after it has returned. So
         it must not change what it depends on, except in the transaction. Raises kafkalite's errors for LMDB's.
         """
+        self.before_write()
+        return self.transact(change, *args)
+
+    def transact(self, change: Callable[[lmdb.Transaction, *Args], T], *args: *Args) -> T:
+        """Like `write`, without calling `before_write`. Only that hook itself may use this."""
         while True:
             try:
                 return self.write_once(change, *args)

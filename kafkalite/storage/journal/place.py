@@ -6,6 +6,7 @@ data/000…01.segment …
 data/index, data/index-lock        shop.klite-index, shop.klite-index-lock
 data/index-checkpoint              shop.klite-index-checkpoint
 data/index-reserve                 shop.klite-index-reserve
+data/index-seal                    shop.klite-index-seal
 data/index-upload-ID               shop.klite-index-upload-ID
 data/run/                          shop.klite-run/
 
@@ -72,6 +73,11 @@ class Place(NamedTuple):
         return self.index.with_name(self.index.name + "-lock")
 
     @property
+    def index_seal(self) -> Path:
+        """The file that identifies an index that was rebuilt for a sealed store: see `storage.opening`."""
+        return self.index.with_name(self.index.name + "-seal")
+
+    @property
     def new_index(self) -> Path:
         """The name of an index while it is built."""
         return self.index.with_name(self.index.name + "-new")
@@ -92,7 +98,7 @@ class Place(NamedTuple):
     @property
     def index_files(self) -> tuple[Path, ...]:
         """The files that a store can create again from its journal."""
-        return self.index, self.index_lock, self.checkpoint, self.reserve
+        return self.index, self.index_lock, self.index_seal, self.checkpoint, self.reserve
 
     def upload_state(self, destination: str) -> Path:
         """Return the file of one continuous backup: see `storage.journal.upload_state`."""

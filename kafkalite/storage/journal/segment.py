@@ -75,6 +75,11 @@ HEADER_SIZE: Final = 96
 UNIT: Final = 4096
 """Sizes and starts of segments are multiples of this."""
 FIRST_SIZE: Final = 512 * KIB
+"""The size of the first regular segment, and the minimum for any that a roll begins. Smaller ones are *small*."""
+SMALL_SIZE: Final = 40 * KIB
+"""The size of the segment with which a store is created, so that one with a few records can be mailed or committed."""
+SMALL_ERA_SIZE: Final = 8 * KIB
+"""The size of a segment that begins an era after a small segment. Each copy that is written to adds one."""
 FILE_NAME: Final = re.compile(r"\d{20}\.segment")
 assert _LAYOUT.size + _CHECKSUM.size == LINK_AT
 
@@ -179,6 +184,16 @@ def _round_up(size: int) -> int:
 def _round_down(size: int) -> int:
     """Round down to a multiple of `UNIT`."""
     return size - size % UNIT
+
+
+def initial_size() -> int:
+    """Return the size of a new store's only segment."""
+    return min(SMALL_SIZE, FIRST_SIZE)
+
+
+def is_small(size: int) -> bool:
+    """Return whether this is less than a regular segment has."""
+    return size < FIRST_SIZE
 
 
 def next_size(current: int, needed: int, max_size: int) -> int:

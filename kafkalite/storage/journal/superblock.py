@@ -83,6 +83,10 @@ class Superblock(NamedTuple):
     copy: int = 0
     epoch: int = 0
 
+    @property
+    def is_sealed(self) -> bool:
+        return self.state is SuperblockState.SEALED
+
 
 def encode(superblock: Superblock) -> bytes:
     """Return the bytes of one slot."""
@@ -144,6 +148,11 @@ def read(fd: int, name: str) -> Superblock | None:
         f"both superblocks of {name} are damaged: restore the file from a backup, or salvage the intact records with "
         "`kafkalite repair`"
     )
+
+
+def has_damaged_slot(fd: int) -> bool:
+    """Return whether one of the two slots fails its check."""
+    return any(decode(disk.read(fd, SLOT_SIZE, start)) is None for start in (0, SLOT_SIZE))
 
 
 def _is_first_write_torn(slots: list[bytes]) -> bool:

@@ -2,7 +2,7 @@
 
 A process that reads an open store must write: it registers each snapshot in LMDB's lock file, so that writers do not
 reuse the snapshot's pages. So a user who may only read can open only a *sealed* store, one that was closed cleanly, and
-does so without locks. Whoever opens the store for writing changes the superblock first, and each snapshot is valid only
+does so without locks. Whoever writes to the store changes the superblock first, and each snapshot is valid only
 if the superblock is the same before and after it. If the index is missing or not trusted, as in a copy, the reader
 derives a private one.
 """
@@ -41,7 +41,7 @@ def is_readable(place: Place) -> bool:
 
 
 def why_locks_are_needed(fd: int) -> str:
-    """Say why a store that is not sealed cannot be read without locks. The caller shares the RECOVER lock."""
+    """Say why a store that is in use or not sealed cannot be read without locks. The caller shares RECOVER."""
     if is_store_open(fd):
         return "another process has it open, and reading a store that is in use requires write permission for its locks"
     return "it was not closed cleanly, so a user with write permission must open and close it first"

@@ -96,7 +96,9 @@ def repair(path: str | os.PathLike[str], *, dry_run: bool = False, progress: Pro
             disk.unlink(place.index_lock)
 
     if not report.ok:
-        open_engine(place.path).close()  # Opening the store rebuilds its index.
+        # Opening the store rebuilds its index, and unsealing lets the superblock name the new one.
+        with contextlib.closing(open_engine(place.path)) as engine:
+            engine.unseal()
     return report
 
 
@@ -340,7 +342,8 @@ class _Builder:
             disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)  # These zeros stay until `seal`.
 
         self._journal = Journal(new_place.segments(salvage.store_id), salvage.store_id)
-        self._begin_segment(self._first_number, segment.FIRST_SIZE, tail=0, chain=0)
+        first_size = segment.initial_size() if size < segment.SMALL_SIZE else segment.FIRST_SIZE
+        self._begin_segment(self._first_number, first_size, tail=0, chain=0)
 
     def _begin_segment(self, number: int, size: int, tail: int, chain: int) -> None:
         """Create the segment that follows the journal's end, and append to it from now on."""

@@ -112,6 +112,13 @@ def abandon(store: kafkalite.Store) -> None:
     store._handle.is_closed = True
 
 
+def unsealed(path: Path) -> kafkalite.Store:
+    """Open a store, and unseal it as its first write would."""
+    store = kafkalite.connect(path)
+    engine_of(store).unseal()
+    return store
+
+
 def abandon_engine(engine: Engine) -> None:
     """Release an engine's files and locks as a killed process does, even if stores still use it."""
     engine.is_open = False
@@ -253,11 +260,9 @@ def batch(*data: bytes, **fields: Any) -> SealedBatch:
 
 
 def sized(size: int) -> SealedBatch:
-    """Return a batch of one record that has exactly `size` bytes, including its header.
-
-    The value must come to more than 64 KiB, because the length of a shorter one is encoded in fewer bytes.
-    """
-    sample_value = bytes(70_000)
+    """Return a batch of one record that has exactly `size` bytes, including its header."""
+    # The length of a value is encoded in fewer bytes if it is short, so the sample has about the same length.
+    sample_value = bytes(size)
     overhead = batch(sample_value).size - len(sample_value)
     sized_batch = batch(bytes(size - overhead))
     assert sized_batch.size == size

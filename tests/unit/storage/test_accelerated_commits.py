@@ -196,6 +196,7 @@ def test_the_interval_flush_and_wakeups_follow(
     assert engine.positions().durable == engine.positions().tail
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_readers_checkpoints_and_the_next_segment_are_attended_to(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

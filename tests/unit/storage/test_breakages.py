@@ -24,6 +24,7 @@ from tests.unit.storage.kit import (
     reboot,
     sized,
     state_of,
+    unsealed,
     values,
     where,
 )
@@ -50,7 +51,7 @@ def test_rebuild_ignores_frames_after_a_truncation(path: Path, monkeypatch: pyte
     for era in range(2, 4):
         reboot(monkeypatch)
         resolve(place).index.unlink()
-        with kafkalite.connect(place) as store:
+        with unsealed(place) as store:
             assert values(store) == [b"A", b"B", b"E"]
             assert state_of(place).era == era
             assert store.check().ok

@@ -214,6 +214,7 @@ def test_duplicate_batch_returns_its_first_offset_and_is_written_once(engine: En
     assert engine.index.positions().tail == tail
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_duplicate_batch_does_not_roll_the_segment(engine: Engine) -> None:
     large = append(bytes(300_000), producer_id=7, producer_epoch=0, base_sequence=0)
     again = append(bytes(300_000), producer_id=7, producer_epoch=0, base_sequence=0)

@@ -79,6 +79,7 @@ def test_one_flush_covers_all_appends(engine: Engine, bad_disk: BadDisk) -> None
     assert bad_disk.good == 1
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_a_flush_after_a_roll_covers_both_segments(engine: Engine, bad_disk: BadDisk) -> None:
     engine.committer.submit([Operation([Append(LOG, sized(400_000))])], 60)
     engine.allocator.prepare_ahead()
@@ -222,6 +223,7 @@ def test_store_closed_on_a_failing_disk_reopens_after_the_disk_recovers(path: Pa
         assert store.check().ok
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_a_failed_flush_over_a_roll_writes_both_segments_again(
     engine: Engine, bad_disk: BadDisk, rewritten: list[tuple[int, int]]
 ) -> None:

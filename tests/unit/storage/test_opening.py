@@ -20,12 +20,24 @@ from kafkalite.errors import (
     StoreVersionError,
 )
 from kafkalite.formats.records.checksum import hash64
+from kafkalite.storage.engine import open_engine
 from kafkalite.storage.index import index
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk
-from tests.unit.storage.kit import Fault, Killed, abandon, abandon_at, copied, reboot, remount, state_of, values
+from tests.unit.storage.kit import (
+    Fault,
+    Killed,
+    abandon,
+    abandon_at,
+    copied,
+    reboot,
+    remount,
+    state_of,
+    unsealed,
+    values,
+)
 from tests.unit.storage.opening_kit import NAMES, content, filled, holds, rebuilds
 
 __all__ = ["rebuilds"]  # fixtures
@@ -115,7 +127,8 @@ def test_closing_leaves_journal_superblock_and_index(path: Path) -> None:
 def test_superblock_is_marked_open_before_any_write(path: Path) -> None:
     filled(path)
     store = kafkalite.connect(path)
-    assert state_of(path).state is SuperblockState.OPEN
+    assert state_of(path).state is SuperblockState.SEALED
+    assert engine_of(store).write_index(lambda _: state_of(path).state) is SuperblockState.OPEN
     assert store.check().ok
     store.close()
 
@@ -136,7 +149,9 @@ def test_opening_and_closing_interrupted_at_every_step_lose_nothing(path: Path) 
     for at in range(1, 100):
         try:
             with Fault(at, Killed):
-                kafkalite.connect(path).close()
+                engine = open_engine(path)
+                engine.unseal()
+                engine.close()
         except Killed:
             abandon_at(path)
         else:
@@ -187,7 +202,7 @@ def test_another_boot_or_an_unknown_one_is_not_trusted(
     filled(path)
     if boot == "none":
         monkeypatch.setattr(disk, "boot_id", lambda: bytes(16))
-    abandon(kafkalite.connect(path))
+    abandon(unsealed(path))
     if boot == "another":
         reboot(monkeypatch)
     holds(path)
@@ -200,7 +215,7 @@ def test_an_index_of_another_mount_is_not_trusted(
 ) -> None:
     """Whatever was not flushed before the unmount may be lost, in the same boot too."""
     filled(path)
-    abandon(kafkalite.connect(path))
+    abandon(unsealed(path))
     remount(monkeypatch)
     holds(path)
     assert rebuilds == [path]
@@ -290,7 +305,7 @@ def test_replaced_index_is_rebuilt_after_a_crash(
     path: Path, rebuilds: list[Path], damage: Callable[[Path], None]
 ) -> None:
     filled(path)
-    abandon(kafkalite.connect(path))
+    abandon(unsealed(path))
     damage(path)
     holds(path)
     assert rebuilds == [path]

@@ -12,6 +12,7 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.stats import PartitionWatch
 from kafkalite.system.locks import CLEANER, TaskLock
 from tests.unit.storage import kit
+from tests.unit.storage.kit import unsealed
 from tests.unit.storage.stats_kit import path
 
 __all__ = ["path"]  # fixtures
@@ -45,7 +46,7 @@ def test_counters_outlive_a_close_and_restart_with_the_index(path: Path) -> None
     with kafkalite.connect(path) as store:
         assert (store.admin.stats().records, store.admin.stats().commits) == (before.records, before.commits)
     resolve(path).index.unlink()
-    with kafkalite.connect(path) as store:
+    with unsealed(path) as store:
         found = store.admin.stats()
         assert (found.records, found.commits, found.flushes) == (0, 0, 0)
         assert found.era == before.era + 1

@@ -155,7 +155,7 @@ def test_a_writable_file_in_an_unwritable_directory_is_read_but_not_written(plac
 
 def test_a_store_that_needs_recovery_says_so_and_one_without_an_index_is_read(place: Place) -> None:
     with procs.python(
-        "import kafkalite, os, sys; s = kafkalite.connect(sys.argv[1]); os._exit(0)", place.path
+        "import kafkalite, os, sys; s = kafkalite.connect(sys.argv[1]); s.topic('new'); os._exit(0)", place.path
     ) as child:
         child.succeed()
     assert "not closed cleanly" in said(place)

@@ -28,7 +28,7 @@ def test_info_describes_both_layouts(run: Run, layout_path: Path) -> None:
     assert [each["segment"] for each in found["segments"]] == [1]
     assert found["positions"]["unflushed"] is False
     assert found["positions"]["tail"] == found["positions"]["durable"]
-    assert found["disk_bytes"]["journal"] >= 512 * 1024
+    assert found["disk_bytes"]["journal"] >= 40 * 1024
     shown = run("info", layout_path).stdout
     holders = "no other process" if disk.LISTS_PROCESSES else "unknown on this system"
     for expected in ("2 topics, 4 partitions, 10 records", "closed cleanly", "1 segment, era 0", holders):

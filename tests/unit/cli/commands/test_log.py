@@ -89,6 +89,7 @@ def test_dump_and_verify_beside_a_store_in_use(run: Run, orders: Path) -> None:
         assert (result.exit_code, result.stderr) == (0, "")
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_verify_prints_a_summary(run: Run, layout_path: Path) -> None:
     with_segments(layout_path)
     found = json.loads(run("log", "verify", layout_path, "--json").stdout)
@@ -97,6 +98,7 @@ def test_verify_prints_a_summary(run: Run, layout_path: Path) -> None:
     assert run("log", "verify", layout_path).stdout.startswith("ok: 3 segments, ")
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_verify_of_a_store_that_was_recovered_ends_segments_where_recovery_did(run: Run, path: Path) -> None:
     with_segments(path)
     path.with_name(path.name + "-index").unlink()
@@ -116,6 +118,7 @@ def damaged(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("which", ["first", "middle", "last of a segment", "last"])
+@pytest.mark.usefixtures("regular_first_segment")
 def test_flipped_bit_is_located_and_all_other_frames_are_read(run: Run, damaged: Path, which: str) -> None:
     whole = positions(damaged)
     at = {

@@ -70,6 +70,7 @@ def test_a_copy_resumes_by_whole_segments(tmp_path: Path, store: kafkalite.Store
 
 
 @pytest.mark.usefixtures("small_reads")
+@pytest.mark.usefixtures("regular_first_segment")
 def test_a_copy_that_breaks_between_two_segments_resumes_too(tmp_path: Path, store: kafkalite.Store) -> None:
     """A tar archive may end there."""
     transfer(store, tmp_path / "whole", wire := Wire())

@@ -273,6 +273,7 @@ def test_no_copy_begins_while_a_segment_is_being_freed(work: Workload) -> None:
         SegmentLocks(place.file).retain(0, timeout=0)
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_a_purge_names_the_segments_that_a_copy_retains(work: Workload, tmp_path: Path) -> None:
     def purge() -> None:
         work.clean()

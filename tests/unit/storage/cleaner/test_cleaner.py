@@ -243,6 +243,7 @@ def test_killed_cleaner_leaves_a_consistent_store(path: Path, tmp_path: Path, mo
     killed_at(path, tmp_path, len(steps), monkeypatch)
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_full_disk_stops_a_cleaning_without_damage(open_store: Open, tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     store = open_store(path, segment_bytes=SEGMENT_BYTES)
@@ -277,6 +278,7 @@ def append_for_ever(topic: kafkalite.Topic[Any, Any], value: bytes) -> None:
         topic.append(value)
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_a_smaller_segment_is_prepared_if_a_quota_refuses_a_larger_one(
     open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

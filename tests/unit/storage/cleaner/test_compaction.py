@@ -267,6 +267,7 @@ def test_batches_before_a_damaged_one_are_compacted(path: Path) -> None:
         assert [record.value for record in topic.read(start=6)] == [b"behind"]
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_repair_prefers_compacted_copies_to_the_originals(path: Path, open_store: Open) -> None:
     store = open_store(path)
     store.topic("t", cleanup_policy="compact", delete_retention_ms=0)

@@ -32,6 +32,8 @@ def filled(path: Path, *, rolls: int = 2, **settings: Any) -> kafkalite.Store:
 
 
 def era_of(store: kafkalite.Store) -> int:
+    """Return the era of the next write, which shows whether the index was rebuilt."""
+    engine_of(store).unseal()
     return engine_of(store).index.positions().era
 
 

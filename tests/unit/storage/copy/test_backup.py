@@ -170,6 +170,7 @@ def test_backup_works_after_a_failed_flush(path: Path, tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_a_damaged_segment_that_is_too_short_is_named(tmp_path: Path) -> None:
     store = filled(tmp_path / "store")
     kit.abandon(store)

@@ -94,6 +94,7 @@ def test_append_times_and_missing_timestamps_are_kept(site: Site, manual_clock: 
     assert [(one.value, one.timestamp_ms) for one in topic.read()] == before[1:]
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_order_survives_batches_that_the_cleaner_has_relocated(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
     store = site.store

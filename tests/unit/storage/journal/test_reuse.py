@@ -82,6 +82,7 @@ def test_no_imitation_and_no_old_record_appears_whichever_header_is_damaged(open
             assert again.topics() == ["clicks", "t"]
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_a_damaged_link_is_reported_and_repaired(open_store: Open, path: Path, tmp_path: Path) -> None:
     store = churned(open_store, path)
     expected, damaged = values(store), copied(path, tmp_path, "damaged")
@@ -115,6 +116,7 @@ def test_a_link_whose_flush_failed_is_written_again_before_anything_is_freed(
     assert steps == ["link", "link"]
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_a_reader_with_an_old_map_never_gets_a_value_that_imitates_its_frame(
     open_store: Open, tmp_path: Path, seed: int
 ) -> None:

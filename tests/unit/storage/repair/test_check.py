@@ -134,6 +134,7 @@ def test_unflushed_data_is_checked(store: kafkalite.Store) -> None:
 # Beside others
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_concurrent_appends_are_checked(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     whole_path = recovery.whole_path
 
@@ -293,6 +294,7 @@ def test_the_file_of_a_continuous_backup_belongs_to_the_store(tmp_path: Path) ->
     assert kafkalite.check(path).notes == []
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_spare_segments_deleted_topics_and_strays_are_noted(tmp_path: Path) -> None:
     path = tmp_path / "store"
     with kafkalite.connect(path) as store:

@@ -39,6 +39,7 @@ from tests.unit.storage.kit import (
     patch,
     reboot,
     state_of,
+    unsealed,
     values,
     where,
 )
@@ -96,7 +97,7 @@ def test_index_that_crashes_its_reader_is_rebuilt(path: Path, monkeypatch: pytes
 
 def test_index_with_a_wrong_row_is_rebuilt(path: Path) -> None:
     shop(path)
-    store = kafkalite.connect(path)
+    store = unsealed(path)
     with engine_of(store).index.begin(write=True) as transaction:
         transaction.put(index.topic_key("ghost"), b"\x80")
     abandon(store)  # the machine runs on: the index is trusted
