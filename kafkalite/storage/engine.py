@@ -214,7 +214,9 @@ class Engine:
     def unseal_if_urgent(self) -> None:
         """Unseal a store that should not wait for its first write. Called when a handle is opened for writing."""
         opened = self._opened
-        if self.is_read_only or not opened.superblock.is_sealed:
+        # Another process may have unsealed the store since this one opened it, or have died halfway before that.
+        was_sealed = opened.superblock.is_sealed or opened.page.is_sealed[0]
+        if self.is_read_only or not was_sealed:
             return
 
         if self.replica.id:

@@ -646,13 +646,7 @@ def is_trusted(place: Place, fd: int, block: Superblock) -> bool:
 
     # A replica's index may lag its journal.
     is_replica = block.copy != 0
-    if is_replica:
-        return True
-
-    # A process that was killed while it unsealed the store may have begun an era that the index does not know.
-    tail, chain = end
-    lacks_era = segment.number_of(tail) < block.era_segment
-    return not lacks_era and not _is_journal_ahead(place, block, tail, chain)
+    return is_replica or not _is_journal_ahead(place, block, *end)
 
 
 def _is_cache_kept(fd: int, block: Superblock) -> bool:
@@ -662,10 +656,14 @@ def _is_cache_kept(fd: int, block: Superblock) -> bool:
 
 
 def _is_journal_ahead(place: Place, block: Superblock, tail: int, chain: int) -> bool:
-    """Return whether a frame after the index's tail says that the journal was durable beyond that tail.
+    """Return whether a later era or frame says that the journal was durable beyond the index's tail.
 
     Then the index is an older one. A killed process may also leave frames there, but none of them says so.
     """
+    if segment.number_of(tail) < block.era_segment:
+        # A process was killed while it unsealed the store, and had begun an era that the index does not know.
+        return True
+
     # Damage to the journal is left for its readers to report.
     with place.journal(block.store_id) as journal, contextlib.suppress(CorruptRecordError):
         return any(later_frame.durable > tail for later_frame in journal.frames(tail, chain))

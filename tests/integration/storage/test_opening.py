@@ -11,7 +11,7 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk
 from tests.kit.procs import python
-from tests.unit.storage.kit import abandon, state_of, values
+from tests.unit.storage.kit import abandon, state_of, unsealed, values
 from tests.unit.storage.opening_kit import NAMES, content, filled, holds, rebuilds
 
 __all__ = ["rebuilds"]  # fixtures
@@ -117,7 +117,7 @@ def test_a_sealed_store_is_read_without_the_permission_to_write(public_path: Pat
 @pytest.mark.needs("root", "nobody")
 def test_a_store_that_was_not_closed_is_not_read_without_the_permission_to_write(public_path: Path) -> None:
     filled(public_path)
-    abandon(kafkalite.connect(public_path))
+    abandon(unsealed(public_path))
     answer = as_nobody(lambda: _values_of(public_path))
     assert answer.startswith("StorePermissionError")
     assert str(resolve(public_path).file) in answer

@@ -35,6 +35,15 @@ store = kafkalite.connect(sys.argv[1])
 assert len(list(store.topic("t").read())) == 5
 os._exit(0)
 """
+APPEND_IN_CHILD_AND_DIE = """
+import kafkalite, os, sys
+store = kafkalite.connect(sys.argv[1])
+if os.fork():
+    os.wait()
+else:
+    store.topic("t").append(b"new", partition=0)
+os._exit(0)
+"""
 RUN_COMMAND = "import runpy; runpy.run_module('kafkalite', run_name='__main__')"
 BOTH_OPEN = [SuperblockState.OPEN, SuperblockState.OPEN]
 
@@ -172,6 +181,31 @@ def test_a_writer_that_joins_a_reader_unseals(path: Path, has_index: bool, monke
     abandon(reader)
     reboot(monkeypatch)
     holds(path, [*NAMES, b"new"])
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+def test_a_forked_child_of_a_reader_unseals(path: Path, has_index: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    with procs.python(APPEND_IN_CHILD_AND_DIE, sealed_store(path, has_index)) as parent:
+        parent.succeed()
+
+    assert slot_states(path) == BOTH_OPEN
+    reboot(monkeypatch)
+    holds(path, [*NAMES, b"new"])
+
+
+def test_a_copied_replica_gets_its_own_id_when_it_is_opened_for_writing(path: Path) -> None:
+    with kafkalite.connect(filled(path)) as store:
+        engine_of(store).set_replica(7, 1)
+    copy = copied(path, path.parent, "copy")
+    before = journal_files(copy)
+
+    with kafkalite.connect(copy, read_only=True):
+        assert journal_files(copy) == before
+        with kafkalite.connect(copy) as store:
+            assert engine_of(store).replica.id == state_of(copy).copy != 7
+
+    assert state_of(copy).era == 0
 
 
 def test_a_backup_is_complete_if_an_era_begins_after_its_snapshot(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
