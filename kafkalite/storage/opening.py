@@ -78,6 +78,8 @@ NO_BOOT_ID: Final = bytes(16)
 OPEN_TIMEOUT: Final = 60.0
 WRITE_WAIT_SECONDS: Final = 0.1
 """How long the first process of a container waits for WRITE, before it lets others have RECOVER for as long."""
+EXIT_SECONDS: Final = 5.0
+"""How long a process that is exiting may keep some of its locks after it has released others."""
 NEW_STORE_MODE: Final = 0o664
 """Before the umask is applied. All other files of a store get their access from this first one (`Place.access`)."""
 MAX_DIGESTED_BYTES: Final = 64 * MIB
@@ -87,8 +89,12 @@ DIGEST_CHUNK_BYTES: Final = MIB // 4
 STORE_ID_SIZE: Final = 16
 
 
-class _WriteLockBusyError(Exception):
-    """Joining needs the lock WRITE, which the process that the message names does not release."""
+class _CannotJoinYetError(Exception):
+    """Opening is to be repeated for up to `seconds`, and then fails with `error`. RECOVER is free in between."""
+
+    def __init__(self, error: Exception, seconds: float) -> None:
+        self.error = error
+        self.seconds = seconds
 
 
 class Opened(NamedTuple):
@@ -114,7 +120,7 @@ def open_store(
     """Open, join, recover or create the store at a place; a new store gets these settings."""
     may_create = create and not read_only
     creation_settings = settings if may_create else None
-    deadline = clock.Deadline(OPEN_TIMEOUT)
+    started = clock.monotonic()
 
     # Both blocks only convert errors of the operating system. The second says which permission is missing.
     with disk.translated(f"cannot open {place.path}"), unwritable.explained(place, read_only=read_only):
@@ -132,10 +138,10 @@ def open_store(
                         return _open_locked(place, fd, locks, creation_settings)
                 finally:
                     locks.recover.release()
-            except _WriteLockBusyError as error:
+            except _CannotJoinYetError as obstacle:
                 disk.close(fd)
-                if deadline.passed():
-                    raise StoreBusyError(str(error)) from None
+                if clock.monotonic() - started >= obstacle.seconds:
+                    raise obstacle.error from None
                 clock.sleep(WRITE_WAIT_SECONDS)
                 continue
             except BaseException:
@@ -178,7 +184,7 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
 
     if place.file.exists():
         _check_is_store_file(place)
-        mounts.refuse_unshared(place)
+        mounts.refuse_overlay(place)
     elif not create:
         raise StoreNotFoundError(f"there is no store at {place.path}: check the path, or open it with create=True")
     else:
@@ -302,11 +308,14 @@ def _join_index(place: Place, locks: Locks, page: SharedPage) -> Index:
     tables = ReaderTables(place.index, place.run, page)
     if tables.join():
         return Index(place.index, tables=tables)
+    if not tables.is_any_in_use():
+        # Either the last process is exiting, or these files are leftovers, and it uses others.
+        raise _CannotJoinYetError(mounts.unshared_files_error(place), EXIT_SECONDS)
 
     try:
         locks.write.take(WRITE_WAIT_SECONDS)
     except StoreBusyError as error:
-        raise _WriteLockBusyError(str(error)) from error
+        raise _CannotJoinYetError(error, OPEN_TIMEOUT) from error
 
     try:
         space.release_for_opening(place, needs_rebuild=False)
@@ -319,6 +328,8 @@ def _join_index(place: Place, locks: Locks, page: SharedPage) -> Index:
 
 def _check_can_join(place: Place, block: Superblock) -> None:
     """Raise unless this process can share the files that the processes with the store open are using."""
+    if disk.is_mounted_file(place.file) and not disk.exists(place.run):
+        raise mounts.unshared_files_error(place)
     if block.index_schema != index.SCHEMA:
         raise StoreVersionError(
             f"{place.path} is open in a process whose release of kafkalite has index schema {block.index_schema}, "
@@ -567,7 +578,7 @@ def _write_settings(journal: Journal, header: Header, settings: Mapping[str, Any
 
 def _remove_index(place: Place) -> None:
     """Delete an index that is not trusted, unopened, with its lock file."""
-    for path in (place.index, place.index_lock, place.index_seal, place.new_index, place.new_index_lock):
+    for path in (place.index, place.index_lock, place.index_seal, place.new_index):
         disk.unlink(path)
 
 
@@ -725,8 +736,6 @@ def _rebuild(place: Place, fd: int, block: Superblock) -> Superblock:
     except BaseException:
         disk.unlink(place.new_index)
         raise
-    finally:
-        disk.unlink(place.new_index_lock)
 
     permissions.apply_access(place.new_index, place.access())
     disk.rename(place.new_index, place.index)
@@ -817,8 +826,6 @@ def _private_index(place: Place, block: Superblock) -> Index:
 
         private_place = place._replace(index=directory / "index")
         _derive_index(private_place, block)
-        # py-lmdb would remember the lock file's inode, which the system reuses once the directory is removed.
-        disk.unlink(private_place.new_index_lock)
         return Index(private_place.new_index, read_only=True)
 
 
@@ -940,12 +947,12 @@ def shrink_index(place: Place, opened: Opened, pause_writers: Callable[[], Abstr
     stored superblock may still name the old index. Then the next process rebuilds it.
     """
     try:
-        if not opened.locks.open.try_exclusive():
+        if opened.page.is_sealed[0] or not opened.locks.open.try_exclusive():
             return opened
 
         with pause_writers():
             block = superblock.read_existing(opened.fd, str(place.path))
-            if block.state is SuperblockState.OPEN and not opened.page.is_sealed[0]:
+            if block.state is SuperblockState.OPEN:
                 has_shrunk = opened.environment.shrink(place.index, place.new_index, place.run)
                 if has_shrunk:
                     block = block._replace(index_inode=_inode(place.index), index_size=disk.path_size(place.index))

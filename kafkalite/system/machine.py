@@ -1,4 +1,4 @@
-"""What all processes of a store must have in common, in whichever containers they run: the kernel and its clocks.
+"""What all processes of a store must have in common, in any container: the kernel, its clocks, and the word size.
 
 The first process to open a store writes its `signature` to the shared page, and the others compare theirs with it.
 """
@@ -10,15 +10,16 @@ from typing import Final
 from kafkalite.errors import StoreLocationError
 from kafkalite.system.platform import native
 
-_SIGNATURE: Final = struct.Struct("<16sq")
-"""The boot id, and the skew of the awake clock in milliseconds."""
+_SIGNATURE: Final = struct.Struct("<16sqB")
+"""The boot id, the skew of the awake clock in milliseconds, and `WORD_BITS`."""
 SIGNATURE_BYTES: Final = _SIGNATURE.size
+WORD_BITS: Final = 8 * struct.calcsize("P")
 MAX_SKEW_MS: Final = 500
 
 
 def signature() -> bytes:
-    """Describe the kernel and the awake clock, as this process sees them."""
-    return _SIGNATURE.pack(native.boot_id(), native.clock_skew_ms())
+    """Describe the kernel, the awake clock and the word size, as this process sees them."""
+    return _SIGNATURE.pack(native.boot_id(), native.clock_skew_ms(), WORD_BITS)
 
 
 def are_different_boots(boot_id: bytes, other_boot_id: bytes) -> bool:
@@ -28,7 +29,13 @@ def are_different_boots(boot_id: bytes, other_boot_id: bytes) -> bool:
 
 def check_is_same(first_signature: bytes, store: Path) -> None:
     """Raise `StoreLocationError` unless this process can share a store with the one that has this signature."""
-    first_boot_id, first_skew_ms = _SIGNATURE.unpack(first_signature)
+    first_boot_id, first_skew_ms, first_word_bits = _SIGNATURE.unpack(first_signature)
+    if first_word_bits != WORD_BITS:
+        raise StoreLocationError(
+            f"{store} is open in a {first_word_bits}-bit process, whose index this {WORD_BITS}-bit process cannot "
+            "read: use a Python with the same word size, or run `kafkalite serve` and connect to that server"
+        )
+
     boot_id = native.boot_id()
     if are_different_boots(boot_id, first_boot_id):
         raise StoreLocationError(

@@ -22,7 +22,7 @@ It is little-endian, and has no lock of its own: each field is written atomicall
      264     8  era due: 1 if unsealing includes a new era
      512   896  the process that last took each lock (128 each, by the lock's number): see `processes`. It is not
                 written atomically, and used only for messages
-    1536    24  the signature of the first process's kernel and clock: see `machine`
+    1536    25  the signature of the first process's kernel and clock: see `machine`
     4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
    12288 16384  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes

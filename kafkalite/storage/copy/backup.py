@@ -280,7 +280,6 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
 
         environment.write(write)
         environment.sync()
-    disk.unlink(staging.index_lock)
 
     with disk.opened(staging.file, write=True, create=True) as fd:
         device, inode = disk.identity(fd)

@@ -67,7 +67,7 @@ from weakref import proxy
 import lmdb
 import msgpack
 
-from kafkalite import accelerator
+from kafkalite import accelerator, interrupts
 from kafkalite.config import MIB
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError, StoreGoneError
 from kafkalite.log import log
@@ -80,8 +80,11 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
 
-SCHEMA: Final = 13
-"""The version of the tables."""
+SCHEMA: Final = 14
+"""The version of the tables, and of all else that running processes share, such as the shared page and member files.
+
+Releases with the same number can have a store open together. tests/project/test_shared_layouts.py checks the layouts.
+"""
 READER_SECONDS: Final = 1.0
 """How long a writer in a bounded store waits for old read transactions to end, before it extends the index."""
 PINNED_BOUND_DIVISOR: Final = 16
@@ -559,7 +562,7 @@ class Index:
             tables.catch_up()
             tables.protect_readers()
 
-        transaction = None
+        transaction: Any = None
         try:
             owned: Any = self.begin(None, None, True)  # The third argument is `write`.
             transaction = proxy(owned)
@@ -603,7 +606,7 @@ class Index:
             thread = background.BackgroundThread("kafkalite-readers", lingers=False)
             self._is_watching = True
             # A read must work even if no thread can be started, as while the interpreter exits.
-            with contextlib.suppress(RuntimeError):
+            with interrupts.suppress(RuntimeError):
                 thread.after(0, partial(self._watch, thread))
 
     def _watch(self, thread: background.BackgroundThread) -> None:

@@ -126,6 +126,9 @@ class ReaderTables:
             return True
         return False
 
+    def is_any_in_use(self) -> bool:
+        return any(reader_table.is_in_use(self._open_file(entry)) for entry in self._entries())
+
     def open(self, open_at: Callable[[Path], lmdb.Environment]) -> lmdb.Environment:
         """Open the index with this process's table. `open_at` calls `lmdb.open` with a path."""
         entry = self._joined or self._create()

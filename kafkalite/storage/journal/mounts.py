@@ -10,19 +10,21 @@ from kafkalite.system.locks import RECOVER, shared_lock
 TIMEOUT = 60.0
 
 
-def refuse_unshared(place: Place) -> None:
-    """Raise `StoreLocationError` for such a mount. This precedes opening for writing, which makes an overlay copy."""
-    if disk.is_mounted_file(place.file) and disk.may_write(place.file):
-        raise StoreLocationError(
-            f"{place.file} is mounted as a single file, so the index and the run directory next to it are not shared: "
-            "mount the directory that contains it, or mount the file read-only"
-        )
-
+def refuse_overlay(place: Place) -> None:
+    """Raise `StoreLocationError` if opening for writing would make an overlay copy a store that is in use."""
     if disk.file_system_type(place.file) == "overlay" and _is_open_below_overlay(place):
         raise StoreLocationError(
             f"{place.path} is in a layer of an overlay file system, and was opened outside the overlay and not closed, "
             "so this process would use a private copy: mount its directory as a volume, or use a backup of it"
         )
+
+
+def unshared_files_error(place: Place) -> StoreLocationError:
+    """Return the error for a store whose other processes have another index and run directory than this one sees."""
+    return StoreLocationError(
+        f"{place.file} is open in a process that does not share the index and the run directory next to it, as when it "
+        "is mounted as a single file: mount the directory that contains it in every container"
+    )
 
 
 def _is_open_below_overlay(place: Place) -> bool:

@@ -83,10 +83,6 @@ class Place(NamedTuple):
         return self.index.with_name(self.index.name + "-new")
 
     @property
-    def new_index_lock(self) -> Path:
-        return Path(f"{self.new_index}-lock")
-
-    @property
     def checkpoint(self) -> Path:
         return self.index.with_name(self.index.name + "-checkpoint")
 

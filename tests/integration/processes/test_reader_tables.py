@@ -19,7 +19,8 @@ from kafkalite.storage.index import index, reader_tables
 from kafkalite.storage.index.reader_table import Table
 from kafkalite.storage.index.reader_tables import ReaderTables
 from kafkalite.storage.journal.place import resolve
-from kafkalite.system import disk
+from kafkalite.system import disk, machine
+from kafkalite.system.locks import Locks
 from kafkalite.system.platform import native
 from tests.conftest import OpenStore
 from tests.integration.processes.conftest import Fork
@@ -395,3 +396,24 @@ def test_a_writer_that_cannot_open_a_table_refuses_to_write(fork: Fork, place: P
     reader.result()
     with kafkalite.connect(place) as store:
         assert count(store) == 1
+
+
+@pytest.mark.usefixtures("store")
+def test_another_word_size_is_refused(fork: Fork, place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(machine, "WORD_BITS", 16)
+
+    with pytest.raises(ChildFailedError, match=r"StoreLocationError.*this 16-bit process cannot read"):
+        fork(as_container, 1, count, place).result()
+
+
+def test_leftovers_are_not_joined_while_a_process_has_the_file_open_with_others(
+    fork: Fork, place: Path, board: Board, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A container that has mounted only the store's file shares nothing but its locks."""
+    monkeypatch.setattr(opening, "EXIT_SECONDS", 0)
+    start(fork, count_later, place, board).kill()
+
+    with disk.opened(resolve(place).file, write=True) as fd:
+        Locks(fd).open.share()
+        with pytest.raises(StoreLocationError, match="mount the directory"):
+            kafkalite.connect(place)
