@@ -642,17 +642,19 @@ def is_trusted(place: Place, fd: int, block: Superblock) -> bool:
         return False
 
     # The index is not synced while the store is open, so an unsealed one is complete only in the page cache.
-    is_sealed = block.state is SuperblockState.SEALED
-    if not is_sealed and not _is_cache_kept(fd, block):
+    if not block.is_sealed and not _is_cache_kept(fd, block):
         return False
     if block.index_digest and block.index_digest != _digest(place.index):
         return False
 
     # The index is opened last, because a torn LMDB file can abort the process.
     end = _end_in_index(place)
-    if end is None:
-        return False
-    if is_sealed:
+    return end is not None and _is_journal_end(place, block, end)
+
+
+def _is_journal_end(place: Place, block: Superblock, end: tuple[int, int]) -> bool:
+    """Return whether the tail and chain of an index agree with the journal."""
+    if block.is_sealed:
         return end == (block.tail, block.tail_chain)
 
     # A replica's index may lag its journal.

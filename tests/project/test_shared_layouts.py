@@ -30,7 +30,7 @@ STORED_TUPLES = (
     index.BatchRow,
     index.ProducerState,
     index.Cleaned,
-    ledger.Totals,
+    ledger.LogTotals,
     key_index_size.KeyIndexSize,
     reader_table.Layout,
 )

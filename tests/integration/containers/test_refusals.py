@@ -43,17 +43,19 @@ def test_a_user_without_permission(start: Start, path: Path) -> None:
     assert "chmod" in outcome
 
 
-def test_a_file_without_its_directory_can_only_be_read(start: Start, tmp_path: Path) -> None:
-    with kafkalite.connect(tmp_path / "a.klite") as store:
-        store.topic("jobs", value=int).append(1)
+def test_a_file_without_its_directory_cannot_be_shared(start: Start, tmp_path: Path) -> None:
     setup = "touch /mnt/a.klite && mount --bind a.klite /mnt/a.klite"
     env = {"STORE": "/mnt/a.klite"}
+    with kafkalite.connect(tmp_path / "a.klite") as store:
+        store.topic("jobs", value=int).append(1)
+        [refusal] = start("append", setup=setup, env=env).succeed()
 
-    [outcome] = start("append", setup=setup, env=env).succeed()
+    start("append", setup=setup, env=env).succeed()
     [count] = start("count_records", setup=f"{setup} -o ro", env=env).succeed()
 
-    assert outcome.startswith("StoreLocationError: /mnt/a.klite is mounted as a single file")
-    assert count == "1"
+    assert refusal.startswith("StoreLocationError")
+    assert "mounted as a single file" in refusal
+    assert count == "2"
 
 
 def test_an_overlay_over_a_store_that_is_open(start: Start, path: Path) -> None:
