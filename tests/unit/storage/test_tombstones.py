@@ -17,31 +17,19 @@ from kafkalite.common.operation import Priority
 from kafkalite.storage.journal.segment import FIRST_SIZE
 from tests.conftest import OpenStore
 from tests.unit.storage.space_kit import BOUND, VALUE, bounded, fill
+from tests.unit.storage.tombstones_kit import (
+    KEYS,
+    ROUTES,
+    assert_keys_are_freed,
+    fill_table,
+)
 
 pytestmark = pytest.mark.slow
-
-KEYS = [b"%30d" % number for number in range(150)]
-
-
-def fill_table(store: Store, value_size: int = 10_000, *, key_index: bool = False) -> None:
-    """Fill the store with a compacted topic, until not even an empty value fits."""
-    table = store.topic("table", cleanup_policy="compact", key_index=key_index)
-    keys = (b"%30d" % number for number in count())
-    batch_size = 10_000 // value_size
-    fill(lambda _: table.append_many([bytes(value_size)] * batch_size, keys=list(islice(keys, batch_size))))
-    fill(lambda _: table.append(b"", key=next(keys)))
 
 
 @pytest.fixture
 def store(open_store: OpenStore, path: Path) -> Store:
     return open_store(path, max_store_bytes=BOUND, durability="none")
-
-
-def assert_keys_are_freed(store: Store) -> None:
-    table = store.topic("table")
-    table.append(VALUE, key=b"new")
-    values = {record.key: record.value for record in table.read()}
-    assert {values[key] for key in KEYS} == {None}
 
 
 def assert_offsets_have_room(store: Store) -> None:
@@ -51,31 +39,6 @@ def assert_offsets_have_room(store: Store) -> None:
             transaction.send_offsets({("table", 0): offset}, GroupMetadata("g"), metadata={("table", 0): "x" * 30_000})
 
 
-def by_append(store: Store) -> None:
-    for key in KEYS:
-        store.topic("table").append(None, key=key)
-
-
-def by_append_many(store: Store) -> None:
-    store.topic("table").append_many([None] * len(KEYS), keys=KEYS)
-
-
-def by_producer(store: Store) -> None:
-    with store.producer() as producer:
-        for key in KEYS:
-            producer.send("table", None, key=key)
-
-
-def by_transaction(store: Store) -> None:
-    with store.transaction() as transaction:
-        for key in KEYS:
-            transaction.send("table", None, key=key)
-        transaction.send_offsets({("table", 0): 1}, GroupMetadata("g"))
-
-
-ROUTES = [by_append, by_append_many, by_producer, by_transaction]
-
-
 @pytest.mark.parametrize("delete", ROUTES)
 def test_a_full_table_can_delete_its_keys(store: Store, path: Path, delete: Callable[[Store], None]) -> None:
     fill_table(store)
@@ -83,42 +46,6 @@ def test_a_full_table_can_delete_its_keys(store: Store, path: Path, delete: Call
     with bounded(path):
         delete(store)
         assert_keys_are_freed(store)
-
-
-@pytest.mark.real_time
-@pytest.mark.parametrize("delete", ROUTES)
-def test_keys_are_deleted_through_a_server(store: Store, delete: Callable[[Store], None]) -> None:
-    pytest.importorskip("kafkalite.network.server")
-    fill_table(store)
-
-    with kafkalite.serve(store, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as remote:
-        delete(remote)
-
-    assert_keys_are_freed(store)
-
-
-@pytest.mark.real_time
-@pytest.mark.parametrize("is_transactional", [False, True])
-def test_a_kafka_client_deletes_keys(store: Store, is_transactional: bool) -> None:
-    pytest.importorskip("kafkalite.network.server")
-    confluent_kafka = pytest.importorskip("confluent_kafka")
-    fill_table(store)
-
-    with kafkalite.serve(store, port=0) as server:
-        settings = {"bootstrap.servers": server.bootstrap, "compression.type": "gzip"}
-        if is_transactional:
-            settings["transactional.id"] = "eraser"
-        producer = confluent_kafka.Producer(settings)
-        if is_transactional:
-            producer.init_transactions(60)
-            producer.begin_transaction()
-        for key in KEYS:
-            producer.produce("table", None, key)
-        assert producer.flush(60) == 0
-        if is_transactional:
-            producer.commit_transaction(60)
-
-    assert_keys_are_freed(store)
 
 
 @pytest.mark.real_time
