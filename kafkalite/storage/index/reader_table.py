@@ -66,7 +66,7 @@ class Table:
         self.creator = creator
         """The process that created the table. All its users are in that process's PID namespace."""
         self._memory = memoryview(disk.map_shared(file.fd, LOCK_FILE_SIZE))
-        self.words = self._memory.cast("N")
+        self.words = self._memory.cast("L")  # On Linux, a `long` is a word.
         self._integers = self._memory.cast("I")
 
     def measure(self, env: lmdb.Environment) -> None:

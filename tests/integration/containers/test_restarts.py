@@ -44,7 +44,8 @@ def test_restarts_do_not_grow_the_run_directory_or_the_index(
     row_count = index.row_count()
     index_bytes = place.index.stat().st_size
 
-    restart(200 if pytestconfig.getoption("full") else 4)
+    # The layouts have the same index and run directory, so the long run needs only one of them.
+    restart(200 if pytestconfig.getoption("full") and not place.is_directory else 4)
 
     assert len(list(place.run.rglob("*"))) <= entry_count
     # A member that stores records adds rows. Apart from those, the index has only the pages of the last commits.

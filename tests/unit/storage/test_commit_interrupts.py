@@ -90,6 +90,7 @@ class Interrupt:
 # Fails as long as an interrupt between the index' commit and `_mark_done` appends a group twice, and one right after
 # `_queue.append` leaves an operation in the queue whose owner was told that it was interrupted.
 @pytest.mark.parametrize("takes_all", [True, False])
+@pytest.mark.usefixtures("regular_first_segment")
 def test_interrupt_at_every_moment_loses_and_duplicates_nothing(engine: Engine, takes_all: bool) -> None:
     """With a decision in the queue a group takes only a part of it."""
     at = 1

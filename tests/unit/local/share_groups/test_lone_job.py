@@ -35,7 +35,7 @@ def test_job_takes_one_scan_and_decodes_no_state(store: Store) -> None:
         group.commit()
         called = cost_of(lambda: (job(), group.commit())).called  # type: ignore[func-returns-value]
     assert called["ShareState.scan_partitions"] == 1
-    assert called["Index.snapshot"] <= 3
+    assert called["Index.begin_snapshot"] <= 3
     assert called["SharePartition.step"] == 2
     assert called["SharePartition.restore"] == called["rows"] == 0
 

@@ -30,7 +30,7 @@ def test_small_transaction_is_a_plain_commit_after_one_snapshot_for_each_topic(s
 
     transact()
     called = cost_of(transact).called
-    assert called["Index.snapshot"] == 2
+    assert called["Index.begin_snapshot"] == 2
     assert called["WritableSnapshot.__init__"] == called["defaults"] == called["RawColumns.__init__"] == 0
 
 
