@@ -164,9 +164,9 @@ typedef struct {
 extern unsigned long long accepted[COUNTERS];
 extern unsigned long long declined[COUNTERS];
 extern PyObject *lmdb_error;
-extern PyObject *is_interrupt_function;
 
 PyObject *decline(enum Counter counter);
+PyObject *import_from(const char *module_name, const char *name);
 bool check_argument_count(Py_ssize_t count, Py_ssize_t expected);
 bool batch_digest(const uint8_t *fields, Slice payload, uint64_t *digest);
 bool frame_chain(const uint8_t *header, const uint8_t *prefix, uint64_t digest, uint64_t position, uint64_t *chain);

@@ -48,9 +48,14 @@ static bool clear_system_error(void)
     if (traceback != NULL) {
         PyErr_NormalizeException(&type, &error, &traceback);
         PyException_SetTraceback(error, traceback);
-        PyObject *answer = CALL(is_interrupt_function, error);
-        is_interrupt = answer == Py_True;
-        Py_XDECREF(answer);
+        /* This is rare, so the function is not kept. */
+        PyObject *function = import_from("kafkalite.interrupts", "is_interrupt");
+        if (function != NULL) {
+            PyObject *answer = CALL(function, error);
+            is_interrupt = answer == Py_True;
+            Py_XDECREF(answer);
+            Py_DECREF(function);
+        }
     }
     if (is_interrupt) {
         PyErr_Restore(type, error, traceback);

@@ -18,7 +18,6 @@ unsigned long long declined[COUNTERS];
 /* These references are created on import, and never released. */
 struct Names names;
 PyObject *lmdb_error;
-PyObject *is_interrupt_function;
 static PyObject *xxh3_function;
 
 /* Count a call that has failed, and return its result: NULL if an exception is set, or else a new reference to None,
@@ -141,7 +140,7 @@ static struct PyModuleDef definition = {
 };
 
 /* Do `from module_name import name`. Returns a new reference, or NULL on error. */
-static PyObject *import_from(const char *module_name, const char *name)
+PyObject *import_from(const char *module_name, const char *name)
 {
     PyObject *module = PyImport_ImportModule(module_name);
     if (module == NULL) {
@@ -177,10 +176,6 @@ PyMODINIT_FUNC PyInit__c(void)
     }
     lmdb_error = import_from("lmdb", "Error");
     if (lmdb_error == NULL) {
-        return NULL;
-    }
-    is_interrupt_function = import_from("kafkalite.interrupts", "is_interrupt");
-    if (is_interrupt_function == NULL) {
         return NULL;
     }
 

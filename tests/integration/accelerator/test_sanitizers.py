@@ -34,7 +34,8 @@ def sanitized(tmp_path_factory: pytest.TempPathFactory) -> Sanitized:
     }
 
     def run(program: str) -> str:
-        command = [sys.executable, "-c", f"import sys, _c; sys.modules['kafkalite.accelerator._c'] = _c\n{program}"]
+        setup = "import sys, _c; assert 'kafkalite' not in sys.modules; sys.modules['kafkalite.accelerator._c'] = _c"
+        command = [sys.executable, "-c", f"{setup}\n{program}"]
         done = subprocess.run(command, env=environment, cwd=folder, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stderr
         return done.stdout
@@ -86,4 +87,22 @@ with kafkalite.connect({str(path)!r}) as store:
         if not os.fork():
             os._exit((lookup(), lookup(), _c.counts()["lookups"][0]) != (expected, expected, before + 1))
         assert os.wait()[1] == 0
+""")
+
+
+def test_commits_beside_another_table_of_readers(sanitized: Sanitized, path: Path) -> None:
+    sanitized(f"""
+import os, kafkalite
+with kafkalite.connect({str(path)!r}, durability="none") as store:
+    topic = store.topic("t")
+    kafkalite.system.disk.binary_interface = lambda: "another"
+    is_parent = os.fork()
+    while topic.end_offsets()[0] < bool(is_parent):
+        pass
+    for _ in range(500):
+        assert topic.append(b"").offset < topic.end_offsets()[0]
+    if is_parent:
+        assert os.wait()[1] == 0
+        assert topic.end_offsets()[0] == 1000
+    assert _c.counts()["records"][0] > 400
 """)
