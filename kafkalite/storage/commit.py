@@ -49,7 +49,14 @@ import lmdb
 from kafkalite import accelerator, config, interrupts
 from kafkalite.common.operation import Append, Operation, Priority
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import KafkaliteError, OutcomeUnknownError, RecordTooLargeError, SequenceError, StoreFailedError
+from kafkalite.errors import (
+    KafkaliteError,
+    OutcomeUnknownError,
+    RecordTooLargeError,
+    SequenceError,
+    StoreBusyError,
+    StoreFailedError,
+)
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.native import SMALL_BYTES
@@ -274,6 +281,10 @@ class FixedObjects(NamedTuple):
     table_words: memoryview
 
 
+class _NeedsEndOfCopy(Exception):  # noqa: N818  (not an error, like `NeedsSpace`)
+    """The index's map is too small, and another thread's copy of the index prevents resizing it."""
+
+
 class Committer:
     """Appends operations under WRITE. Each process has one for a store, shared by its threads.
 
@@ -373,7 +384,20 @@ class Committer:
             if isinstance(error, Exception) and last_operation.is_done and not interrupts.is_interrupt(error):
                 # The operations are done, probably by another thread, so only an interrupt still matters.
                 return
-            raise
+            if not isinstance(error, _NeedsEndOfCopy):
+                raise
+            self._submit_after_copy(operations, Deadline(timeout), error.__cause__)
+
+    def _submit_after_copy(
+        self, operations: Sequence[Operation], deadline: Deadline, doubt: BaseException | None
+    ) -> None:
+        """Wait for a copy without WRITE, so that other processes continue. `doubt` is the error from `_withdraw`."""
+        if not is_free_within(self._index.copying, deadline.timeout()):
+            raise doubt or StoreBusyError(
+                "the index cannot grow until this process has copied it for a backup, a check or a checkpoint: allow "
+                "more time, or run backups and checks in another process"
+            )
+        self.submit(operations, deadline.timeout())
 
     @property
     def has_queued(self) -> bool:
@@ -468,6 +492,8 @@ class Committer:
             self._dequeue()
             if not isinstance(error, lmdb.Error):
                 raise
+            if self._index.needs_end_of_copy(error):
+                raise _NeedsEndOfCopy from None
             # If the map was too small, the loop in `_append` tries again.
             self._index.enlarge_or_raise(error)
 

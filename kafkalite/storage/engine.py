@@ -178,6 +178,7 @@ class Engine:
             settings = partial(_settings_in, self.index)
             self.space = Space(self.current_location, settings, self.journal.segments, self.index, opened.page)
             self.index.before_write = partial(unsealing.unseal, self.place, opened, self.space.release_for_era)
+            self.index.writing = self.locks.write.threads
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
             self.flusher = Flusher(
                 self.index, self.journal, self.locks, opened.page, self._mark_failed, self.committer.fixed
@@ -975,7 +976,7 @@ class Engine:
     # Forking
 
     def before_fork(self) -> None:
-        """Wait until this process has no transaction and no flush in progress, and prevent new ones."""
+        """Wait until this process has no write, read or flush in progress, and prevent new ones. A copy continues."""
         # The child needs this module for `lifecycle.keep_forever`. Importing it here spares every child that time.
         import ctypes  # noqa: F401, PLC0415
 
@@ -983,7 +984,6 @@ class Engine:
             for lock in (self.locks.flush, self.locks.spare, self.locks.write):
                 lifecycle.hold_for_fork(lock.threads, lock)
         lifecycle.hold_for_fork(self.index.reading)
-        lifecycle.hold_for_fork(self.index.copying)
 
     def after_fork_in_child(self) -> None:
         """Close what was inherited, without unlocking: the locks are the parent's too."""

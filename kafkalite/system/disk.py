@@ -712,6 +712,7 @@ LISTS_PROCESSES: Final = native.LISTS_PROCESSES
 CAN_REPLICATE: Final = native.CAN_REPLICATE
 LMDB_USES_SEMAPHORES: Final = native.LMDB_USES_SEMAPHORES
 LMDB_USES_POSIX_LOCKS: Final = native.NAME != "Windows"
+MAP_EXTENDS_FILE: Final = native.NAME == "Windows"
 HAS_PID_NAMESPACES: Final = native.NAME == "Linux"
 environment_variable = os.getenv
 user_id = native.user_id

@@ -18,7 +18,7 @@ frames after it. The cleaner never updates a checkpoint, because those frames re
 index was deleted, or is not the sealed one, removes the checkpoint: that index may already have been wrong when it was
 copied.
 
-The copy does not hold `Index.reading`, which would block this process's flushes. Closing, forking and enlarging the map
+The copy does not hold `Index.reading`, which would block this process's flushes. Closing the index and resizing its map
 must not happen during an open transaction, so they also acquire `Index.copying`, after `reading`.
 """
 

@@ -95,6 +95,8 @@ MAX_HELD_BYTES: Final = 256 * MIB
 """Free bytes of the index that a stopped reader may keep from reuse; beyond that, appends wait for its process."""
 READER_PAUSE: Final = 0.02
 """Seconds between two checks while waiting for a reader."""
+WRITER_SECONDS: Final = 1.0
+"""How long a copy waits for a writer of its process, before it does without a larger map."""
 WATCH_SECONDS: Final = 0.2
 """The time between two heartbeats, if containers share the store."""
 MIN_FREE_TO_WRITE: Final = MIB
@@ -264,6 +266,10 @@ class Index:
         self.copying = threading.RLock()
         """Held during `copy`. Calls that must wait until no transaction is open take it after `reading`."""
         lifecycle.register_lock(self.copying)
+        self._copy_turn = threading.RLock()
+        """Held by `copy` from before it enlarges the map until it has restored it. It precedes all other locks."""
+        self.writing = threading.RLock()
+        """The engine replaces this with the lock that its threads hold along with WRITE."""
 
         try:
             self.map = IndexMap(path, read_only=read_only, create=create, tables=tables)
@@ -506,6 +512,27 @@ class Index:
 
     def copy(self, fd: int, target: Path) -> Positions:
         """Copy the index as of now to an empty file, while others read and append; return the journal's positions."""
+        with self._copy_turn:
+            # The index grows quickly during a copy, and its map cannot be resized until the copy ends.
+            self._adjust_map(IndexMap.add_headroom)
+            try:
+                return self._copy(fd, target)
+            finally:
+                self._adjust_map(IndexMap.remove_headroom)
+
+    def _adjust_map(self, resize: Callable[[IndexMap], None]) -> None:
+        """Resize the map between two transactions, unless it enforces a bound, or a writer is stuck."""
+        if self.tables is None or self.bound or not is_free_within(self.writing, WRITER_SECONDS):
+            return
+        with self.writing, self.reading:
+            if not (self.is_closed or self.map.failure or self.bound):
+                resize(self.map)
+
+    def needs_end_of_copy(self, error: lmdb.Error) -> bool:
+        """Return whether `enlarge_or_raise` would wait for another thread's `copy`."""
+        return isinstance(error, (lmdb.MapFullError, lmdb.MapResizedError)) and not is_free_within(self.copying, 0)
+
+    def _copy(self, fd: int, target: Path) -> Positions:
         while True:
             try:
                 # Holding `reading` for the whole copy would block this process's reads and flushes.
@@ -594,7 +621,9 @@ class Index:
                 if self.tables:
                     self.tables.catch_up()
                 # With a single table, beginning a write transaction corrects it. This one is dropped at once.
-                self.begin(None, None, True)
+                # The correction precedes LMDB's check of the map, whose resizing could have to wait for a copy.
+                with contextlib.suppress(lmdb.MapResizedError):
+                    self.begin(None, None, True)
             except lmdb.Error as error:
                 self.enlarge_or_raise(error)
             else:

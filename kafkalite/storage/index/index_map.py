@@ -15,6 +15,7 @@ LMDB unmaps before it maps again, and cannot continue if that fails. So the addr
 """
 
 import contextlib
+import sys
 from pathlib import Path
 from struct import Struct, calcsize
 from typing import Final
@@ -31,6 +32,8 @@ from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 MIN_SIZE: Final = MIB
 """The size of a new index's map."""
+HEADROOM: Final = 64 * 1024 * MIB
+"""The address space that a map gets in addition while it cannot be resized."""
 LOCK_TIMEOUT: Final = 60.0
 _TRANSACTION_NUMBER: Final = Struct("N")
 _TRANSACTION_NUMBER_AT: Final = calcsize("N4H 2IPN I2H5N I2H5N N")
@@ -51,6 +54,8 @@ class IndexMap:
         """This number differs from `lifecycle.forks` in a forked child."""
         # This lock excludes only threads. If other processes may resize the file, a file lock replaces it below.
         self._lock = ProcessLock("index's resize")
+        self._size_without_headroom = 0
+        """The map's size before `add_headroom`, or 0 if it has none."""
         self.failure = ""
         """Why the environment had to be closed; empty while it works."""
 
@@ -138,11 +143,27 @@ class IndexMap:
                 disk.preallocate(self._file.fd, disk.file_size(self._file.fd), self.length() + increment)
         self._lock.holding(LOCK_TIMEOUT, lambda: self._resize(self.length()))
 
+    def add_headroom(self) -> None:
+        """Make the map so large that it will not need resizing, if that costs nothing but unlimited address space.
+
+        No transaction of this process may be open, as for `remove_headroom`.
+        """
+        is_free = not disk.MAP_EXTENDS_FILE and sys.maxsize > HEADROOM and not disk.address_space_limit()
+        if is_free and not self._size_without_headroom and disk.can_map(2 * HEADROOM):
+            size = self.size()
+            self._resize(max(size, self.length()) + HEADROOM)
+            self._size_without_headroom = size
+
+    def remove_headroom(self) -> None:
+        if self._size_without_headroom:
+            self._resize(max(self._size_without_headroom, self.length()))
+
     def _enlarge(self) -> None:
         self._resize(max(2 * self.size(), self.length()))
 
     def _resize(self, size: int) -> None:
-        """Set the size of the map. The caller holds the resize lock."""
+        """Set the size of the map. Where that sets the length of the file, the caller holds the resize lock."""
+        self._size_without_headroom = 0
         old_size = self.size()
         problem = f"the map of the index {self._path} cannot grow from {old_size} to {size} bytes"
         if size > old_size and not disk.can_map(size - old_size):

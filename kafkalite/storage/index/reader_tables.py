@@ -26,6 +26,7 @@ Two words of the shared page belong to this module. Both change only under WRITE
     oldest live   No live process has an older snapshot. Step 2 thus skips dead readers without a system call.
 """
 
+import stat
 from collections.abc import Callable
 from pathlib import Path
 from struct import Struct
@@ -178,9 +179,28 @@ class ReaderTables:
             disk.unlink(path)
             file = reader_table.create_file(path, self._index_path)
 
+        if numbers_in_use:
+            self._check_is_accessible(path, numbers_in_use)
+
         self._lock_file = file
         _, inode = disk.identity(file.fd)
         return _Entry(number, inode, self._key, UNKNOWN_LAYOUT, processes.current())
+
+    def _check_is_accessible(self, path: Path, numbers_in_use: set[int]) -> None:
+        """Remove a new table, and raise, if the running processes may be unable to open it, and thus to write."""
+        access = disk.access_of(path)
+        store_access = disk.access_of(self._index_path)
+        is_shared = access.mode & stat.S_IWOTH or (access.mode & stat.S_IWGRP and access.gid == store_access.gid)
+        owners = {disk.access_of(self._path(number)).uid for number in numbers_in_use}
+        if is_shared or owners == {access.uid}:
+            return
+
+        disk.unlink(path)
+        raise StoreLocationError(
+            f"{self._index_path} is in use by another user, and this process cannot give its new files to the store's "
+            f"group {store_access.gid}: add that group to the container, or set the set-group-ID bit of the store's "
+            "directories (chmod g+s)"
+        )
 
     def _open_through_link(self, number: int, open_at: Callable[[Path], lmdb.Environment]) -> lmdb.Environment:
         """Open the index through a temporary link, because LMDB names its lock file after the path that it opens."""

@@ -219,12 +219,11 @@ def grant(fd: int, access: FileAccess) -> None:
     is_root = own_uid == ROOT_UID
 
     # A filter such as systemd's `~@privileged` kills a process for any `fchown`, so no useless one is attempted.
-    new_uid = access.uid if is_root else status.st_uid
-    if new_uid != status.st_uid or access.gid != status.st_gid:
+    if access.gid != status.st_gid:
         may_change = is_root or (own_uid == status.st_uid and access.gid in _own_group_ids())
         if may_change:
             with interrupts.suppress(OSError):
-                os.fchown(fd, new_uid, access.gid)
+                os.fchown(fd, -1, access.gid)
             status = os.fstat(fd)
 
     is_directory = stat.S_ISDIR(status.st_mode)
@@ -239,6 +238,11 @@ def grant(fd: int, access: FileAccess) -> None:
 
     with interrupts.suppress(OSError):  # The file may be another user's, or the file system may lack permissions.
         os.fchmod(fd, mode)
+
+    # The owner changes last, because a container's root may lack the capability to change another user's file.
+    if is_root and access.uid != status.st_uid:
+        with interrupts.suppress(OSError):
+            os.fchown(fd, access.uid, -1)
 
 
 def grant_all(path: Path, access: FileAccess, directory: int | None = None) -> None:

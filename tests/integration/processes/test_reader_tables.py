@@ -4,6 +4,7 @@ import contextlib
 import os
 import signal
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -417,3 +418,41 @@ def test_leftovers_are_not_joined_while_a_process_has_the_file_open_with_others(
         Locks(fd).open.share()
         with pytest.raises(StoreLocationError, match="mount the directory"):
             kafkalite.connect(place)
+
+
+@pytest.mark.parametrize("bound", [-1, 64 << 20])
+def test_a_copy_delays_neither_step_1_nor_a_fork(
+    store: Store, fork: Fork, place: Path, board: Board, bound: int
+) -> None:
+    store.alter(max_store_bytes=bound)
+    append(store)
+    engine = engine_of(store)
+
+    def pause_copy(name: str) -> None:
+        if name == "copy index":
+            pause(board)
+
+    with pytest.MonkeyPatch.context() as patch, Path(os.devnull).open("wb") as target, ThreadPoolExecutor() as threads:
+        patch.setattr(disk, "on_fault_point", pause_copy)
+        copy = threads.submit(engine.index.copy, target.fileno(), Path(os.devnull))
+        until(lambda: board[READY], "the copy")
+
+        fork(as_container, 1, append, place, 150).result()
+        engine.locks.write.holding(None, engine.index.catch_up)
+
+        board[GO] = 1
+        copy.result()
+    assert count(store) == 151
+
+
+@pytest.mark.needs("root")
+def test_a_container_whose_table_the_others_could_not_open_is_refused(fork: Fork, place: Path, board: Board) -> None:
+    start(fork, count_later, place, board)
+    os.chown(resolve(place).index_lock, 1001, 1001)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "fchown", do_nothing)
+        with pytest.raises(StoreLocationError, match="in use by another user"):
+            kafkalite.connect(place)
+
+    assert table_files(place) == []

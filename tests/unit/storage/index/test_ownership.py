@@ -12,10 +12,13 @@ import pytest
 
 from kafkalite import OffsetConflictError, Store
 from kafkalite.api.store import engine_of
+from kafkalite.common.operation import Append
 from kafkalite.errors import KafkaliteError, StoreBusyError
 from kafkalite.storage.index import index
 from kafkalite.storage.index.reader_table import MAX_READERS
+from kafkalite.system import disk
 from tests.kit.procs import PATIENCE_S
+from tests.unit.storage.kit import batch
 
 pytestmark = pytest.mark.store("file", durability="none")
 
@@ -94,6 +97,7 @@ def test_a_failed_write_is_aborted_although_its_error_keeps_a_cursor(store: Stor
 @contextlib.contextmanager
 def running_copy(store: Store) -> Iterator[ThreadPoolExecutor]:
     """Copy the index into a pipe that is read only at the end of the block. Yield another thread for the test."""
+    store.topic("t", key_index=True).append_many([b""] * 500, keys=[b"%0200d" % number for number in range(500)])
     source, target = os.pipe()
     with os.fdopen(source, "rb") as pipe, ThreadPoolExecutor(2) as threads:
         copy = threads.submit(engine_of(store).index.copy, target, Path("copy"))
@@ -118,11 +122,39 @@ ABORTED_WRITES: dict[str, Callable[[Any], object]] = {
 @pytest.mark.real_time
 @pytest.mark.parametrize("write", ABORTED_WRITES)
 def test_an_aborted_write_does_not_wait_for_a_copy_of_the_index(store: Store, write: str) -> None:
-    topic = store.topic("t", key_index=True)
-    topic.append_many([b""] * 500, keys=[b"%0200d" % number for number in range(500)])
-    engine_of(store).index.enlarge_or_raise(lmdb.MapFullError("a full map would have to wait"))
+    engine_of(store).index.enlarge_or_raise(lmdb.MapFullError("on Windows, a full map would have to wait"))
 
     with running_copy(store) as threads:
         error = threads.submit(ABORTED_WRITES[write], store).exception(PATIENCE_S)
 
     assert error is None or isinstance(error, (OffsetConflictError, StoreBusyError))
+
+
+def outgrow_the_map(store: Store, timeout: float | None = None) -> None:
+    engine = engine_of(store)
+    log_id = engine.topic("t").log_id(0)
+    for _ in range(200):
+        engine.append([Append(log_id, batch(b""))], timeout)
+
+
+@pytest.mark.real_time
+@pytest.mark.skipif(disk.MAP_EXTENDS_FILE, reason="a larger map would take disk space")
+def test_the_index_grows_during_a_copy(store: Store) -> None:
+    index_map = engine_of(store).index.map
+    size_before = index_map.size()
+
+    with running_copy(store) as threads:
+        threads.submit(outgrow_the_map, store).result(PATIENCE_S)
+
+    assert size_before < index_map.size() <= index_map.length()
+
+
+@pytest.mark.real_time
+@pytest.mark.store("file", durability="none", max_store_bytes=64 << 20)
+def test_in_a_bounded_store_an_append_waits_for_a_copy_only_until_its_timeout(store: Store) -> None:
+    with running_copy(store) as threads:
+        error = threads.submit(outgrow_the_map, store, 0.5).exception(PATIENCE_S)
+        appends = threads.submit(outgrow_the_map, store)
+
+    assert "until this process has copied it" in str(error)
+    appends.result()

@@ -405,6 +405,7 @@ def test_offsets_by_time(store: kafkalite.Store, logs: PartitionLogs) -> None:
     assert found == [(0, -1), (5, -1), (3, 2_000), (0, 1_000), (1, 1_050), (1, 1_050), (3, 2_000), (-1, -1)]
 
 
+@pytest.mark.usefixtures("regular_first_segment")
 def test_what_was_appended_before_the_leader_ended_is_not_refused(store: kafkalite.Store, logs: PartitionLogs) -> None:
     """A client would send it to the next leader, which has it already."""
     committer = engine_of(store).committer
