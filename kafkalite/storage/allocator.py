@@ -356,15 +356,19 @@ class Allocator:
 
     def prepare_smallest(self) -> None:
         """Replace the prepared segment by one of the minimum size, for a roll that no lack of room has caused."""
+        store = self._store
+        # A small store stays small, unless it has followers, which prepare only regular segments.
+        stays_small = segment.is_small(store.journal.segments.used_bytes()) and store.committer.leadership is None
+        min_size = segment.initial_size() if stays_small else segment.FIRST_SIZE
 
         def replace() -> None:
             number = self._next_segment_number()
             is_still_next = self.announce(number, 0)
             if is_still_next:
-                size = self.create(number, segment.FIRST_SIZE, segment.FIRST_SIZE, Priority.FREEING)
+                size = self.create(number, min_size, min_size, Priority.FREEING)
                 self.announce(number, size)
 
-        self._store.locks.spare.holding(TIMEOUT, replace)
+        store.locks.spare.holding(TIMEOUT, replace)
 
     def create(self, number: int, min_size: int, max_size: int, priority: Priority) -> int:
         """Create an empty segment, as large as there is room for, and return its size. The caller holds SPARE."""

@@ -134,3 +134,17 @@ def test_little_of_the_last_segment_stays_empty(tmp_path: Path) -> None:
         for _ in range(90):
             store.topic("t").append(bytes(50_000))
     assert 4_500_000 < kafkalite.vacuum(path).bytes_after < 4_900_000
+
+
+@pytest.mark.parametrize("name", ["store", "store.klite"])
+def test_a_small_store_stays_small(tmp_path: Path, name: str) -> None:
+    path = tmp_path / name
+    with kafkalite.connect(path) as store:
+        store.topic("events").append(b"x")
+
+    reports = [kafkalite.vacuum(path) for _ in range(2)]
+
+    assert reports[-1].bytes_after <= reports[0].bytes_before
+    with kafkalite.connect(path) as store:
+        assert values(store, "events") == [b"x"]
+        assert store.check().ok
