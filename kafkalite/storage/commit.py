@@ -56,11 +56,12 @@ from kafkalite.errors import (
     SequenceError,
     StoreBusyError,
     StoreFailedError,
+    StoreFullError,
 )
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.native import SMALL_BYTES
-from kafkalite.storage import append_rules, batch_reads, catalog, free_space, internal_logs
+from kafkalite.storage import append_rules, batch_reads, catalog, free_space, internal_logs, tombstones
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
@@ -146,6 +147,12 @@ class Relocation(InternalWrite):
         self.copies = copies
 
 
+class SplittableRelocation(Relocation):
+    """Copies that remove many keys from a key index. They get an `error` if a full store's index lacks the room."""
+
+    __slots__ = ()
+
+
 class Rewrite(InternalWrite):
     """The cleaner's records of an internal log, which let it free segments. With `rolls`, they begin a new segment."""
 
@@ -169,7 +176,7 @@ class NeedsSpace(Exception):  # noqa: N818  (a signal between append and prepare
 
 
 class NeedsReclaiming(NeedsSpace):
-    """The next operation would leave less than its `min_free`, unless a cleaning frees more."""
+    """The next operation would leave less than its `min_free`, or overfill the index, unless a cleaning frees more."""
 
 
 class NeedsSpaceOnFollowers(NeedsSpace):
@@ -309,6 +316,8 @@ class Committer:
         """The cache: each log's next offset and maximum timestamp, by log id."""
         self._next_transaction_id = NO_TRANSACTION
         """The only transaction for which the cache is valid."""
+        self._page_freeing_id = NO_TRANSACTION
+        """The last transaction of `_free_last_pages`."""
 
         self._settings_epoch = -1
         """The value of `Positions.catalog` when `settings` were read, or -1 before that."""
@@ -495,7 +504,45 @@ class Committer:
             if self._index.needs_end_of_copy(error):
                 raise _NeedsEndOfCopy from None
             # If the map was too small, the loop in `_append` tries again.
-            self._index.enlarge_or_raise(error)
+            if isinstance(error, lmdb.MapFullError) and self._index.bound and any(map(_can_split, operations)):
+                self._enlarge_or_refuse(error, operations)
+            else:
+                self._index.enlarge_or_raise(error)
+
+    def _enlarge_or_refuse(self, error: lmdb.MapFullError, operations: Sequence[Operation]) -> None:
+        """Find pages for a group that deletes keys, or refuse the operation that needs too many.
+
+        LMDB copies the page of each key, so one commit could double the index, and leave no room for the cleaner.
+        """
+        operation = operations[0]
+        if len(operations) > 1:
+            self._append_group([operation])
+            return
+
+        try:
+            self._index.enlarge_or_raise(error, can_split=True)
+        except StoreFullError as refusal:
+            if self._index.write(self._free_last_pages):
+                return
+            if operation.is_limited and not operation.has_reclaimed:
+                raise NeedsReclaiming(0, operation) from None
+
+            # A new error has no traceback, which would keep the store's files open.
+            operation.error = StoreFullError(str(refusal))
+            operation.end = self._index.positions().tail
+            operation.is_done = True
+            self._dequeue()
+
+    def _free_last_pages(self, transaction: lmdb.Transaction) -> bool:
+        """Let LMDB reuse the pages that the last commit has replaced, which it does only after one more commit.
+
+        Returns False if that has just been done.
+        """
+        if transaction.id() == self._page_freeing_id + 1:
+            return False
+        index.write_positions(transaction, index.read_positions(transaction))
+        self._page_freeing_id = transaction.id()
+        return True
 
     def _dequeue(self) -> None:
         """Remove the operations that are done from the front of the queue."""
@@ -964,6 +1011,11 @@ class Committer:
 
     def _put(self, transaction: lmdb.Transaction, group: _Group) -> None:
         """Write the group's frames and wait for any replicas, unless that is done. Then put its rows and positions."""
+        # Keys come first: the index may have no room for them, and neither a recovery nor a replica should find the
+        # frames of a commit that is refused for that.
+        for entries in group.key_entries:
+            key_index.add(transaction, entries)
+
         end = group.position
         if group.buffers:
             self._write_frames(group.start, group.buffers, end)
@@ -976,8 +1028,6 @@ class Committer:
                 self._page.set_flushed(end, 0)
 
         index.put_rows(transaction, group.rows)
-        for entries in group.key_entries:
-            key_index.add(transaction, entries)
         if group.internal_rows:
             # Mark the logs whose topic or start changes, for the cleaner. That needs the old rows, so it comes first.
             ledger.mark_affected(transaction, group.internal_rows)
@@ -1014,6 +1064,11 @@ class Committer:
         for change in group.changes:
             change(transaction)
         self._put(transaction, group)
+
+
+def _can_split(operation: Operation) -> bool:
+    """Return whether an operation deletes keys of a key index, which several smaller ones could do as well."""
+    return isinstance(operation, SplittableRelocation) or tombstones.changes_key_index(operation)
 
 
 def _mark_done(operations: Sequence[Operation]) -> None:

@@ -375,11 +375,11 @@ class Engine:
         while True:
             # `NeedsReclaiming` and `NeedsSpaceOnFollowers` are subclasses of `NeedsSpace`.
             if isinstance(error, NeedsReclaiming):
-                # The operation would leave less free space than it requires. The cleaner gets one attempt: with
+                # The operation lacks the free space or index pages that it requires. The cleaner gets one attempt: with
                 # `has_reclaimed`, the committer refuses the operation if that is still so.
                 self.hooks.reclaim(deadline.left())
                 error.operation.has_reclaimed = True
-            elif isinstance(error, NeedsSpace) and tombstones.needs_higher_priority(error.operation):
+            elif isinstance(error, NeedsSpace) and self._may_use_room_for_tombstones(error.operation):
                 # The room is measured for each commit, because new keys reduce it before any file grows.
                 if self.space.room(tombstones.PRIORITY) < 0:
                     self.allocator.make_room(0, tombstones.PRIORITY, deadline)
@@ -400,6 +400,11 @@ class Engine:
                 error = next_error
             else:
                 return
+
+    def _may_use_room_for_tombstones(self, operation: Operation) -> bool:
+        if not tombstones.needs_higher_priority(operation):
+            return False
+        return self.space.may_add_keys() or not self.index.read(tombstones.has_unknown_keys, operation)
 
     def _retry_failed_flush(self, deadline: Deadline) -> bool:
         """After a failed flush, rewrite the unflushed frames and flush them; return False if no flush had failed."""

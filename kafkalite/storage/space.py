@@ -114,6 +114,10 @@ class Space:
         used = self.used_bytes() - reserve_bytes
         return Usage(bound, segment_bytes, used, free, state, self._index.read(index.live_bytes))
 
+    def may_add_keys(self) -> bool:
+        """Return whether tombstones may use the reserve to add unknown keys to a key index."""
+        return space_rules.may_add_keys(self._usage(), self._index.unused_bytes())
+
     def is_over(self) -> bool:
         """Return whether the store is larger than its bound."""
         return 0 < self._bound() < self.used_bytes()
@@ -136,7 +140,7 @@ class Space:
         size = self._segments.fit(min_size, preferred_size, self.room(Priority.APPEND))
         if size:
             # The reserve would be several times the size of a store that only outgrows its small segments.
-            stays_small = size == segment.FIRST_SIZE and segment.is_small(self._segments.used_bytes())
+            stays_small = size <= segment.FIRST_SIZE and segment.is_small(self._segments.used_bytes())
             if self._page.is_full[0] or not stays_small:
                 self.admit(Priority.APPEND, size)
         else:
@@ -235,7 +239,7 @@ class Space:
         """Give a part of the reserve to an index that has found the disk full. Returns False if none is left."""
         return self.release(INDEX_INCREMENT)
 
-    def _grow_index(self) -> int:
+    def _grow_index(self, can_split: bool) -> int:
         """Return by how many bytes the index may grow, or 0 if no bound limits it. Raises `StoreFullError`."""
         # A small store has no reserve yet. `admit` creates it, now that the index outgrows its first map.
         if not self._locate().reserve.exists():
@@ -249,6 +253,11 @@ class Space:
         growth = min(disk.path_size(self._locate().index) // 4, room // 2)
 
         if room < INDEX_INCREMENT:
+            if can_split and not space_rules.may_grow_index_for_keys(self._usage(), self._index.unused_bytes()):
+                raise StoreFullError(
+                    f"{self._locate().path} is full: max_store_bytes={self._bound()} leaves its index no room to "
+                    "change this many keys in one commit: send fewer tombstones at a time, or raise the limit"
+                )
             if self.room(Priority.FREEING) < INDEX_INCREMENT:
                 raise self._full_error(INDEX_INCREMENT)
             self.release(INDEX_INCREMENT)

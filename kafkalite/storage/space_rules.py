@@ -95,7 +95,7 @@ def room(usage: Usage, priority: Priority) -> int:
     if priority is Priority.APPEND:
         state_growth = 2 * min(state, whole_segment)
         dead_letter_room = min(MIB, max(0, bound // 16 - MIB))
-        tombstone_pages = min(MIB, bound // 16, max_index_room)
+        tombstone_pages = min(_tombstone_pages(bound), max_index_room)
         reserved += state_growth
         disk_room -= SMALL_FILES_BYTES
         bound_room -= max(dead_letter_room, tombstone_pages)
@@ -104,6 +104,34 @@ def room(usage: Usage, priority: Priority) -> int:
     if is_bounded:
         return min(disk_room, bound_room) - reserved
     return disk_room - reserved
+
+
+def _tombstone_pages(bound: int) -> int:
+    """Return the bytes of the index that are set aside for the pages that a commit of tombstones copies."""
+    return min(MIB, bound // 16)
+
+
+def may_grow_index_for_keys(usage: Usage, unused_index_bytes: int) -> bool:
+    """Return whether a commit that deletes keys may enlarge the index of a full store, instead of being split.
+
+    The index keeps its size even if the commit then fails, and a full store may have no room to shrink it. So it gets
+    only the pages that were set aside, and never so many that smaller commits would be refused.
+    """
+    if usage.used > usage.bound:
+        return True  # A bound that was set later limits only APPEND.
+    if unused_index_bytes >= _tombstone_pages(usage.bound):
+        return False
+    return room(usage, Priority.COPYING) >= INDEX_INCREMENT
+
+
+def may_add_keys(usage: Usage, unused_index_bytes: int) -> bool:
+    """Return whether tombstones may add unknown keys to a key index.
+
+    The pages that they split stay in use after the tombstones expire. So they must leave the pages and the segment
+    that tombstones for existing keys need.
+    """
+    available = room(usage, Priority.COPYING) + unused_index_bytes
+    return available >= _tombstone_pages(usage.bound) + segment.FIRST_SIZE
 
 
 def may_fill_segment(usage: Usage, priority: Priority) -> bool:

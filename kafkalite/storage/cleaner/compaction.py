@@ -44,7 +44,7 @@ import lmdb
 
 from kafkalite.common.operation import Priority
 from kafkalite.config import KIB, MIB
-from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedError
+from kafkalite.errors import CorruptRecordError, KafkaliteError, StoreFullError, UnsupportedError
 from kafkalite.formats.records import batch, compression, control, native
 from kafkalite.formats.records.envelope import (
     CODEC_BITS,
@@ -64,10 +64,11 @@ from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import Columns
 from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.timestamps import of_records
-from kafkalite.storage.commit import Copy, Relocation
+from kafkalite.storage.commit import Copy, Relocation, SplittableRelocation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger, replacements
 from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.journal import segment
 from kafkalite.system import clock
 
 KEYS_BYTES: Final = 128 * MIB
@@ -83,6 +84,10 @@ ROWS_PER_COMMIT: Final = 1000
 """Maximum number of batches that one commit replaces: for each it deletes a row."""
 INDEXED_RECORDS_PER_COMMIT: Final = 5000
 """About how many records one commit removes from a key index."""
+MAX_UNSPLIT_KEYS: Final = 16
+"""A commit that changes only this many keys of a key index is never split: it may use a full store's reserve."""
+COMMITS_PER_SEGMENT: Final = 8
+"""In a bounded store, at least this many commits of copies fit into a segment."""
 LARGE_BYTES: Final = COPY_BYTES // 4
 """An unchanged batch of this size is not rewritten just to be joined to its neighbors."""
 MIN_LOOKUP_RECORDS: Final = 5
@@ -611,14 +616,18 @@ class _LogCompaction:
 
     def _rewrite(self, latest: KeyOffsetMap, end: int) -> None:
         """The second pass: replace the batches before offset `end` by their copies, in small commits."""
-        max_bytes = min(COPY_BYTES, self._settings["max_message_bytes"])
+        commit_bytes = COPY_BYTES
+        if self._engine.index.bound:
+            # Larger copies would leave so much of each segment unused that a full store would keep moving them.
+            commit_bytes = min(COPY_BYTES, self._engine.space.segment_limit() // COMMITS_PER_SEGMENT)
+        max_bytes = min(commit_bytes, self._settings["max_message_bytes"])
         has_index = self._settings["key_index"]
 
         pending_copies: list[Copy] = []
         for plain_copy in compacted(self._log_id, self._retained_batches(latest, end), max_bytes, has_index=has_index):
             # Determine the dropped keys now. Otherwise the commit would decode them while it blocks appends.
             copy = plain_copy.with_dropped(self._engine.journal) if has_index else plain_copy
-            if pending_copies and _exceeds_one_commit([*pending_copies, copy]):
+            if pending_copies and _exceeds_one_commit([*pending_copies, copy], commit_bytes):
                 self._commit(pending_copies)
                 pending_copies = []
             pending_copies.append(copy)
@@ -656,7 +665,61 @@ class _LogCompaction:
         if spans := replacements.reduced(self._unsaved_spans):
             self._engine.write_index(lambda transaction: replacements.add(transaction, self._log_id, spans))
             self._unsaved_spans.clear()
-        self._engine.commit(Relocation(copies, Priority.BOOKKEEPING), waits=False)
+
+        if not self._try_commit(copies):
+            for copy in copies:
+                self._commit_in_steps(copy)
+
+    def _try_commit(self, copies: Sequence[Copy]) -> bool:
+        """Commit copies, or return False if the index of a full store has no room to change all their keys at once."""
+        key_count = sum(len(copy.dropped) for copy in copies if copy.dropped)
+        can_split = key_count > MAX_UNSPLIT_KEYS
+        kind = SplittableRelocation if can_split else Relocation
+        relocation = kind(copies, Priority.BOOKKEEPING)
+        try:
+            self._engine.commit(relocation, waits=False)
+        except StoreFullError:
+            if not can_split or relocation.error is None:
+                raise
+            return False
+        return True
+
+    def _commit_in_steps(self, copy: Copy) -> None:
+        """Remove the records that a copy omits from one batch after another, and then commit the copy."""
+        assert copy.dropped is not None
+        dropped_offsets = sorted(chain.from_iterable(copy.dropped.values()))
+        start = copy.base_offset
+        for row in copy.replaced:
+            offsets = [offset for offset in dropped_offsets if start <= offset <= row.last_offset]
+            # Each step copies the rest of its batch. For a larger one, a full store may have no segment.
+            if offsets and row.length < segment.FIRST_SIZE - segment.UNIT:
+                self._remove(offsets)
+            start = row.last_offset + 1
+
+        rows = [self._row_at(row.last_offset) for row in copy.replaced]
+        final_copy = copy._replace(replaced=rows).with_dropped(self._engine.journal)
+        self._engine.commit(Relocation([final_copy], Priority.BOOKKEEPING), waits=False)
+
+    def _row_at(self, offset: int) -> BatchRow:
+        row = self._engine.read_index(index.batch_at, self._log_id, offset)
+        assert row is not None  # Only the holder of CLEANER deletes rows.
+        return row
+
+    def _remove(self, offsets: Sequence[int]) -> None:
+        """Remove records of one batch, the oldest first, in as many commits as the index needs."""
+        row = self._row_at(offsets[0])
+        log_batch = self._read_batch(row)
+        envelope = log_batch.envelope
+        columns = log_batch.columns()
+        removed_offsets = set(offsets)
+        keep_mask = [offset not in removed_offsets for offset in columns.offsets]
+        remainder = with_records(envelope, _select(columns, keep_mask))
+
+        copy = Copy(self._log_id, remainder, envelope.base_offset, envelope.leader_epoch, [row])
+        if not self._try_commit([copy.with_dropped(self._engine.journal)]):
+            middle = len(offsets) // 2
+            self._remove(offsets[:middle])
+            self._remove(offsets[middle:])
 
     def _save_progress(self) -> None:
         """Store how far the log is compacted. Mark it as changed, so that its due time is computed again."""
@@ -673,9 +736,9 @@ class _LogCompaction:
         self._engine.write_index(save)
 
 
-def _exceeds_one_commit(copies: Sequence[Copy]) -> bool:
+def _exceeds_one_commit(copies: Sequence[Copy], max_bytes: int) -> bool:
     """Return whether copies have too many bytes, replaced batches or key index entries for one commit."""
-    if sum(copy.batch.size for copy in copies) > COPY_BYTES:
+    if sum(copy.batch.size for copy in copies) > max_bytes:
         return True
     if sum(len(copy.replaced) for copy in copies) > ROWS_PER_COMMIT:
         return True

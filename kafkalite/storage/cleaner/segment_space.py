@@ -473,14 +473,15 @@ def _commit_copies(engine: Engine, copies: Iterable[Copy]) -> None:
     pending_bytes = 0
     pending_rows = 0
     for copy in copies:
-        pending_copies.append(copy)
-        pending_bytes += copy.batch.size
-        pending_rows += len(copy.replaced)
-        if pending_rows >= ROWS_PER_CHUNK or pending_bytes >= BYTES_PER_COMMIT:
+        is_commit_full = pending_rows >= ROWS_PER_CHUNK or pending_bytes + copy.batch.size > BYTES_PER_COMMIT
+        if pending_copies and is_commit_full:
             engine.commit(Relocation(pending_copies, Priority.FREEING), waits=False)
             pending_copies = []
             pending_bytes = 0
             pending_rows = 0
+        pending_copies.append(copy)
+        pending_bytes += copy.batch.size
+        pending_rows += len(copy.replaced)
 
     if pending_copies:
         engine.commit(Relocation(pending_copies, Priority.FREEING), waits=False)

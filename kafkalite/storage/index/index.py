@@ -222,7 +222,7 @@ _unpack_batch_key = BATCH_KEY.unpack
 _unpack_batch_row = BATCH_ROW.unpack_from
 
 
-def _no_growth_limit() -> int:
+def _no_growth_limit(_can_split: bool) -> int:
     return 0
 
 
@@ -293,7 +293,7 @@ class Index:
         """Whether a reader may have resized the map while a write transaction was beginning."""
         self.bound = 0
         """The store's `max_store_bytes`, or 0. With one, the index grows only as far as `on_map_full` allows."""
-        self.on_map_full: Callable[[], int] = _no_growth_limit
+        self.on_map_full: Callable[[bool], int] = _no_growth_limit
         """Called when a writer needs a larger map. With a bound, it returns by how many bytes the file may grow."""
         self.on_disk_full: Callable[[], bool] = never
         """Frees space for the index, and returns whether it could."""
@@ -356,12 +356,14 @@ class Index:
             return StoreFailedError(self.map.failure)
         return _translated(self.path, error)
 
-    def enlarge_or_raise(self, error: lmdb.Error, *, is_write: bool = True) -> None:
+    def enlarge_or_raise(self, error: lmdb.Error, *, is_write: bool = True, can_split: bool = False) -> None:
         """After a transaction failed: enlarge the map if it was too small, so that the caller can repeat the
         transaction. Otherwise raise the error as one of kafkalite's.
 
         A reader does not hold WRITE. It resizes only a map that is too small, in which no write transaction can be
         open. One that begins meanwhile fails with EINVAL, and is repeated.
+
+        `can_split` tells `on_map_full` that smaller transactions could do the same work.
         """
         if isinstance(error, lmdb.InvalidParameterError) and self._has_reader_resized:
             with self.reading:  # The reader holds this lock until it has finished resizing.
@@ -386,9 +388,9 @@ class Index:
                 raise self._closed_error()
             if self.map.failure:
                 raise self.translated(error) from error
-            self._resize_map(is_write=is_write, is_map_full=is_map_full)
+            self._resize_map(is_write=is_write, is_map_full=is_map_full, can_split=can_split)
 
-    def _resize_map(self, *, is_write: bool, is_map_full: bool) -> None:
+    def _resize_map(self, *, is_write: bool, is_map_full: bool, can_split: bool) -> None:
         """Resize the map, unless another thread has already done so. The caller holds `reading` and `copying`.
 
         With a bound, the map is exactly as long as the file, which grows only by what `on_map_full` grants. Without
@@ -403,13 +405,13 @@ class Index:
             is_file_full = is_map_full and self.map.size() >= self.map.length()
             increment = 0
             if is_file_full and not self._wait_for_free_pages():
-                increment = self.on_map_full()
+                increment = self.on_map_full(can_split)
             self.map.fit(increment)
         elif is_too_small:
             self.map.enlarge()
             if is_write:
                 # The result does not matter here. The call lets `storage.space` create its reserve of disk space.
-                self.on_map_full()
+                self.on_map_full(can_split)
 
     def set_bound(self, bound: int) -> None:
         """Set `bound`, and adjust the map to it. No transaction of this thread may be open."""

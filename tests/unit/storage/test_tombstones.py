@@ -16,6 +16,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Priority
 from kafkalite.storage.journal.segment import FIRST_SIZE
 from tests.conftest import OpenStore
+from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.space_kit import BOUND, VALUE, bounded, fill
 from tests.unit.storage.tombstones_kit import (
     KEYS,
@@ -120,3 +121,70 @@ def test_endless_tombstones_leave_room_for_offsets_and_the_cleaner(store: Store,
         assert_offsets_have_room(store)
         store.delete_topic("table")
         store.topic("events").append(VALUE)
+
+
+def fill_with_scattered_keys(store: Store, *, key_index: bool = True) -> list[bytes]:
+    """Fill the store with long random keys and short values. Return the keys in another order."""
+    table = store.topic("table", cleanup_policy="compact", key_index=key_index, delete_retention_ms=1000)
+    generator = random.Random(1)
+    fill(lambda _: table.append_many([bytes(20)] * 100, keys=[generator.randbytes(100) for _ in range(100)]))
+    keys = [record.key for record in table.read() if record.key]
+    generator.shuffle(keys)
+    return keys
+
+
+def delete_keys(store: Store, keys: list[bytes], batch_size: int) -> None:
+    for start in range(0, len(keys), batch_size):
+        batch_keys = keys[start : start + batch_size]
+        store.topic("table").append_many([None] * len(batch_keys), keys=batch_keys)
+
+
+def test_a_store_that_its_key_index_fills_can_be_emptied(store: Store, path: Path, manual_clock: ManualClock) -> None:
+    keys = fill_with_scattered_keys(store)
+
+    with bounded(path):
+        delete_keys(store, keys, 100)
+        store.compact()
+        manual_clock.jump(2)
+        store.compact()
+        store.topic("table").append(VALUE, key=b"new")
+
+    assert [record.key for record in store.topic("table").read()] == [b"new"]
+    assert store.check().ok
+
+
+def test_a_refused_batch_of_tombstones_does_not_block_smaller_ones(store: Store) -> None:
+    keys = fill_with_scattered_keys(store)[:2000]
+
+    with pytest.raises(StoreFullError, match="send fewer tombstones at a time"):
+        delete_keys(store, keys, 2000)
+    assert store.topic("table").get(keys[0]) is not None
+    delete_keys(store, keys, 50)
+
+    assert store.topic("table").get(keys[0]) is None
+    assert store.check().ok
+
+
+def test_keys_can_be_deleted_after_unknown_ones_have_expired(store: Store, manual_clock: ManualClock) -> None:
+    keys = fill_with_scattered_keys(store)
+    generator = random.Random(2)
+    fill(lambda _: delete_keys(store, [generator.randbytes(100) for _ in range(20)], 20))
+
+    for start in range(0, len(keys), 2000):
+        store.compact()
+        manual_clock.jump(2)
+        store.compact()
+        delete_keys(store, keys[start : start + 2000], 20)
+
+    store.topic("table").append(VALUE, key=b"new")
+    assert store.check().ok
+
+
+def test_compacting_a_full_store_does_not_keep_moving_its_copies(store: Store) -> None:
+    keys = fill_with_scattered_keys(store, key_index=False)
+    bytes_before = engine_of(store).positions().bytes
+
+    delete_keys(store, keys[:1000], 100)
+    store.compact()
+
+    assert engine_of(store).positions().bytes - bytes_before < 2 * BOUND
