@@ -10,6 +10,7 @@ is searched for the handler's frame.
 """
 
 import sys
+from functools import partial
 from types import CodeType, FrameType, TracebackType
 from typing import Any, Final
 
@@ -53,18 +54,25 @@ def is_interrupt(error: BaseException | None) -> bool:
         module = str(traceback.tb_frame.f_globals.get("__name__"))
         if not module.startswith("kafkalite.") and is_handler(traceback.tb_frame):
             return True
+        # A handler may have reassigned its parameters. This test is slow, so it is kept to the doubtful cases.
+        if isinstance(error, OSError) and _is_application(module) and _is_installed_handler(traceback.tb_frame.f_code):
+            return True
         modules.append(module)
         traceback = traceback.tb_next
 
-    # A handler that is compiled, or that has reassigned its parameters, cannot be recognized by its frame.
+    # A handler that is compiled, or that has both dropped its parameters and uninstalled itself, is not found above.
     if not isinstance(error, OSError) or error.errno is not None or isinstance(error, KafkaliteError):
         return False
     catching_module = modules[0]
-    raising_package, _, _ = modules[-1].partition(".")
-    is_raised_by_application = raising_package != "kafkalite" and raising_package not in sys.stdlib_module_names
+    is_raised_by_application = _is_application(modules[-1])
     # The accelerator has no frame of its own, and catches only around system calls.
     expects_errno = catching_module.startswith(_SYSTEM_CALLERS) or not catching_module.startswith("kafkalite.")
     return is_raised_by_application and expects_errno
+
+
+def _is_application(module: str) -> bool:
+    package, _, _ = module.partition(".")
+    return package != "kafkalite" and package not in sys.stdlib_module_names
 
 
 def is_handler(frame: FrameType) -> bool:
@@ -99,4 +107,12 @@ def _is_installed_handler(code: CodeType) -> bool:
     import signal  # noqa: PLC0415  (slow to import, and already imported if there is a handler)
 
     handlers = map(signal.getsignal, signal.valid_signals())
-    return any(getattr(handler, "__code__", None) is code for handler in handlers)
+    return any(_code_of(handler) is code for handler in handlers if callable(handler))
+
+
+def _code_of(handler: Any) -> CodeType | None:
+    """Return the code of a function, a method, a `partial` or a callable object; None if it is compiled."""
+    while isinstance(handler, partial):
+        handler = handler.func
+    function = handler if hasattr(handler, "__code__") else handler.__call__
+    return getattr(function, "__code__", None)
