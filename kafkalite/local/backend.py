@@ -66,10 +66,10 @@ def open_local(
             if not engine.is_read_only:
                 # Deliver the scheduled records that are already due, and set the timer for the others.
                 timer_of(engine).catch_up()
+        return LocalBackend(engine, read_only=read_only, is_private=target is None)
     except BaseException:
         engine.close()
         raise
-    return LocalBackend(engine, read_only=read_only, is_private=target is None)
 
 
 def _private_directory() -> Path:

@@ -687,13 +687,14 @@ class Engine:
     def _reopen_after_fork(self) -> None:
         """Open the store again in a forked child. The caller holds the registry lock."""
         self._refuse_moved()
-        opened = opening.open_store(self.place, create=False, read_only=self.is_read_only)
         self._topics = TopicStates()
         self._recent_epoch = -1
+        opened = opening.open_store(self.place, create=False, read_only=self.is_read_only)
         try:
             self._attach(opened)
         except BaseException:
             self._needs_reopening = True
+            self._is_ready = False
             opening.close_unused(opened)
             raise
 
@@ -935,16 +936,35 @@ class Engine:
                 return
 
             self.is_open = self._is_ready = False
-            identities = [identity for identity, engine in _engines.items() if engine is self]
-            for identity in identities:
-                del _engines[identity]
+            if self._needs_reopening:
+                # A forked child that never used the store has closed its resources right after the fork.
+                self._unregister()
+                return
 
-            # A forked child that never used the store has closed its resources right after the fork.
-            if not self._needs_reopening:
-                self._close_resources()
+            try:
+                self._finish_writing()
+                self._release_resources()
+            except BaseException:
+                # A `finally` would not do, because Ctrl-C may interrupt the release itself.
+                self._release_resources()
+                raise
+            finally:
+                disk.close(self._opened.fd)
 
-    def _close_resources(self) -> None:
-        """Flush this process's commits, and close the store's files. Nothing is written to a retired replica."""
+    def _unregister(self) -> None:
+        identities = [identity for identity, engine in _engines.items() if engine is self]
+        for identity in identities:
+            del _engines[identity]
+
+    def _release_resources(self) -> None:
+        """Release everything except the store's descriptor. This may be repeated."""
+        self._unregister()
+        self.wakeup.close()
+        self.member_files.close()
+        opening.release(self._opened)
+
+    def _finish_writing(self) -> None:
+        """Flush this process's commits, and seal the store if no other has it open. A retired replica is left as is."""
         try:
             # Wait for a checkpoint, but not for its thread: that may need a lock of `logging` that this thread holds.
             # Without a timeout, `is_free_within` returns only once the lock is free.
@@ -952,13 +972,11 @@ class Engine:
             if self._needs_flush and not self.index.is_retired():
                 self._flush(Deadline(DEFAULT_TIMEOUT))
         finally:
-            # These are the pipes that wake readers, and the mapped files of group members.
+            # The pipes that wake readers and the mapped files of group members are in `run/`, which sealing removes.
             self.wakeup.close()
             self.member_files.close()
-            if self.index.is_retired():
-                opening.close_unused(self._opened)  # This neither flushes the store nor marks it as cleanly closed.
-            else:
-                opening.close_store(self._opened, self._final_flush, self._pause_writers)
+            if not self.is_read_only and not self.index.is_retired():
+                opening.seal_if_last(self._opened, self._final_flush)
 
     def _final_flush(self) -> None:
         """Flush the commits of all processes. The last process calls this before it marks the store as closed."""
@@ -1018,19 +1036,21 @@ def open_engine(
     # Besides resolving the path, this finishes a vacuum or repair that was interrupted while it replaced the store.
     place = locate(target)
 
-    with _registry_lock():
-        engine = _find_open_engine(place)
-        if engine is None:
-            opened = opening.open_store(place, create=create, read_only=read_only, settings=settings)
-            try:
-                engine = Engine(place, opened)
-            except BaseException:
-                opening.close_unused(opened)
-                raise
-            _engines[disk.identity(opened.fd)] = engine
-        engine.users += 1
-
+    is_counted = False
     try:
+        with _registry_lock():
+            engine = _find_open_engine(place)
+            if engine is None:
+                opened = opening.open_store(place, create=create, read_only=read_only, settings=settings)
+                try:
+                    engine = Engine(place, opened)
+                    _engines[disk.identity(opened.fd)] = engine
+                except BaseException:
+                    opening.close_unused(opened)
+                    raise
+            engine.users += 1
+            is_counted = True
+
         if not read_only:
             engine.unseal_if_urgent()
         engine.flush_leftovers()
@@ -1038,7 +1058,8 @@ def open_engine(
             engine.allocator.restore_reserve()
         _compare_settings(engine, settings)
     except BaseException:
-        engine.close()
+        if is_counted and engine is not None:
+            engine.close()
         raise
     return engine
 
@@ -1053,7 +1074,7 @@ def _find_open_engine(place: Place) -> Engine | None:
         return None
 
     engine = _engines.get(identity) if identity else None
-    if engine is None:
+    if engine is None or not engine.is_open:  # An interrupted `close` may have left its entry.
         return None
 
     if engine.index.is_retired():

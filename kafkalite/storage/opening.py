@@ -122,34 +122,62 @@ def open_store(
     creation_settings = settings if may_create else None
     started = clock.monotonic()
 
-    # Both blocks only convert errors of the operating system. The second says which permission is missing.
-    with disk.translated(f"cannot open {place.path}"), unwritable.explained(place, read_only=read_only):
-        while True:
-            fd = _find_file(place, create=may_create, read_only=read_only)
-            try:
-                if read_only and unwritable.applies(place):
-                    # A shared hold of RECOVER keeps writers from opening or closing the store in the meantime.
-                    return shared_lock(fd, RECOVER).holding(OPEN_TIMEOUT, _open_unwritable, place, fd)
-
-                locks = Locks(fd)
-                locks.recover.take(OPEN_TIMEOUT)
+    opened = None
+    try:
+        # Both blocks only convert errors of the operating system. The second says which permission is missing.
+        with disk.translated(f"cannot open {place.path}"), unwritable.explained(place, read_only=read_only):
+            while opened is None:
                 try:
-                    if replacement.is_current(place, fd):
-                        return _open_locked(place, fd, locks, creation_settings)
-                finally:
-                    locks.recover.release()
-            except _CannotJoinYetError as obstacle:
-                disk.close(fd)
-                if clock.monotonic() - started >= obstacle.seconds:
-                    raise obstacle.error from None
-                clock.sleep(WRITE_WAIT_SECONDS)
-                continue
-            except BaseException:
-                disk.close(fd)
-                raise
+                    opened = _try_open(place, creation_settings, read_only=read_only)
+                except _CannotJoinYetError as obstacle:
+                    if clock.monotonic() - started >= obstacle.seconds:
+                        raise obstacle.error from None
+                    clock.sleep(WRITE_WAIT_SECONDS)
+    except BaseException:
+        if opened is not None:  # Ctrl-C came at the end of the blocks.
+            close_unused(opened)
+        raise
+    return opened
 
-            # The store was replaced before this process got the lock. Retry with the file that has its path now.
-            disk.close(fd)
+
+def _try_open(place: Place, settings: Mapping[str, Any] | None, *, read_only: bool) -> Opened | None:
+    """Open the store; None if it was replaced before this process got RECOVER. Only `settings` allow creating it.
+
+    A traceback keeps what its frames refer to, so a failure must release the locks and LMDB explicitly. Each of those
+    releases is added to `undo` before the acquisition, because Ctrl-C may come right after that.
+    """
+    opened = None
+    undo = contextlib.ExitStack()
+    fd = _find_file(place, create=settings is not None, read_only=read_only)
+    try:
+        if read_only and unwritable.applies(place):
+            # A shared hold of RECOVER keeps writers from opening or closing the store in the meantime.
+            opened = shared_lock(fd, RECOVER).holding(OPEN_TIMEOUT, _open_unwritable, place, fd)
+        else:
+            opened = _open_writable(place, fd, settings, undo)
+    finally:
+        if opened is None:
+            try:
+                undo.close()
+            finally:
+                disk.close(fd)
+    return opened
+
+
+def _open_writable(
+    place: Place, fd: int, settings: Mapping[str, Any] | None, undo: contextlib.ExitStack
+) -> Opened | None:
+    """Open the store under RECOVER; None if another file has its path by then."""
+    locks = Locks(fd)
+    undo.callback(locks.recover.release)
+    locks.recover.take(OPEN_TIMEOUT)
+    if not replacement.is_current(place, fd):
+        return None
+
+    undo.callback(locks.open.release)
+    opened = _open_locked(place, fd, locks, settings, undo)
+    locks.recover.release()
+    return opened
 
 
 def _find_file(place: Place, *, create: bool, read_only: bool) -> int:
@@ -205,7 +233,9 @@ def _check_is_store_file(place: Place) -> None:
         raise NotAStoreError(f"{place.file} is a part of the store {place.directory}: open that")
 
 
-def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any] | None) -> Opened:
+def _open_locked(
+    place: Place, fd: int, locks: Locks, settings: Mapping[str, Any] | None, undo: contextlib.ExitStack
+) -> Opened:
     """Join the processes that have the store open, or else open it as the first one.
 
     The caller holds RECOVER. On return, this process also holds OPEN shared. Without `settings` no store is created.
@@ -218,94 +248,90 @@ def _open_locked(place: Place, fd: int, locks: Locks, settings: Mapping[str, Any
 
     is_alone = locks.open.try_exclusive()
     if not is_alone:
-        return _join(place, fd, locks, block)
+        return _join(place, fd, locks, block, undo)
 
     stays_sealed = block is not None and block.is_sealed
-    try:
-        if block is None:
-            _check_is_empty(place, fd)
-            if settings is None:
-                raise StoreNotFoundError(f"the store at {place.path} was never finished: open it with create=True")
-            block = _create(place, fd, settings)
-            place.correct_access(access)
+    if block is None:
+        _check_is_empty(place, fd)
+        if settings is None:
+            raise StoreNotFoundError(f"the store at {place.path} was never finished: open it with create=True")
+        block = _create(place, fd, settings)
+        place.correct_access(access)
 
-        # Only its owner could correct the access of another user's index file, but the file can be derived again.
-        for index_file in place.index_files:
-            if permissions.is_foreign(index_file, access):
-                with contextlib.suppress(StorePermissionError):
-                    disk.unlink(index_file)
+    # Only its owner could correct the access of another user's index file, but the file can be derived again.
+    for index_file in place.index_files:
+        if permissions.is_foreign(index_file, access):
+            with contextlib.suppress(StorePermissionError):
+                disk.unlink(index_file)
 
-        is_index_trusted = is_trusted(place, fd, block)
-        # Shorten the reserve to make room for a rebuild, or for `run/` on a full disk.
-        space.release_for_opening(place, needs_rebuild=not is_index_trusted)
+    is_index_trusted = is_trusted(place, fd, block)
+    # Shorten the reserve to make room for a rebuild, or for `run/` on a full disk.
+    space.release_for_opening(place, needs_rebuild=not is_index_trusted)
 
-        # The index of an unsealed store is trusted only if its processes died while the machine kept running.
-        were_processes_killed = is_index_trusted and block.state is not SuperblockState.SEALED
-        page = _new_page(place, is_same_boot=were_processes_killed)
-        # This creates the remaining locks, such as the write lock, which record their holders in the page.
-        locks.attach(page)
-        # The word `is_full` is the lowest priority whose operations are accepted.
-        page.is_full[0] = Priority.FREEING if space.is_reserve_in_use(place) else Priority.APPEND
-        # A claim is disk space granted for a file that is being written. Any that is left is a dead process's.
-        page.claims[space.SEGMENT] = 0
-        page.claims[space.CHECKPOINT] = 0
+    # The index of an unsealed store is trusted only if its processes died while the machine kept running.
+    were_processes_killed = is_index_trusted and block.state is not SuperblockState.SEALED
+    page = _new_page(place, is_same_boot=were_processes_killed)
+    undo.callback(page.close)
+    # This creates the remaining locks, such as the write lock, which record their holders in the page.
+    locks.attach(page)
+    # The word `is_full` is the lowest priority whose operations are accepted.
+    page.is_full[0] = Priority.FREEING if space.is_reserve_in_use(place) else Priority.APPEND
+    # A claim is disk space granted for a file that is being written. Any that is left is a dead process's.
+    page.claims[space.SEGMENT] = 0
+    page.claims[space.CHECKPOINT] = 0
 
-        if not is_index_trusted:
-            block = _rebuild(place, fd, block)
-        index_seal = read_index_seal(place, block)
-        page.is_sealed[0] = stays_sealed
-        # Only an election begins an era of a replica.
-        page.is_era_due[0] = index_seal is not None and not block.copy
-        if stays_sealed:  # noqa: SIM108  (too long for one expression)
-            open_block = index_seal or block
-        else:
-            open_block = mark_open(place, fd, block)
+    if not is_index_trusted:
+        block = _rebuild(place, fd, block)
+    index_seal = read_index_seal(place, block)
+    page.is_sealed[0] = stays_sealed
+    # Only an election begins an era of a replica.
+    page.is_era_due[0] = index_seal is not None and not block.copy
+    if stays_sealed:  # noqa: SIM108  (too long for one expression)
+        open_block = index_seal or block
+    else:
+        open_block = mark_open(place, fd, block)
 
-        tables = ReaderTables(place.index, place.run, page)
-        tables.reset(place.index, place.run)
-        environment = Index(place.index, tables=tables)
-        positions = environment.positions()
-        # The page gets the index's flushed position, unless killed processes have left a later one in it.
-        page.restore_flushed(Flushed(positions.durable, positions.flushes, positions.flush_us))
-        environment.attach(page)
+    tables = ReaderTables(place.index, place.run, page)
+    undo.callback(tables.close, is_inherited=False)
+    tables.reset(place.index, place.run)
+    environment = Index(place.index, tables=tables)
+    positions = environment.positions()
+    # The page gets the index's flushed position, unless killed processes have left a later one in it.
+    page.restore_flushed(Flushed(positions.durable, positions.flushes, positions.flush_us))
+    environment.attach(page)
 
-        journal = _open_journal(place, fd, open_block, page)
-    except BaseException:
-        locks.open.release()
-        raise
+    journal = _open_journal(place, fd, open_block, page)
 
     locks.open.share()
     return Opened(fd, locks, environment, journal, page, place.run, open_block)
 
 
-def _join(place: Place, fd: int, locks: Locks, block: Superblock | None) -> Opened:
+def _join(place: Place, fd: int, locks: Locks, block: Superblock | None, undo: contextlib.ExitStack) -> Opened:
     """Open a store that other processes have open, using their index and shared page. The caller holds RECOVER."""
     locks.open.share()
-    try:
-        if block is None:
-            raise StoreFailedError(
-                f"{place.path} is being created by a process that cannot finish: terminate it and try again"
-            )
-        block = read_index_seal(place, block) or block
-        _check_can_join(place, block)
+    if block is None:
+        raise StoreFailedError(
+            f"{place.path} is being created by a process that cannot finish: terminate it and try again"
+        )
+    block = read_index_seal(place, block) or block
+    _check_can_join(place, block)
 
-        page = SharedPage(place.run)
-        machine.check_is_same(bytes(page.machine), place.path)
-        locks.attach(page)
+    page = SharedPage(place.run)
+    undo.callback(page.close)
+    machine.check_is_same(bytes(page.machine), place.path)
+    locks.attach(page)
 
-        environment = _join_index(place, locks, page)
-        environment.attach(page)
+    environment = _join_index(place, locks, page, undo)
+    environment.attach(page)
 
-        journal = _open_journal(place, fd, block, page)
-    except BaseException:
-        locks.open.release()
-        raise
+    journal = _open_journal(place, fd, block, page)
     return Opened(fd, locks, environment, journal, page, place.run, block)
 
 
-def _join_index(place: Place, locks: Locks, page: SharedPage) -> Index:
+def _join_index(place: Place, locks: Locks, page: SharedPage, undo: contextlib.ExitStack) -> Index:
     """Open the index that other processes use. The first process of a container adds a table of readers to it."""
     tables = ReaderTables(place.index, place.run, page)
+    undo.callback(tables.close, is_inherited=False)
     if tables.join():
         return Index(place.index, tables=tables)
     if not tables.is_any_in_use():
@@ -708,8 +734,8 @@ def _end_in_index(place: Place) -> tuple[int, int] | None:
     except (lmdb.Error, StoreFailedError):
         return None
     finally:
-        # `Index.close` would read pages, which may be missing.
-        environment.abandon()
+        # `Index.close` would read pages, which may be missing. And Ctrl-C cannot prevent a direct call of C code.
+        environment.env.close()
 
     if row is None or len(row) != index.POSITIONS_ROW.size:
         return None
@@ -808,13 +834,18 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
     else:
         # The index is missing or not trusted, as in a copy of the store, and this user cannot rebuild it in place.
         environment = _private_index(place, block)
-    # This process takes no LMDB locks, so each snapshot has to check that no writer has unsealed the store.
-    environment.verify_snapshots(partial(unwritable.refuse_changed, place, fd, block))
 
-    page = SharedPage(None)
-    locks = Locks(fd)
-    journal = _open_journal(place, fd, block, page)
-    return Opened(fd, locks, environment, journal, page, run=None, superblock=block)
+    try:
+        # This process takes no LMDB locks, so each snapshot has to check that no writer has unsealed the store.
+        environment.verify_snapshots(partial(unwritable.refuse_changed, place, fd, block))
+
+        page = SharedPage(None)
+        locks = Locks(fd)
+        journal = _open_journal(place, fd, block, page)
+        return Opened(fd, locks, environment, journal, page, run=None, superblock=block)
+    except BaseException:
+        environment.abandon()
+        raise
 
 
 def _private_index(place: Place, block: Superblock) -> Index:
@@ -833,59 +864,51 @@ def _private_index(place: Place, block: Superblock) -> Index:
 
 def close_unused(opened: Opened) -> None:
     """Close a store's resources without flushing or sealing it."""
+    try:
+        release(opened)
+    finally:
+        disk.close(opened.fd)
+
+
+def release(opened: Opened) -> None:
+    """Release everything except the descriptor. If this is interrupted, a second call finishes it."""
+    locks = opened.locks
+    if not opened.is_read_only:
+        # Other threads may still use the descriptor, and must be stopped before it is closed.
+        with locks.flush.threads, locks.spare.threads, locks.write.threads:
+            locks.close()
+
     opened.environment.close()
+    opened.environment.map.close()  # An interrupted `Index.close` may have left it open.
     opened.journal.close()
     opened.page.close()
-    opened.locks.open.release()
-    disk.close(opened.fd)
+    locks.open.release()
+    locks.recover.release()
 
 
-def close_store(
-    opened: Opened, flush: Callable[[], None], pause_writers: Callable[[], AbstractContextManager[object]]
-) -> None:
-    """Close everything. The last process also flushes and seals the store, unless that flush fails.
+def seal_if_last(opened: Opened, flush: Callable[[], None]) -> None:
+    """Begin to close a writable store: the last process flushes it, and seals it unless that flush fails.
 
-    `pause_writers` returns a block in which no thread of this process appends, flushes or prepares a segment.
+    RECOVER stays held until `release`, so no process opens the store in the meantime.
     """
     locks = opened.locks
-    is_sealed = False
+    locks.recover.take(OPEN_TIMEOUT)
+    if not locks.open.try_exclusive():
+        return
+
     try:
-        if opened.is_read_only:
-            opened.environment.close()
-            return
-
-        # RECOVER stays held until the descriptor is closed, so no process opens the store in the meantime.
-        locks.recover.take(OPEN_TIMEOUT)
-        is_last = locks.open.try_exclusive()
-        try:
-            if is_last:
-                flush()
-        finally:
-            with pause_writers():
-                try:
-                    place = _current_location(opened) if is_last else None
-                    if place is not None:
-                        is_sealed = _seal(place, opened)
-                finally:
-                    locks.close()
-                    opened.environment.close()
-                    opened.journal.close()
-                    locks.open.release()
-
-            if place is not None and is_sealed:
-                _remove_volatile_files(place, opened.page)
-    except BaseException:
-        if not opened.is_read_only:
-            # Ctrl-C may have come while this thread waited for a lock. Then other threads still use the descriptor,
-            # and must be stopped before it is closed.
-            with pause_writers():
-                locks.close()
-                opened.environment.close()
-        raise
+        flush()
     finally:
-        opened.journal.close()
-        opened.page.close()
-        disk.close(opened.fd)
+        # No thread of this process may append, flush or prepare a segment from here on.
+        with locks.flush.threads, locks.spare.threads, locks.write.threads:
+            locks.close()
+            place = _current_location(opened)
+            is_sealed = place is not None and _seal(place, opened)
+
+        if place is not None and is_sealed:
+            opened.environment.close()
+            opened.journal.close()
+            _remove_volatile_files(place, opened.page)
 
 
 def _remove_volatile_files(place: Place, page: SharedPage) -> None:

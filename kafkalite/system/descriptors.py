@@ -48,7 +48,11 @@ def above_standard(create: Callable[[], T]) -> T:
         fill_standard()
         occupants_before = list(map(_occupant, STANDARD))
         resource = create()
-        occupants_after = list(map(_occupant, STANDARD))
+        try:
+            occupants_after = list(map(_occupant, STANDARD))
+        except BaseException:
+            resource.close()  # After Ctrl-C, the traceback would keep it open.
+            raise
         if occupants_before == occupants_after:
             return resource
 

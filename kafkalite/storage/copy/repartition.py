@@ -191,7 +191,13 @@ def _exclusive_engine(place: Place) -> Iterator[Engine]:
     with repair.exclusive_access(place):
         pass
 
-    engine = Engine(place, opening.open_store(place, create=False, read_only=False))
+    opened = opening.open_store(place, create=False, read_only=False)
+    try:
+        engine = Engine(place, opened)
+    except BaseException:
+        opening.close_unused(opened)
+        raise
+
     with contextlib.closing(engine):
         if engine.replica.id:
             raise UnsupportedError(

@@ -26,7 +26,7 @@ import os
 import weakref
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 import lmdb
 
@@ -51,7 +51,7 @@ T = TypeVar("T")
 def open_environment(path: str, **options: Any) -> lmdb.Environment:
     """Call `lmdb.open`. With `lock`, the lock file must exist in full."""
     if disk.LMDB_USES_SEMAPHORES and options["lock"]:
-        return cast("lmdb.Environment", _Environment(path, options))
+        return _Environment(path, options)  # type: ignore[return-value]
     return _open(path, **options)
 
 
@@ -112,15 +112,17 @@ class _Environment:
             )
 
             file_id = hash64(repr(disk.identity(fd)).encode())
-            self._env = self._locked(self._open, path, file_id, options)
+            self._locked(self._open, path, file_id, options)
         except BaseException:
+            if "_env" in vars(self):
+                self._env.close()
             self.close_lock_file()
             raise
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._env, name)
 
-    def _open(self, path: str, file_id: int, options: dict[str, Any]) -> lmdb.Environment:
+    def _open(self, path: str, file_id: int, options: dict[str, Any]) -> None:
         """Open the environment with new semaphores, then remove their names. The table of readers must be locked."""
         from kafkalite.system import semaphores  # noqa: PLC0415  (it imports ctypes, which is slow)
 
@@ -130,7 +132,7 @@ class _Environment:
                 self._header[field] = name.ljust(field.stop - field.start, b"\0")
                 with disk.translated(f"cannot create a semaphore for {path}"):
                     semaphores.create(name)
-            env = _open(path, lib_version=0, **options)
+            self._env = _open(path, lib_version=0, **options)
         finally:
             # In the first process to open the environment, LMDB replaces the names with its own.
             stored_names = [self._header[field].partition(b"\0")[0] for field in NAME_FIELDS]
@@ -139,12 +141,10 @@ class _Environment:
                 semaphores.remove(name)
 
         if stored_names not in (private_names, lmdb_names):
-            env.close()
             raise UnsupportedError(
                 f"this build of LMDB {lmdb.version()} does not use POSIX semaphores, so kafkalite cannot recover its "
                 "locks from a killed process: install the wheel from PyPI (pip install --force-reinstall lmdb)"
             )
-        return env
 
     def _locked(self, call: Callable[..., T], *arguments: Any) -> T:
         """Lock the table of readers, and call a function that uses it. As in LMDB, the wait has no timeout."""

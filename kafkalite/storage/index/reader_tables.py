@@ -252,7 +252,9 @@ class ReaderTables:
         )
 
     def close(self, *, is_inherited: bool) -> None:
-        """Release the files, after the environment was closed. A forked child must not release its parent's locks."""
+        """Close the environment, and release the files. A forked child must not release its parent's locks."""
+        if hasattr(self, "_env") and not is_inherited:
+            self._env.close()
         if self._lock_file and disk.LMDB_USES_POSIX_LOCKS and not is_inherited:
             disk.unlock_call(self._lock_file.fd, 0, count=FIRST_BYTE)()
 

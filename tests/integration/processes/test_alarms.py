@@ -24,6 +24,7 @@ from kafkalite.network.client.connection import ClusterConnection
 from kafkalite.system import disk, locks
 from kafkalite.system.shared_page import SharedPage
 from tests.kit import procs
+from tests.kit.forked_child import forked
 from tests.kit.manual_clock import until
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")
@@ -49,7 +50,7 @@ class Alarm:
     the frame that it interrupts.
     """
 
-    def __init__(self, error: Exception, visited: set[Place]) -> None:
+    def __init__(self, error: BaseException, visited: set[Place]) -> None:
         self.error = error
         self.place: Place | None = None
         self._visited = visited
@@ -69,13 +70,13 @@ class Alarm:
 
 
 def interrupt_everywhere(
-    prepare: Callable[[], AbstractContextManager[Call]], make_error: Callable[[], Exception] = TimeoutError
+    prepare: Callable[[], AbstractContextManager[Call]], make_error: Callable[[], BaseException] = TimeoutError
 ) -> list[str]:
     """Interrupt a call at one place after another. Describe the places whose exception did not reach the caller."""
     with prepare() as call:
         call()  # This imports what the call needs.
 
-    failures = []
+    failures: list[str] = []
     visited: set[Place] = set()
     raised: list[BaseException | None] = []
     with pytest.MonkeyPatch.context() as patch:
@@ -88,10 +89,11 @@ def interrupt_everywhere(
                 try:
                     sys.setprofile(alarm)
                     call()
-                except Exception as error:
+                except (Exception, KeyboardInterrupt) as error:
                     raised.append(error)
                 finally:
                     sys.setprofile(None)
+                    print("interrupted at", alarm.place)
 
             if not alarm.place:
                 assert len(visited) > 10
@@ -175,32 +177,86 @@ def test_any_exception_passes_an_append_that_wakes_a_reader(
         assert interrupt_everywhere(partial(appending, store), make_error) == []
 
 
+NEIGHBOR = """
+import sys, kafkalite
+from kafkalite.system import disk
+
+if sys.argv[1] == "add a table":
+    disk.binary_interface = lambda: "another C library"
+for line in sys.stdin:
+    if line.strip() == "close":
+        store.close()
+    else:
+        store = kafkalite.connect(line.strip())
+        store.topic("orders").append(b"from the neighbor")
+    print("done")
+"""
+
+
 @pytest.mark.full
-@pytest.mark.parametrize("step", ["create", "connect", "close"])
-def test_a_timeout_passes_every_place_of_opening_and_closing(path: Path, step: str) -> None:
+@pytest.mark.parametrize("make_error", [TimeoutError, KeyboardInterrupt])
+@pytest.mark.parametrize("step", ["create", "connect", "join", "add a table", "close", "leave"])
+def test_a_store_is_usable_after_an_interrupt_at_any_place_of_opening_and_closing(
+    path: Path, step: str, make_error: Any
+) -> None:
     disk.raise_open_file_limit()  # An interrupt right after `open` loses the descriptor.
     numbers = itertools.count()
+    is_shared = step in ("join", "add a table", "leave")
+    is_closing = step in ("close", "leave")
+
+    def tell_neighbor(line: object) -> None:
+        neighbor.say(str(line))
+        neighbor.wait_for("done")
 
     @contextmanager
     def prepare() -> Iterator[Call]:
-        directory = path.parent / str(next(numbers))
-        directory.mkdir()
+        target = path.parent / str(next(numbers)) / path.name
+        target.parent.mkdir()
         stores = []
 
         def connect() -> None:
-            stores.append(kafkalite.connect(directory / path.name))
+            stores.append(kafkalite.connect(target))
 
-        if step != "create":
+        if is_shared:
+            tell_neighbor(target)
+        if is_closing or step == "connect":
             connect()
             stores[0].topic("orders").append(b"tea")
         if step == "connect":
             stores[0].close()
-        yield stores[0].close if step == "close" else connect
+        yield stores[0].close if is_closing else connect
+
+        # The exception still exists here, with all that its traceback refers to.
+        if is_shared:
+            tell_neighbor("close")
+        tell_neighbor(target)
+        connect()
+        stores[-1].topic("orders").append(b"afterward")
+
+        tell_neighbor("close")
         for store in stores:
             store.close()
-        disk.remove_files(directory)
+        disk.remove_files(target.parent)
 
-    assert interrupt_everywhere(prepare) == []
+    with procs.python(NEIGHBOR, step) as neighbor:
+        assert interrupt_everywhere(prepare, make_error) == []
+
+
+@pytest.mark.full
+@pytest.mark.needs("fork")
+def test_a_forked_child_reopens_a_store_after_an_interrupt_at_any_place(path: Path) -> None:
+    @contextmanager
+    def prepare() -> Iterator[Call]:
+        yield engine.check_open
+        orders.append(b"afterward")
+        engine.after_fork_in_child()  # The next call has to reopen the store again.
+
+    with kafkalite.connect(path) as store:
+        engine = engine_of(store)
+        orders = store.topic("orders")
+
+        assert forked(lambda: str(interrupt_everywhere(prepare))) == "[]"
+        orders.append(b"in the parent")
 
 
 def test_a_timeout_passes_the_attempt_to_take_a_lock(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -222,6 +278,12 @@ def plain_handler(_number: int, _frame: object) -> None:
 def handler_without_its_frame(_number: int, frame: Any) -> None:
     frame = frame.f_back
     raise TimeoutError("the job took too long")
+
+
+class HandlerWithErrno:
+    def __call__(self, _number: int, frame: Any) -> None:
+        frame = frame.f_back
+        raise TimeoutError(errno.ETIMEDOUT, "the job took too long")
 
 
 @contextmanager
@@ -253,6 +315,12 @@ def test_an_alarm_is_not_reported_as_a_failed_disk(store: kafkalite.Store, seed:
     for _ in range(200):
         with pytest.raises(TimeoutError, match=r"^the job took"), alarm_after(delays.uniform(0.0002, 0.002), handler):
             job()
+
+
+@pytest.mark.parametrize("handler", [HandlerWithErrno(), HandlerWithErrno().__call__, partial(HandlerWithErrno())])
+def test_a_handler_that_sets_errno_and_discards_its_frame_is_recognized(handler: Any) -> None:
+    with alarm_after(3600, handler), pytest.raises(TimeoutError), disk.translated("cannot flush"):
+        signal.raise_signal(signal.Signals["SIGALRM"])
 
 
 def test_an_alarm_is_not_taken_for_the_timeout_of_a_socket() -> None:
