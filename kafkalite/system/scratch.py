@@ -93,15 +93,27 @@ def _claimed(path: Path) -> Iterator[bool]:
     finally:
         try:
             if is_claimed:
-                disk.remove_files(path)
+                _remove_contents(path, lock)
         finally:
             disk.close(fd)
 
-        if is_claimed and native.NAME == "Windows":
+        if is_claimed:
             # Windows removes neither a directory with an open file, nor a file that is still mapped.
-            disk.remove_files(path)
-            if disk.exists(path):
+            with interrupts.suppress(OSError):
+                path.rmdir()
+            if native.NAME == "Windows" and disk.exists(path):
                 atexit.register(disk.remove_files, path)
+
+
+def _remove_contents(path: Path, lock: Path) -> None:
+    """Empty a directory. The lock file goes last, because another process can claim the directory from then on."""
+    with interrupts.suppress(OSError):
+        parent = native.open_directory(path, None)
+        try:
+            for name in sorted(native.names_in(parent), key=lambda name: name == lock.name):
+                disk.remove_files(path / name, directory=parent)
+        finally:
+            disk.close(parent)
 
 
 def _open_lock(lock: Path) -> int:

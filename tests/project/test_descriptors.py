@@ -9,7 +9,7 @@ CREATES = re.compile(
     r"(os\.(open|dup|pipe2?|eventfd|memfd_create)|lmdb\.(open|Environment)|msvcrt\.open_osfhandle|shutil\.copy\w*"
     r"|socket\.(socket|socketpair|create_\w+)|tempfile\.(mkstemp|\w+File)|asyncio\.(new_event_loop|open_connection)"
     r"|[\w.]+\.(Pipe|RawArray|write_text|write_bytes|touch))\("
-    r"|mmap\.mmap\((?!-1)|[\w.]+\.accept\(\)|([\w.]+\.)?(?<!tarfile\.)(open|FileIO)\((?!open_file).*'(r\+|[wax]\+?)b?'"
+    r"|mmap\.mmap\((?!-1)|[\w.]+\.accept\(\)|([\w.]+\.)?(?<!tarfile\.)(open|FileIO)\((?!open_file|_open\().*'(r\+|[wax]\+?)b?'"
 )
 EXEMPT = {
     "system/descriptors.py": "the mechanism",

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kafkalite import accelerator, interrupts
+from kafkalite.system import descriptors
 from kafkalite.system.access import FileAccess
 from kafkalite.system.platforms import posix
 from kafkalite.system.platforms.posix import *  # noqa: F403  (the shared part of this module)
@@ -346,6 +347,7 @@ def is_mounted_file(path: Path) -> bool:
 
 def _mount_id(path: Path) -> bytes:
     """Return the id of the mount that contains a path, or empty bytes without /proc."""
+    descriptors.fill_standard()
     fd = os.open(path, os.O_PATH)
     try:
         description = Path(f"/proc/self/fdinfo/{fd}").read_bytes()

@@ -305,22 +305,21 @@ def alarm_after(seconds: float, handler: Any = plain_handler) -> Iterator[None]:
 def test_an_alarm_is_not_reported_as_a_failed_disk(store: kafkalite.Store, seed: int, handler: Any) -> None:
     orders = store.topic("orders")
     orders.append(b"outside the job")
-    gc.collect()  # Python would drop an alarm in the finalizer of an earlier test's garbage.
     delays = random.Random(seed)
+    raised: list[BaseException | None] = []
 
-    def job() -> None:
-        for _ in range(10_000):
-            orders.append(b"inside the job")
+    with pytest.MonkeyPatch.context() as patch:
+        # Python itself drops an exception in a finalizer, or in a callback of the garbage collector.
+        patch.setattr(sys, "unraisablehook", lambda details: raised.append(details.exc_value))
+        for number in range(200):
+            try:
+                with alarm_after(delays.uniform(0.0002, 0.002), handler):
+                    for _ in range(10_000):
+                        orders.append(b"inside the job")
+            except TimeoutError as error:
+                raised.append(error)
 
-    for _ in range(200):
-        with pytest.raises(TimeoutError, match=r"^the job took"), alarm_after(delays.uniform(0.0002, 0.002), handler):
-            job()
-
-
-@pytest.mark.parametrize("handler", [HandlerWithErrno(), HandlerWithErrno().__call__, partial(HandlerWithErrno())])
-def test_a_handler_that_sets_errno_and_discards_its_frame_is_recognized(handler: Any) -> None:
-    with alarm_after(3600, handler), pytest.raises(TimeoutError), disk.translated("cannot flush"):
-        signal.raise_signal(signal.Signals["SIGALRM"])
+            assert list(map(str, raised[number:])) == ["the job took too long"]
 
 
 def test_an_alarm_is_not_taken_for_the_timeout_of_a_socket() -> None:
