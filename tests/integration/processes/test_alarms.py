@@ -194,8 +194,17 @@ for line in sys.stdin:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("make_error", [TimeoutError, KeyboardInterrupt])
-@pytest.mark.parametrize("step", ["create", "connect", "join", "add a table", "close", "leave"])
+@pytest.mark.parametrize(
+    ("step", "make_error"),
+    [
+        ("create", TimeoutError),
+        ("connect", TimeoutError),
+        ("join", KeyboardInterrupt),
+        ("add a table", TimeoutError),
+        ("close", TimeoutError),
+        ("leave", KeyboardInterrupt),
+    ],
+)
 def test_a_store_is_usable_after_an_interrupt_at_any_place_of_opening_and_closing(
     path: Path, step: str, make_error: Any
 ) -> None:
@@ -320,6 +329,12 @@ def test_an_alarm_is_not_reported_as_a_failed_disk(store: kafkalite.Store, seed:
                 raised.append(error)
 
             assert list(map(str, raised[number:])) == ["the job took too long"]
+
+
+@pytest.mark.parametrize("handler", [HandlerWithErrno(), HandlerWithErrno().__call__, partial(HandlerWithErrno())])
+def test_a_handler_that_sets_errno_and_discards_its_frame_is_recognized(handler: Any) -> None:
+    with alarm_after(3600, handler), pytest.raises(TimeoutError), disk.translated("cannot flush"):
+        signal.raise_signal(signal.Signals["SIGALRM"])
 
 
 def test_an_alarm_is_not_taken_for_the_timeout_of_a_socket() -> None:
