@@ -519,7 +519,12 @@ def test_a_leader_that_cannot_write_hands_over_only_to_replicas_that_can(
     assert leader.ended == "its disk is full"
 
 
-def test_an_outage_of_etcd_logs_one_line(node: ReplicationNode, etcd: Mock, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.usefixtures("store")
+def test_an_outage_of_etcd_logs_one_line(
+    request: pytest.FixtureRequest, etcd: Mock, caplog: pytest.LogCaptureFixture
+) -> None:
+    # The node starts only now, because pytest captures no log record between a test's setup and its call.
+    node = request.getfixturevalue("node")
     until(lambda: node._etcd_error)
     reasons = [EtcdUnavailableError(reason) for reason in ("timed out", "refused", "no leader")]
     etcd.get.side_effect = lambda *_: _raise(reasons.pop() if reasons else EtcdUnavailableError())
