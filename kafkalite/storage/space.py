@@ -301,7 +301,8 @@ class Space:
 
         is_too_long = self._segments.is_single_file and disk.used_bytes(place.file) > bound
         largest_size = max(extent.size for extent in self._segments.extents())
-        if is_too_long or largest_size > 2 * self.segment_limit() or self._has_free_range(self.room(Priority.APPEND)):
+        has_oversized_file = is_index_bloated or is_too_long or largest_size > 2 * self.segment_limit()
+        if has_oversized_file or self._has_free_range(self.room(Priority.APPEND)):
             fix += ", run `kafkalite vacuum`"
 
         return StoreFullError(
