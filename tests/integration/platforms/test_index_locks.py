@@ -34,8 +34,9 @@ DOOM = """
 __import__("os").environ["MACOS_LIKE_KILL_HOLDER"] = "1"
 """
 READING = """
-index.begin()
+transactions = [index.begin(), index.begin()]
 """
+"""The process has a slot for one transaction, so only the second one locks the table of readers."""
 PAUSE = """
 __import__("logging").basicConfig()
 print("ready", flush=True)
@@ -123,7 +124,7 @@ def test_no_semaphore_has_a_name_while_a_store_is_open(path: Path) -> None:
 
 @needs_semaphores
 def test_readers_of_different_processes_take_turns_to_claim_a_slot(path: Path) -> None:
-    with kafkalite.connect(path) as store, procs.python(OPEN + PAUSE + APPEND, path) as child:
+    with kafkalite.connect(path) as store, procs.python(OPEN + PAUSE + READING + APPEND, path) as child:
         child.wait_for("ready")
 
         def while_locked() -> None:

@@ -28,8 +28,12 @@ def test_a_file_system_without_a_full_flush_is_refused(path: Path, monkeypatch: 
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"x")
     monkeypatch.setenv(FILE_SYSTEM, "ntfs")
-    with pytest.raises(UnsupportedError, match="F_FULLFSYNC"):
-        kafkalite.connect(path)
+
+    # Reading a closed store needs no flush, so only the first write is refused.
+    with kafkalite.connect(path) as store:
+        with pytest.raises(UnsupportedError, match="F_FULLFSYNC"):
+            store.topic("t").append(b"y")
+        assert [record.value for record in store.topic("t").read()] == [b"x"]
 
 
 @pytest.mark.parametrize(("kind", "named"), [("smbfs", "smbfs"), ("nfs", "nfs"), ("macfuse", "remote")])

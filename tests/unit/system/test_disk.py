@@ -82,6 +82,7 @@ def test_no_descriptor_stays_open_after_an_error(tmp_path: Path) -> None:
 @pytest.mark.parametrize("page", [16 << 10, 64 << 10])
 def test_a_single_file_works_with_larger_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, page: int) -> None:
     """Many ARM machines have them, and segments begin at multiples of 4 KiB."""
+    page = max(page, mmap.ALLOCATIONGRANULARITY)  # Windows cannot pretend to have less than its own 64 KiB.
 
     class Strict(mmap.mmap):
         def __init__(self, *_: int, offset: int = 0, **__: int) -> None:
