@@ -286,10 +286,13 @@ def _open_locked(
     page.is_sealed[0] = stays_sealed
     # Only an election begins an era of a replica.
     page.is_era_due[0] = index_seal is not None and not block.copy
-    if stays_sealed:  # noqa: SIM108  (too long for one expression)
-        open_block = index_seal or block
-    else:
+
+    if not stays_sealed:
         open_block = mark_open(place, fd, block)
+    elif index_seal is not None:
+        open_block = index_seal
+    else:
+        open_block = block
 
     tables = ReaderTables(place.index, place.run, page)
     undo.callback(tables.close, is_inherited=False)

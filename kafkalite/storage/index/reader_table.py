@@ -1,6 +1,6 @@
 """One table of readers: an LMDB lock file, as kafkalite reads and writes it. `reader_tables` says why it has to.
 
-The file has a header, and then a *slot* for each read transaction. In words of the processor:
+The file has a header, and then a *slot* for each read transaction. The fields are machine words:
 
     header   LMDB's own fields and mutexes, and among them:
              committed   the number of the last committed transaction, at which new read transactions start

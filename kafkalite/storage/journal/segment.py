@@ -75,7 +75,7 @@ HEADER_SIZE: Final = 96
 UNIT: Final = 4096
 """Sizes and starts of segments are multiples of this."""
 FIRST_SIZE: Final = 512 * KIB
-"""The size of the first regular segment, and the minimum for one that follows a full one. Smaller ones are *small*."""
+"""The size of the first regular segment, and the minimum after a full segment. A segment below it is *small*."""
 SMALL_SIZE: Final = 40 * KIB
 """The size of the segment with which a store is created, so that one with a few records can be mailed or committed."""
 SMALL_ERA_SIZE: Final = 8 * KIB
