@@ -4,14 +4,16 @@ They cannot be trusted to exit by themselves: a thread needs the GIL, and the ap
 signals. The kernel can kill them together with their parent only at once, and not on macOS.
 
 The parent writes a line whenever its list changes: "PID SECONDS PID SECONDS". When that pipe closes, the last line
-counts. This file is run as a script, without `site`, so it must import only the standard library.
+counts. This file is run as a script, without `site`, so it imports only the standard library and `process_tree`,
+which kills each process together with its descendants.
 """
 
+import importlib.util
 import os
 import signal
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -49,23 +51,30 @@ class Reaper:
             self._process.kill()
 
 
-def _reap(pid: int, is_due: bool) -> bool:
-    """Kill a process if that is due. Return whether it is gone."""
+def _import_kill() -> Callable[[int], None]:
+    """Return `process_tree.kill`, without running `kafkalite/__init__.py`, which would load the whole library."""
+    if "kafkalite" not in sys.modules:
+        spec = importlib.util.find_spec("kafkalite")
+        assert spec is not None
+        sys.modules["kafkalite"] = importlib.util.module_from_spec(spec)
+
+    from kafkalite.system import process_tree  # noqa: PLC0415
+
+    return process_tree.kill
+
+
+def _exists(pid: int) -> bool:
     try:
         if sys.platform == "win32":
             import _winapi  # noqa: PLC0415  (only Windows has it)
 
             # The handle is never closed, because an open handle keeps the pid from being reused.
             _winapi.OpenProcess(_winapi.SYNCHRONIZE, False, pid)
-            if is_due:
-                os.kill(pid, signal.SIGTERM)
-        elif is_due:
-            os.kill(pid, signal.SIGKILL)
         else:
             os.kill(pid, 0)  # Signal 0 only tests whether the process exists.
     except OSError:
-        return True
-    return is_due
+        return False
+    return True
 
 
 def _wait_for_parent_exit() -> dict[int, float]:
@@ -86,11 +95,14 @@ def _main() -> None:
         if hasattr(signal, name):
             signal.signal(getattr(signal, name), signal.SIG_IGN)
 
+    kill = _import_kill()  # A deploy may remove the files before the parent exits.
     kill_times = _wait_for_parent_exit()
     while True:
         for pid, kill_time in list(kill_times.items()):
-            is_gone = _reap(pid, is_due=kill_time <= time.monotonic())
-            if is_gone:
+            if not _exists(pid):
+                del kill_times[pid]
+            elif kill_time <= time.monotonic():
+                kill(pid)
                 del kill_times[pid]
         if not kill_times:
             return
