@@ -442,6 +442,8 @@ class AcknowledgeType(StrEnum):
     REJECT = "reject"
     RENEW = "renew"
     """Restart the lock."""
+    EXCUSE = "excuse"
+    """Keep the lock as it is. But if it expires, or its member is gone, do not count the delivery, as with RETURN."""
     SKIP = "skip"
     """Kafka's gap: the offset is a control record's, or compaction removed its record."""
 
@@ -550,7 +552,10 @@ class ShareMember(Protocol):
         """Restart the unexpired locks of other members. This member does not need to have joined."""
 
     def acknowledge_for(self, member_id: str, exchange: Exchange, timeout: float) -> None:
-        """Write acknowledgements for another member, which cannot do so. This member does not need to have joined."""
+        """Write acknowledgements for another member, which cannot do so. This member does not need to have joined.
+
+        Records that the other member does not hold are ignored. The only result is the exchange's `archived_count`.
+        """
 
     def end_offsets(self) -> dict[TopicPartition, int]:
         """Return the current end of every subscribed partition."""

@@ -37,7 +37,7 @@ from kafkalite.local.share_groups.state import (
     ShareStep,
     overlapping,
 )
-from kafkalite.local.share_groups.state_machine import MAX_OFFSET, AcquisitionLock
+from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired, AcquisitionLock
 from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
 from kafkalite.storage import group_config
@@ -171,7 +171,31 @@ class LocalShareMember:
         proxy._state.owner = member_id
         proxy._timeout = timeout
         proxy._add_partitions()
+        if self._config.dead_letter is not None:
+            proxy._hold_failed_records(exchange)
         proxy.exchange(exchange)
+
+    def _hold_failed_records(self, exchange: Exchange) -> None:
+        """Read the records whose acknowledgements have messages, so that their dead letters are in the same commit.
+
+        Otherwise another member could write a letter first, with only the beginning of its message.
+        """
+        remaining_bytes = max_letter_bytes(self._engine)
+        for partition, acknowledgements in exchange.acknowledgements.items():
+            key = self._keys.get(partition)
+            offsets = {acknowledgement.first for acknowledgement in acknowledgements if acknowledgement.message}
+            if key is None or not offsets:
+                continue
+
+            locks = self._engine.read(self._state.own_locks, key)
+            reader = self._readers[key]
+            for offset in sorted(offsets):
+                lock = overlapping(locks, offset, offset)
+                if lock is not None and remaining_bytes > 0 and not is_budget_spent():
+                    result = reader.read(Acquired(offset, offset, lock.delivery_count, lock.until_ms), remaining_bytes)
+                    self._held.add(key, result.batches)
+                    remaining_bytes -= result.size
+            reader.clear()
 
     # Partitions
 

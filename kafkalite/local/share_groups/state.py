@@ -10,7 +10,7 @@ only in the index, in a separate table that a rebuild leaves empty:
 
     key      LOCKS, then the key of the partition's ShareSnapshot
     value    boot id (16), then for each lock: first and last offset, expiry in ms since boot (8 each),
-             delivery count (2), length of the owner's name (1), and the name
+             delivery count (2), whether the delivery is excused (1), length of the owner's name (1), and the name
 
 One LMDB transaction changes both, so they always agree. Acquiring records only writes a lock: unlike an
 acknowledgement, it appends nothing to the journal and waits for no flush. Locks are valid for one boot, because the
@@ -98,7 +98,7 @@ LOCAL_PREFIX: Final = "share-"
 """The prefix of the id of a member that has opened the store itself, and not through a server."""
 MAX_RECHECK_MS: Final = 5000
 """The longest single wait for a retry. Its due time follows the wall clock, which may jump during a wait."""
-_LOCK: Final = Struct(">QQQHB")
+_LOCK: Final = Struct(">QQQH?B")
 _BOOT_ID_SIZE: Final = 16
 _MAX_CAUSE_BYTES: Final = 255
 """The length of a cause's text is stored in one byte."""
@@ -443,6 +443,10 @@ class ShareState:
     def ends(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, int]:
         """Return the high watermark of each share partition."""
         return self._engine.read(lambda snapshot: {key: snapshot.high_watermark(key.log_id) for key in keys})
+
+    def own_locks(self, snapshot: Snapshot, key: SharePartitionKey) -> list[AcquisitionLock]:
+        """Return the owner's locks in a partition, by offset. They may have expired. Raises `UnknownTopicError`."""
+        return [lock for lock in self._load(snapshot, key).locks if lock.owner == self.owner]
 
     def progress(self, keys: Sequence[SharePartitionKey]) -> dict[SharePartitionKey, SharePartitionProgress]:
         """Return the group's progress in each share partition."""
@@ -982,7 +986,7 @@ def _pack_locks(locks: Sequence[AcquisitionLock]) -> bytes | None:
     for lock in locks:
         owner = lock.owner.encode()
         until_ms = lock.until_ms + _suspended_ms(lock.owner)
-        parts += (_LOCK.pack(lock.first, lock.last, until_ms, lock.delivery_count, len(owner)), owner)
+        parts += (_LOCK.pack(lock.first, lock.last, until_ms, lock.delivery_count, lock.is_excused, len(owner)), owner)
     return b"".join(parts)
 
 
@@ -996,7 +1000,7 @@ def _unpack_locks(row: bytes | None) -> list[AcquisitionLock]:
     position = _BOOT_ID_SIZE
     try:
         while position < len(row):
-            first, last, until_ms, delivery_count, owner_size = _LOCK.unpack_from(row, position)
+            first, last, until_ms, delivery_count, is_excused, owner_size = _LOCK.unpack_from(row, position)
             position += _LOCK.size
             owner = row[position : position + owner_size].decode()
             position += owner_size
@@ -1007,7 +1011,7 @@ def _unpack_locks(row: bytes | None) -> list[AcquisitionLock]:
             if is_of_another_boot:
                 # The lock times out instead of being dropped, so that its delivery counts.
                 until_ms = _EXPIRED_MS
-            locks.append(AcquisitionLock(first, last, delivery_count, owner, until_ms))
+            locks.append(AcquisitionLock(first, last, delivery_count, owner, until_ms, is_excused))
     except (struct.error, UnicodeDecodeError):
         return []
     return locks

@@ -19,6 +19,8 @@ before. `locks` may be lost safely: the acquired records are then available agai
 Each event carries its time, in ms on a clock that all users of the locks share. Every event first frees the records
 whose deadlines have passed, so a late acknowledgement is always refused.
 
+A delivery also counts if its lock expires or its owner is gone, unless it was *excused*. The excuse ends with the lock.
+
 A record that is released with a delay leaves the window as if it were acknowledged, and the caller keeps it
 (`retries`). When it is due, `Resume` makes it available again, which may move the start offset back.
 
@@ -82,6 +84,7 @@ TRANSITIONS: Final[Mapping[tuple[RecordState, AcknowledgeType | Trigger], Record
     (RecordState.ACQUIRED, AcknowledgeType.RETURN): RecordState.AVAILABLE,
     (RecordState.ACQUIRED, AcknowledgeType.REJECT): RecordState.ARCHIVING,
     (RecordState.ACQUIRED, AcknowledgeType.RENEW): RecordState.ACQUIRED,
+    (RecordState.ACQUIRED, AcknowledgeType.EXCUSE): RecordState.ACQUIRED,
     (RecordState.ACQUIRED, AcknowledgeType.SKIP): RecordState.ARCHIVED,
     (RecordState.ACQUIRED, Trigger.TIME_OUT): RecordState.AVAILABLE,
     (RecordState.ACQUIRED, Trigger.ABANDON): RecordState.AVAILABLE,
@@ -107,6 +110,7 @@ class RecordSpan(NamedTuple):
     delivery_count: int = 0
     owner: str = NO_OWNER
     until_ms: int = 0
+    is_excused: bool = False
 
 
 class StoredSpan(NamedTuple):
@@ -133,6 +137,7 @@ class AcquisitionLock(NamedTuple):
     delivery_count: int
     owner: str
     until_ms: int
+    is_excused: bool = False
 
 
 # Events. Those on the hot path are not frozen, which would triple the time to create them.
@@ -290,7 +295,13 @@ class SharePartition:
             for index, span in self._overlapping(lock.first, lock.last):
                 if span.state is RecordState.AVAILABLE:
                     locked_span = RecordSpan(
-                        span.first, span.last, RecordState.ACQUIRED, lock.delivery_count, lock.owner, lock.until_ms
+                        span.first,
+                        span.last,
+                        RecordState.ACQUIRED,
+                        lock.delivery_count,
+                        lock.owner,
+                        lock.until_ms,
+                        lock.is_excused,
                     )
                     self._put(index, locked_span)
         self._normalize()
@@ -298,7 +309,7 @@ class SharePartition:
     def snapshot(self) -> PartitionSnapshot:
         """Return the durable state."""
         batches: list[StoredSpan] = []
-        for first, last, current_state, current_count, _, _ in self.spans:
+        for first, last, current_state, current_count, _, _, _ in self.spans:
             state = current_state
             delivery_count = current_count
             if state is RecordState.ACQUIRED:
@@ -318,7 +329,7 @@ class SharePartition:
     def locks(self) -> list[AcquisitionLock]:
         """Return the locks, which may be lost."""
         return [
-            AcquisitionLock(span.first, span.last, span.delivery_count, span.owner, span.until_ms)
+            AcquisitionLock(span.first, span.last, span.delivery_count, span.owner, span.until_ms, span.is_excused)
             for span in self.spans
             if span.state is RecordState.ACQUIRED
         ]
@@ -550,13 +561,6 @@ class SharePartition:
         """Apply each acknowledgement to the records that the member holds, and refuse it for all others."""
         outputs: list[Output] = []
         for first, last, kind, delay_ms, _ in event.acknowledgements:
-            # Only a renewal leaves the records locked.
-            owner = NO_OWNER
-            until_ms = 0
-            if kind is AcknowledgeType.RENEW:
-                owner = event.owner
-                until_ms = now_ms + self.acquire_timeout_ms
-
             next_offset = first
             for index, span in self._overlapping(first, last):
                 if span.first > next_offset:
@@ -567,7 +571,13 @@ class SharePartition:
                     outputs.append(Refused(span.first, span.last, kind))
                     continue
 
-                new_span = _transition(span, kind, owner, until_ms)
+                if kind is AcknowledgeType.RENEW:
+                    new_span = span._replace(until_ms=now_ms + self.acquire_timeout_ms)
+                elif kind is AcknowledgeType.EXCUSE:
+                    new_span = span._replace(is_excused=True)
+                else:
+                    new_span = _transition(span, kind)
+
                 is_freed = new_span.state is RecordState.AVAILABLE
                 # At the delivery limit the delay is ignored, so that the record is archived at once.
                 if delay_ms and is_freed and new_span.delivery_count < self.max_delivery_count:
@@ -699,5 +709,7 @@ def _transition(
         delivery_count += 1
     elif cause is AcknowledgeType.RETURN:
         # Unlike a release, a return does not count as a delivery.
+        delivery_count -= 1
+    elif span.is_excused and cause in (Trigger.TIME_OUT, Trigger.ABANDON):
         delivery_count -= 1
     return RecordSpan(span.first, span.last, state, delivery_count, owner, until_ms)

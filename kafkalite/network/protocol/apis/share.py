@@ -24,7 +24,7 @@ from kafkalite.formats.codec.fields import (
 from kafkalite.network.protocol.api import Api
 from kafkalite.network.protocol.extension import FIRST_KEY, ErrorDetails
 
-ACKNOWLEDGE_TYPES: Final = ("skip", "accept", "release", "reject", "renew", "return")
+ACKNOWLEDGE_TYPES: Final = ("skip", "accept", "release", "reject", "renew", "return", "excuse")
 """The types of acknowledgements, by their number. The first five numbers are Kafka's."""
 MAX_MESSAGE_BYTES: Final = 1 << 20
 """The size at which a client truncates the message for a dead letter."""

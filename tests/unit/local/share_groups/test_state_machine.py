@@ -324,3 +324,27 @@ def test_simulator_notices_deliveries_that_are_not_counted(monkeypatch: pytest.M
 def test_a_huge_batch_is_not_acquired_to_its_end() -> None:
     acquire = Acquire("a", 10, 10**6, is_client=True, fills_batch=True, batch_bounds=lambda _: (0, 10**6 - 1))
     assert SharePartition().step(acquire, 0) == [Acquired(0, 9 + MAX_EXCESS, 1, 30_000)]
+
+
+def in_last_delivery(*kinds: AcknowledgeType) -> SharePartition:
+    """Return a partition in which member "a" has acquired a record for the last time, and then acknowledged it so."""
+    partition = SharePartition(max_delivery_count=2, acquire_timeout_ms=10)
+    partition.restore(PartitionSnapshot(0), [AcquisitionLock(0, 0, 2, "a", 10)])
+    for kind in kinds:
+        step(partition, Acknowledge("a", [Acknowledgement(0, 0, kind)]))
+        partition.restore(partition.snapshot(), partition.locks())
+    return partition
+
+
+@pytest.mark.parametrize(("event", "now_ms"), [(OwnersGone(frozenset("a")), 5), (ExpireLocks(), 10)])
+def test_an_excused_record_whose_lock_is_lost_is_returned(event: Event, now_ms: int) -> None:
+    partition = in_last_delivery(AcknowledgeType.EXCUSE, AcknowledgeType.EXCUSE, AcknowledgeType.RENEW)
+
+    step(partition, event, now_ms)
+
+    assert partition == in_last_delivery(AcknowledgeType.RETURN)
+
+
+@pytest.mark.parametrize("kind", sorted(set(AcknowledgeType) - {AcknowledgeType.EXCUSE, AcknowledgeType.RENEW}))
+def test_an_excuse_does_not_change_a_later_acknowledgement(kind: AcknowledgeType) -> None:
+    assert in_last_delivery(AcknowledgeType.EXCUSE, kind) == in_last_delivery(kind)
