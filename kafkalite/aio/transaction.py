@@ -18,6 +18,7 @@ from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
+from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
@@ -37,6 +38,9 @@ class Transaction:
     are buffered in memory. Exiting the block commits them; an exception or cancellation aborts the transaction and
     propagates. A cancellation during the commit is raised once the outcome is known, and the deliveries report that
     outcome.
+
+    A topic handle may come from any connection to the same file, or to the same cluster. That includes a blocking
+    `kafkalite.Topic`, which a module can open at its top level.
 
     Raises:
         OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was stored.
@@ -91,13 +95,14 @@ class Transaction:
             return
 
         with noted_on(error, "aborting the transaction"):
-            ending = self._call_queue.begin(commit_or_abort)
-        await shielded_outcome(ending)
+            await shielded_outcome(self._call_queue.begin(commit_or_abort))
 
     # Reading
 
     @overload
-    async def get(self, topic: Topic[K, V], key: K | None, *, partition: int | None = None) -> Record[K, V] | None: ...
+    async def get(
+        self, topic: Topic[K, V] | BlockingTopic[K, V], key: K | None, *, partition: int | None = None
+    ) -> Record[K, V] | None: ...
     @overload
     async def get(
         self, topic: str, key: bytes | None, *, partition: int | None = None
@@ -132,7 +137,7 @@ class Transaction:
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: The store is an Apache Kafka cluster, which cannot check the precondition.
         """
-        handle = handle_of(topic)
+        handle = _blocking_handle(topic)
         self._check_open()
 
         # A key that was read before is in memory, so the loop can return it, unless a thread is using the transaction.
@@ -144,7 +149,12 @@ class Transaction:
 
     @overload
     async def send(
-        self, topic: Topic[K, V], value: V, *, key: K | None = None, **options: Unpack[TxSendOptions]
+        self,
+        topic: Topic[K, V] | BlockingTopic[K, V],
+        value: V,
+        *,
+        key: K | None = None,
+        **options: Unpack[TxSendOptions],
     ) -> Delivery[RecordMetadata]: ...
     @overload
     async def send(
@@ -217,7 +227,7 @@ class Transaction:
     @overload
     async def send_many(
         self,
-        topic: Topic[K, V],
+        topic: Topic[K, V] | BlockingTopic[K, V],
         values: Iterable[V],
         *,
         keys: Iterable[K | None] | None = None,
@@ -300,7 +310,9 @@ class Transaction:
             validate=validate,
         )
 
-    async def cancel(self, topic: Topic[Any, Any] | str, schedule_id: str, *, missing_ok: bool = False) -> None:
+    async def cancel(
+        self, topic: Topic[Any, Any] | BlockingTopic[Any, Any] | str, schedule_id: str, *, missing_ok: bool = False
+    ) -> None:
         """Cancel a scheduled record when the transaction commits. With `send`, this moves a timer atomically.
 
         Args:
@@ -337,7 +349,7 @@ class Transaction:
 
     async def _add(self, method: Callable[..., T], topic: Any, *args: Any, **kwargs: Any) -> T:
         """Call a method that adds to the blocking transaction's buffer: in the event loop, unless it could block."""
-        handle = handle_of(topic)
+        handle = _blocking_handle(topic)
         self._check_open()
 
         # A connection may have to look up the topic. A call that is running, such as a `get`, holds the transaction.
@@ -466,3 +478,10 @@ class Transaction:
         if self._call_queue.is_closed:
             return  # The store is being closed, which also aborts the transaction.
         await self._call_queue.call(self._sync.close)
+
+
+def _blocking_handle(topic: Any) -> Any:
+    """Return what the blocking transaction takes for a topic of either API, or for a name."""
+    if isinstance(topic, BlockingTopic):
+        return topic
+    return handle_of(topic)

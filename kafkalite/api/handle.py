@@ -1,15 +1,18 @@
 """The state that a `Store` shares with the objects that it creates."""
 
 import weakref
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from kafkalite import accelerator, config
 from kafkalite.backend import Backend
+from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.recent import Recent
 from kafkalite.errors import ClosedError, StorePermissionError
 from kafkalite.system import lifecycle
 
 DEFAULT_TIMEOUT: Final = 60.0
 """Seconds that a call without a timeout of its own waits for the store: Kafka's `default.api.timeout.ms`."""
+MAX_ADOPTED_ENCODERS: Final = 1000
 
 
 class Handle:
@@ -27,6 +30,9 @@ class Handle:
         can_append_in_c = accelerator.is_enabled and not backend.is_remote and not read_only
         self.engine = backend.identity if can_append_in_c else None
         """The local engine for `accelerator.c.append_record`, or None if appends must go through `writer`."""
+
+        self.adopted_encoders: Recent[TopicEncoder[Any, Any], TopicEncoder[Any, Any]] = Recent(MAX_ADOPTED_ENCODERS)
+        """For the encoder of another connection's topic, the one that transactions of this connection use instead."""
 
         self.children: weakref.WeakSet[lifecycle.Closable] = weakref.WeakSet()
         """The producers, transactions, groups and servers to close with the store."""

@@ -31,7 +31,7 @@ from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserial
 from kafkalite.api.display import Tail, plural
 from kafkalite.api.following import Follower
 from kafkalite.api.habits import AnswersHabits
-from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
+from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
 from kafkalite.api.history import KeyReader
 from kafkalite.api.positions import (
     catching_up,
@@ -56,6 +56,7 @@ from kafkalite.errors import (
     NotScheduledError,
     OffsetOutOfRangeError,
     TopicSettingsError,
+    UnknownTopicError,
 )
 from kafkalite.extras import Extra
 from kafkalite.formats.serde import BatchSerde
@@ -72,7 +73,7 @@ from kafkalite.model import (
     Until,
 )
 from kafkalite.system import lifecycle
-from kafkalite.system.clock import check_timeout
+from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:
@@ -1065,6 +1066,34 @@ def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
             "(also inside `Tasks.testing()`)"
         )
     return topic._encoder
+
+
+def transaction_encoder_of(topic: object, handle: Handle, deadline: Deadline) -> TopicEncoder[Any, Any]:
+    """Like `encoder_of`, but also accept a topic of another connection to the same cluster.
+
+    Such a topic contributes only its types. The state is this connection's, because a transaction orders its records
+    and finds its own writes by that object. The other connection is never used, so it may be closed.
+    """
+    backend = handle.backend
+    if not isinstance(topic, Topic) or not _is_other_connection(topic._backend, backend):
+        return encoder_of(topic, backend)
+
+    encoder = handle.adopted_encoders.get(topic._encoder)
+    if encoder is not None:
+        return encoder
+
+    state = calls.within(deadline, backend.topics.get, topic.name)
+    if state.topic_id != topic._state.topic_id:
+        raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again: get it again with store.topic()")
+    encoder = TopicEncoder(state, topic.key_serde, topic.value_serde, partial(_refresh_state, backend), is_remote=True)
+    return handle.adopted_encoders.add(topic._encoder, encoder)
+
+
+def _is_other_connection(other: Backend, backend: Backend) -> bool:
+    """Return whether these are two connections to one cluster. Each has known its cluster's id since it was opened."""
+    if other is backend or not other.is_remote or not backend.is_remote:
+        return False
+    return other.admin.cluster_id() == backend.admin.cluster_id()
 
 
 def _key_filter(key: K | EllipsisType) -> K | None:

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, overload
 from kafkalite.api.batches import decode_records
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
-from kafkalite.api.topic import Topic, encoder_of
+from kafkalite.api.topic import Topic, transaction_encoder_of
 from kafkalite.api.writing.delays import cancellation, due_time
 from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.writing.topic_view import TopicView
@@ -257,6 +257,8 @@ class Transaction:
     Create one with `Producer.transaction` or `Store.transaction`, and use it for a single `with` block. Records are
     buffered in memory. Exiting the block commits them; an exception aborts the transaction and propagates.
 
+    A topic handle may come from any connection to the same file, or to the same cluster.
+
     Raises:
         OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was stored.
         NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
@@ -280,6 +282,7 @@ class Transaction:
         if group is not None and not hasattr(group, "_begin_transaction"):
             raise ConfigError(f"group={group!r} is not valid: pass a group of this store, from store.consumer_group()")
 
+        self._store_handle = handle
         self._backend = handle.backend
         self._writer = writer
         self._open_topic = topics
@@ -771,7 +774,7 @@ class Transaction:
     def _encoder(self, topic: Any) -> TopicEncoder[Any, Any]:
         """Check that the transaction is open, and return the encoder for a topic or its name."""
         self._check_open()
-        # An argument of another type may not be hashable. `encoder_of` raises the error for it.
+        # An argument of another type may not be hashable. `transaction_encoder_of` raises the error for it.
         if isinstance(topic, (Topic, str)):
             encoder = self._encoders.get(topic)
             if encoder is not None:
@@ -781,7 +784,7 @@ class Transaction:
         handle = topic
         if isinstance(topic, str):
             handle = calls.within(deadline, self._open_topic, topic)
-        encoder = encoder_of(handle, self._backend)
+        encoder = transaction_encoder_of(handle, self._store_handle, deadline)
 
         # The topic's partitions and settings are refreshed once for each transaction.
         calls.within(deadline, self._backend.topics.recent, encoder.state)

@@ -125,3 +125,11 @@ async def habits(producer: aio.Producer) -> None:
     producer.sned("orders", b"")  # type: ignore[attr-defined]  # error
     aio.KafkaProducer()  # type: ignore[attr-defined]  # error
     aio.conect("shop.klite")  # type: ignore[attr-defined]  # error
+
+
+async def blocking_topic_in_a_transaction(tx: aio.Transaction, ledger: kafkalite.Topic[str, int]) -> None:
+    assert_type(await tx.get(ledger, "ada"), kafkalite.Record[str, int] | None)
+    await tx.send(ledger, 1, key="ada")
+    await tx.send_many(ledger, [1], keys=["ada"])
+    await tx.cancel(ledger, "id")
+    await tx.send(ledger, "one")  # type: ignore[misc]

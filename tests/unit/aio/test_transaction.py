@@ -356,3 +356,13 @@ async def test_a_member_that_was_removed_meanwhile_commits_nothing(path: Path) -
                     await soon(lambda: not member.file.words[HEARTBEAT])
             assert (await anext(aiter(group))).value == 1
         assert await values(target) == []
+
+
+@in_loop
+async def test_a_blocks_exception_propagates_after_the_store_was_closed(tmp_path: Path) -> None:
+    store = await aio.connect(tmp_path / "closed.klite")
+
+    with pytest.raises(ZeroDivisionError):  # noqa: PT012
+        async with store.transaction():
+            await store.close()
+            raise ZeroDivisionError

@@ -1,11 +1,13 @@
 """Transactions: records and a group's offsets together, or nothing."""
 
+from unittest.mock import Mock
+
 import pytest
 
 import kafkalite
-from kafkalite.errors import ConfigError, ProducerFencedError, TransactionStateError
+from kafkalite.errors import ConfigError, ProducerFencedError, TransactionStateError, UnknownTopicError
 from tests.conftest import OpenStore
-from tests.unit.contract.kit import over
+from tests.unit.contract.kit import as_dict, blocking_only, increment, only, over, table_of, value_of
 
 Names = kafkalite.Topic[bytes, str]
 
@@ -137,3 +139,79 @@ def test_group_with_auto_commit_is_refused(store: kafkalite.Store) -> None:
         store.transaction(group),
     ):
         pass
+
+
+# Topics of other connections. They are blocking ones, also where the transaction is of asyncio.
+
+
+@over(memory="each connection is another store")
+def test_handles_of_several_connections_keep_their_order(store: kafkalite.Store, target: str) -> None:
+    own_topic = store.topic("t", value=str)
+    with kafkalite.connect(target) as other_store:
+        other_topic = other_store.topic("t", value=str)
+
+    with store.transaction() as transaction:
+        transaction.send(other_topic, "a")
+        transaction.send(own_topic, "b")
+        transaction.send(other_topic, "c")
+        transaction.send("t", b"d")
+        transaction.send_many(other_topic, ["e"])
+        transaction.send(own_topic, "f")
+
+    assert values(own_topic) == "abcdef"
+
+
+@over(memory="each connection is another store", clusters="Kafka cannot check a precondition")
+def test_handles_of_several_connections_see_each_others_writes(store: kafkalite.Store, target: str) -> None:
+    own_table = table_of(store)
+
+    with kafkalite.connect(target) as other_store, store.transaction() as transaction:
+        other_table = table_of(other_store)
+        for table in (other_table, own_table, other_table):
+            increment(transaction, table, "k")
+
+        assert value_of(transaction.get("counts", b"k")) == own_table.value_serde.serialize(3)
+
+    assert as_dict(own_table) == {"k": 3}
+
+
+@only("served", "plain")
+@blocking_only("it patches the backend")
+def test_a_topic_of_another_connection_is_looked_up_once(
+    store: kafkalite.Store, target: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    topics = store._handle.backend.topics
+    look_up = Mock(wraps=topics.get)
+    monkeypatch.setattr(topics, "get", look_up)
+
+    with kafkalite.connect(target) as other_store:
+        topic = other_store.topic("t")
+        for _ in range(3):
+            with store.transaction() as transaction:
+                transaction.send(topic, b"a")
+
+    assert look_up.call_count == 1
+
+
+@only("file", "served", "plain")
+def test_a_replaced_topic_of_another_connection_is_refused(store: kafkalite.Store, target: str) -> None:
+    with kafkalite.connect(target) as other_store:
+        old_topic = other_store.topic("t")
+        store.delete_topic("t")
+        store.topic("t")
+
+        with pytest.raises(UnknownTopicError), store.transaction() as transaction:
+            transaction.send(old_topic, b"a")
+
+
+@only("served", "plain")
+def test_a_topic_of_another_cluster_is_refused(store: kafkalite.Store, open_store: OpenStore) -> None:
+    store.topic("t")
+
+    with (
+        kafkalite.serve(open_store(":memory:"), port=0) as server,
+        kafkalite.connect(f"kafka://{server.bootstrap}") as other_store,
+        store.transaction() as transaction,
+        pytest.raises(ConfigError, match="a Topic of this store"),
+    ):
+        transaction.send(other_store.topic("t"), b"a")
