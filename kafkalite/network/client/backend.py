@@ -95,7 +95,7 @@ class RemoteBackend:
         self.identity = self._cluster = cluster
         self.location = cluster.name
         self.topics: Topics = KafkaTopics(cluster, connection) if server is None else ServerTopics(server)
-        kafka_admin = KafkaAdmin(cluster, self.topics, connection.offset_metadata)
+        kafka_admin = KafkaAdmin(cluster, self.topics, connection)
         self.admin: Admin = kafka_admin if server is None else ServerAdmin(server, kafka_admin)
         self._server = server
         self._opener = opener

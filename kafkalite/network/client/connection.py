@@ -325,12 +325,8 @@ class ClusterConnection:
         """
 
         def attempt(deadline: Deadline) -> dict[tuple[str, int], str]:
-            with contextlib.closing(self._open(self._next_broker(), deadline)) as link:
-                found = link.call(FIND_COORDINATOR, FindCoordinatorRequest(key=group_id), deadline, 2)
-                if not found.error_code:
-                    request = OffsetFetchRequest(group_id=group_id, topics=None)
-                    with contextlib.closing(self._open((found.host, found.port), deadline)) as coordinator:
-                        found = coordinator.call(OFFSET_FETCH, request, deadline, 5)
+            with contextlib.closing(self.open_coordinator(group_id, deadline)) as coordinator:
+                found = coordinator.call(OFFSET_FETCH, OffsetFetchRequest(group_id=group_id, topics=None), deadline, 5)
                 if found.error_code:
                     raise ConnectionError(f"the group's coordinator is unavailable: error code {found.error_code}")
                 return {
@@ -414,6 +410,14 @@ class ClusterConnection:
         link.probe = self._confirms
         self.leader = link.leader = LeaderInfo(found.leader_epoch, found.max_commit_bytes, found.max_request_bytes)
         return link
+
+    def open_coordinator(self, group_id: str, deadline: Deadline) -> BrokerLink:
+        """Open a link to a group's coordinator in any Kafka cluster, which the caller closes. Raises `OSError`."""
+        with contextlib.closing(self._open(self._next_broker(), deadline)) as link:
+            response = link.call(FIND_COORDINATOR, FindCoordinatorRequest(key=group_id), deadline, 2)
+        if response.error_code:
+            raise ConnectionError(f"the group's coordinator is unavailable: error code {response.error_code}")
+        return self._open((response.host, response.port), deadline)
 
     def _find_leader(self, link: BrokerLink, deadline: Deadline) -> Address:
         """Ask a broker for the leader's address, and remember those of all brokers."""

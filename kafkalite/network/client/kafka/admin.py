@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import closing, suppress
 from typing import Any, Final, NoReturn, get_args
 
 from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
@@ -12,14 +13,24 @@ from kafkalite.backend import Topics
 from kafkalite.common.acls import sorted_acls
 from kafkalite.common.credentials import ITERATIONS
 from kafkalite.common.offsets import group_not_found
-from kafkalite.errors import ConfigError, FencedMemberError, GroupNotEmptyError, GroupNotFoundError, UnknownTopicError
+from kafkalite.errors import (
+    ConfigError,
+    FencedMemberError,
+    GroupNotEmptyError,
+    GroupNotFoundError,
+    KafkaliteError,
+    UnknownTopicError,
+)
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMember, GroupPartition
+from kafkalite.network.client.connection import ClusterConnection, Retries
+from kafkalite.network.client.dead_members import JOINING, LEAVE_SECONDS, leave_group
 from kafkalite.network.client.failure import failure, unsupported
 from kafkalite.network.client.kafka.cluster import KafkaCluster, config_changes
 from kafkalite.network.client.kafka.reader import PartitionKey
 from kafkalite.network.client.kafka.topics import known_settings
 from kafkalite.reports import CompactReport
 from kafkalite.stats import PartitionStats, Stats
+from kafkalite.system.clock import Deadline
 from kafkalite.system.network import host_and_port
 
 NO_EPOCH: Final = -1
@@ -44,8 +55,8 @@ MAX_ACL_FILTERS: Final = 1000
 class KafkaAdmin:
     """The `Admin` of a Kafka cluster."""
 
-    def __init__(self, cluster: KafkaCluster, topics: Topics, metadata_of: MetadataOf) -> None:
-        self._metadata_of = metadata_of
+    def __init__(self, cluster: KafkaCluster, topics: Topics, connection: ClusterConnection) -> None:
+        self._connection = connection
         self._cluster = cluster
         self._topics = topics
 
@@ -110,7 +121,7 @@ class KafkaAdmin:
         if not names:
             return []
         found = cluster.request("describing groups", "describe_consumer_groups", list(set(names)))
-        return [_info(cluster, self._topics, found[name], self._metadata_of) for name in names]
+        return [_info(cluster, self._topics, found[name], self._connection.offset_metadata) for name in names]
 
     def _refuse_unknown(self, group_ids: Sequence[str]) -> set[str]:
         """Raise `GroupNotFoundError` unless these groups exist. Return all groups."""
@@ -174,7 +185,18 @@ class KafkaAdmin:
         """The client library sends heartbeats from a thread that does not need the interpreter."""
 
     def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
-        """The cluster removes them when their sessions time out."""
+        """Leave the group for each member. If that fails, its session times out."""
+        joined_ids = set(member_ids) - {JOINING}
+        if not joined_ids:
+            return
+
+        def attempt(deadline: Deadline) -> None:
+            is_offered = self._cluster.offers_consumer_protocol
+            with closing(self._connection.open_coordinator(group_id, deadline)) as coordinator:
+                leave_group(coordinator, group_id, joined_ids, deadline, offers_consumer_protocol=is_offered)
+
+        with suppress(KafkaliteError):
+            Retries(self._connection, LEAVE_SECONDS).run(attempt)
 
     # Users
 

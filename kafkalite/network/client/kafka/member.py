@@ -42,6 +42,7 @@ from kafkalite.errors import (
 )
 from kafkalite.log import log, rarely
 from kafkalite.network.client.connection import MIN_TIMEOUT, PROBE_SECONDS
+from kafkalite.network.client.dead_members import JOINING
 from kafkalite.network.client.failure import client_code, code_of, failure
 from kafkalite.network.client.kafka.cluster import (
     CALL_SECONDS,
@@ -155,7 +156,7 @@ class KafkaMember:
         self._unchecked: dict[PartitionKey, int] = {}
         """The offset at which the last fetch began in each partition, until `_check_ids` has succeeded."""
         self._poll_lock = threading.RLock()
-        self._member_id = "joining"
+        self._member_id = JOINING
         self._id_check = calls.Resumable()
         self._consumer: Any = _new_consumer(cluster, config, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
@@ -198,7 +199,7 @@ class KafkaMember:
         """
         if self._poll_lock.acquire(blocking=False):
             try:
-                self._member_id = self._consumer.memberid() or "joining"
+                self._member_id = self._consumer.memberid() or JOINING
             finally:
                 self._poll_lock.release()
 

@@ -12,19 +12,16 @@ from kafkalite.backend import Admin, Topics
 from kafkalite.common.scheduled import Row, check_row
 from kafkalite.common.shapes import require
 from kafkalite.common.topic_state import TopicState
-from kafkalite.errors import StorePermissionError
+from kafkalite.errors import KafkaliteError, StorePermissionError
 from kafkalite.model import GroupInfo
 from kafkalite.network.client.connection import DEFAULT_TIMEOUT, ClusterConnection
+from kafkalite.network.client.dead_members import JOINING, LEAVE_SECONDS, leave_group
 from kafkalite.network.client.kafka.admin import KafkaAdmin
 from kafkalite.network.client.kafka.topics import RemoteTopicStates
 from kafkalite.network.client.native import extensions
 from kafkalite.network.client.native.access import ServerAccess
 from kafkalite.network.client.offsets import bounds, list_offsets, offsets_for_time
 from kafkalite.network.protocol.apis.admin import MAX_ITEMS
-from kafkalite.network.protocol.apis.consumer_group_heartbeat import (
-    CONSUMER_GROUP_HEARTBEAT,
-    ConsumerGroupHeartbeatRequest,
-)
 from kafkalite.reports import CompactReport
 from kafkalite.stats import PartitionStats
 from kafkalite.system import clock
@@ -32,8 +29,6 @@ from kafkalite.system.clock import Deadline
 
 METADATA_SECONDS: Final = 5.0
 """The age at which a producer looks up a topic again. The server refuses keys that an old state has routed wrongly."""
-LEAVE_EPOCH: Final = -1
-LEAVE_SECONDS: Final = 1.0
 MAX_CHANGE_SECONDS: Final = 24 * 3600.0
 """How long the server may work on a change that reads a whole topic."""
 
@@ -157,9 +152,12 @@ class ServerAdmin:
             return [found[group_id] for group_id in group_ids or found]  # the server describes each group once
 
     def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
-        """Send the last heartbeat for each member. If that fails, its session times out."""
+        """Leave the group for each member. If that fails, its session times out."""
+        joined_ids = set(member_ids) - {JOINING}
+        if not joined_ids:
+            return
+
+        # The leader coordinates every group.
         deadline = Deadline(LEAVE_SECONDS)
-        for member_id in member_ids:
-            request = ConsumerGroupHeartbeatRequest(group_id=group_id, member_id=member_id, member_epoch=LEAVE_EPOCH)
-            with interrupts.suppress(OSError), self._connection.link(deadline) as link:
-                link.call(CONSUMER_GROUP_HEARTBEAT, request, deadline)
+        with interrupts.suppress(OSError, KafkaliteError), self._connection.link(deadline) as link:
+            leave_group(link, group_id, joined_ids, deadline, offers_consumer_protocol=True)
