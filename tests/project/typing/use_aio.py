@@ -132,4 +132,4 @@ async def blocking_topic_in_a_transaction(tx: aio.Transaction, ledger: kafkalite
     await tx.send(ledger, 1, key="ada")
     await tx.send_many(ledger, [1], keys=["ada"])
     await tx.cancel(ledger, "id")
-    await tx.send(ledger, "one")  # type: ignore[misc]
+    await tx.send(ledger, "one")  # type: ignore[misc]  # error

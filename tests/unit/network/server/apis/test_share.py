@@ -88,7 +88,7 @@ def test_invalid_requests_change_nothing(remote: Store) -> None:
 
         with pytest.raises(FencedMemberError):  # another connection
             member._connection.call(SHARE, exchange(2, 1))
-        for request in (exchange(-1, 1), exchange(2**62, 1), exchange(2, 6), member._request(ShareAction.JOIN)):
+        for request in (exchange(-1, 1), exchange(2**62, 1), exchange(2, 7), member._request(ShareAction.JOIN)):
             response = member._link.call(SHARE, request, Deadline(PATIENCE), SHARE.last)
             assert response.failure.error_class == InvalidRequestError.__name__
         assert sum(group.lag().values()) == 3
