@@ -39,7 +39,7 @@ from functools import partial
 from itertools import chain, repeat
 from operator import itemgetter
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, Self, TypeVar
+from typing import Any, Final, Generic, Literal, Self, TypeVar, Unpack, overload
 
 from kafkalite.api.batches import RecordBatch, decode_batch, runs
 from kafkalite.api.groups.batch_timer import BatchTimer
@@ -48,6 +48,8 @@ from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
 from kafkalite.api.groups.subscription import CHOICES, check_topics
 from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
+from kafkalite.api.handlers import Handler, HandlerWithLifespan, TxHandler, TxHandlerWithLifespan
+from kafkalite.api.options import BatchPoolOptions, PoolOptions
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
 from kafkalite.catch_up import MovingEnds, has_gaps
@@ -106,7 +108,7 @@ _UNAVAILABLE_ERRORS: Final = KafkaTimeoutError, NotEnoughReplicasError, OutcomeU
 _LOGGED_ACTIONS: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
 
 
-@lifecycle.guarded(exempt=("member_id", "assignment", "run"))
+@lifecycle.guarded(exempt=("member_id", "assignment", "run", "run_batches"))
 class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscription):
     """A member of a consumer group, created by `Store.consumer_group`.
 
@@ -1077,11 +1079,53 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     # Workers
 
+    @overload
+    def run(
+        self,
+        handler: Handler[Record[K, V]],
+        *,
+        transactional: Literal[False] = False,
+        ordering: Literal["partition", "key"] = "partition",
+        lifespan: None = None,
+        **options: Unpack[PoolOptions[Topic[Any, Any]]],
+    ) -> None: ...
+    @overload
+    def run(
+        self,
+        handler: HandlerWithLifespan[Record[K, V]],
+        *,
+        transactional: Literal[False] = False,
+        ordering: Literal["partition", "key"] = "partition",
+        lifespan: Callable[[], object],
+        **options: Unpack[PoolOptions[Topic[Any, Any]]],
+    ) -> None: ...
+    @overload
+    def run(
+        self,
+        handler: TxHandler[Record[K, V]],
+        *,
+        transactional: Literal[True],
+        ordering: Literal["partition"] = "partition",
+        lifespan: None = None,
+        **options: Unpack[PoolOptions[Topic[Any, Any]]],
+    ) -> None: ...
+    @overload
+    def run(
+        self,
+        handler: TxHandlerWithLifespan[Record[K, V]],
+        *,
+        transactional: Literal[True],
+        ordering: Literal["partition"] = "partition",
+        lifespan: Callable[[], object],
+        **options: Unpack[PoolOptions[Topic[Any, Any]]],
+    ) -> None: ...
     @accepts_numpy
     def run(
         self,
-        handler: Callable[[Record[K, V]], object] | Callable[[Record[K, V], Any], object],
+        handler: Callable[..., object],
         *,
+        transactional: bool = False,
+        ordering: Literal["partition", "key"] = "partition",
         workers: int = 1,
         concurrency: int = 1,
         lifespan: Callable[[], object] | None = None,
@@ -1103,10 +1147,18 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         if it cannot be deserialized. If neither `on_error` nor `dead_letter` is passed, the group's settings apply.
 
         Args:
-            handler: A module-level function, plain or `async def`, that takes a record. Returning confirms the record.
+            handler: A module-level function, plain or `async def`, that takes a `Record`. Returning confirms it.
+            transactional: Process each record exactly once. The handler also gets the keyword argument `tx`: a
+                `Transaction`, or an `aio.Transaction` if it is `async def`. The pool commits what it sends through `tx`
+                together with the offsets. Consecutive records share a transaction, so a call that has returned may be
+                repeated, along with its effects outside `tx`.
+            ordering: "partition" runs each partition's records one at a time, in order. "key" does that for each key,
+                so one partition can use all of `concurrency`; records without a key then have no order. "key" cannot
+                be used with `transactional`.
             workers: The number of processes to spawn.
-            concurrency: How many calls of an async handler each worker runs at a time, 1 to 1000. They are for
-                different partitions, so each partition stays in order.
+            concurrency: How many calls each worker runs at a time, 1 to 1000. They are for different partitions, or
+                with `ordering="key"` for different keys. Calls of a blocking handler run in threads, which share the
+                lifespan's value.
             lifespan: Each worker's startup and shutdown: a module-level generator function that yields once, or a
                 function that returns a context manager. It may be asynchronous if the handler is. What it yields,
                 unless that is `None`, is the handler's second argument.
@@ -1127,7 +1179,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         Raises:
             WorkerError: A record failed permanently and `on_error` is "raise", no worker could start, the lifespan
                 raised an exception, or the handler returned an awaitable.
-            ConfigError: An argument is invalid, the handler is not importable, or `enable_auto_commit` is false.
+            ConfigError: An argument is invalid, or the handler is not importable or has the wrong parameters. Also for
+                `enable_auto_commit=False` without `transactional`, and `isolation_level="read_uncommitted"` with it.
             ConcurrentUseError: This member is already in use.
             UnknownTopicError: The dead letter topic does not exist; or another one does not, and `until` is "end".
             SystemExit: With until="end", SIGTERM stopped the pool before the end. Ctrl-C raises `KeyboardInterrupt`.
@@ -1137,6 +1190,133 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         pool.run(
             self,
             handler,
+            transactional=transactional,
+            ordering=ordering,
+            workers=workers,
+            concurrency=concurrency,
+            lifespan=lifespan,
+            retries=retries,
+            backoff=backoff,
+            job_timeout=job_timeout,
+            max_jobs=max_jobs,
+            on_error=on_error,
+            dead_letter=dead_letter,
+            until=until,
+        )
+
+    @overload
+    def run_batches(
+        self,
+        handler: Handler[RecordBatch[K, V]],
+        *,
+        transactional: Literal[False] = False,
+        lifespan: None = None,
+        **options: Unpack[BatchPoolOptions[Topic[Any, Any]]],
+    ) -> None: ...
+    @overload
+    def run_batches(
+        self,
+        handler: HandlerWithLifespan[RecordBatch[K, V]],
+        *,
+        transactional: Literal[False] = False,
+        lifespan: Callable[[], object],
+        **options: Unpack[BatchPoolOptions[Topic[Any, Any]]],
+    ) -> None: ...
+    @overload
+    def run_batches(
+        self,
+        handler: TxHandler[RecordBatch[K, V]],
+        *,
+        transactional: Literal[True],
+        lifespan: None = None,
+        **options: Unpack[BatchPoolOptions[Topic[Any, Any]]],
+    ) -> None: ...
+    @overload
+    def run_batches(
+        self,
+        handler: TxHandlerWithLifespan[RecordBatch[K, V]],
+        *,
+        transactional: Literal[True],
+        lifespan: Callable[[], object],
+        **options: Unpack[BatchPoolOptions[Topic[Any, Any]]],
+    ) -> None: ...
+    @accepts_numpy
+    def run_batches(
+        self,
+        handler: Callable[..., object],
+        *,
+        max_records: int | None = None,
+        max_wait: float = 0.0,
+        transactional: bool = False,
+        workers: int = 1,
+        concurrency: int = 1,
+        lifespan: Callable[[], object] | None = None,
+        retries: int | None = None,
+        backoff: Backoff | float | None = None,
+        job_timeout: float | None = None,
+        max_jobs: int | None = None,
+        on_error: Literal["raise", "skip", "dead_letter"] | None = None,
+        dead_letter: "str | Topic[Any, Any] | None" = None,
+        until: Literal["end"] | None = None,
+    ) -> None:
+        """Process the group's records in batches, in worker processes, until SIGTERM, Ctrl-C or `stop()`.
+
+        This is `run` for a handler that is faster with many records at a time, such as a load into a database. Call it
+        instead of entering the group. A batch has consecutive records of one partition, and at most 8 MiB. Offsets are
+        committed after each batch.
+
+        If the handler raises, times out or crashes its worker, the batch is halved until the record at fault is alone.
+        Only then does it use up attempts, and finally fail permanently. The other records are therefore handled again,
+        so a write to another system must be atomic or idempotent.
+
+        Args:
+            handler: A module-level function, plain or `async def`, that takes a `RecordBatch`. Returning confirms all
+                of its records.
+            max_records: The maximum number of records in a batch. `None` means the group's `max_poll_records`, which
+                is 500 by default.
+            max_wait: Seconds that a smaller batch waits for more records. With 0, it has those that are available.
+            transactional: Process each record exactly once. The handler also gets the keyword argument `tx`: a
+                `Transaction`, or an `aio.Transaction` if it is `async def`. The pool commits what it sends through `tx`
+                together with the batch's offsets.
+            workers: The number of processes to spawn.
+            concurrency: How many calls each worker runs at a time, 1 to 1000. They are for different partitions. Calls
+                of a blocking handler run in threads, which share the lifespan's value.
+            lifespan: Each worker's startup and shutdown: a module-level generator function that yields once, or a
+                function that returns a context manager. It may be asynchronous if the handler is. What it yields,
+                unless that is `None`, is the handler's second argument.
+            retries: How many times to retry a batch of one record after the handler raises. `None` means 4. Only its
+                own partition waits.
+            backoff: The delays between those attempts: a `Backoff`, or seconds for a fixed delay. `None` means
+                `Backoff()`: about 1 s, 5 s, 25 s and 125 s. `RetryAfter` and `Defer` delay a batch without halving it.
+            job_timeout: Seconds that one call of the handler may take for its whole batch, or `None` for no limit.
+            max_jobs: Replace a worker with a new process after this many calls of the handler, failed ones included,
+                which frees memory that the handler leaks. `None` means no limit.
+            on_error: What to do with a permanently failed record: "raise" stops the pool, "skip" logs the record, and
+                "dead_letter" sends it to the dead letter topic in the same commit as its offset.
+            dead_letter: The dead letter topic or its name. Implies `on_error="dead_letter"`.
+            until: "end" returns when the group, including any other members, has finished the records that existed at
+                the start. `None` keeps running, and first waits for topics that do not exist yet.
+
+        Raises:
+            WorkerError: A record failed permanently and `on_error` is "raise", no worker could start, the lifespan
+                raised an exception, or the handler returned an awaitable.
+            ConfigError: An argument is invalid, or the handler is not importable or has the wrong parameters. Also for
+                `enable_auto_commit=False` without `transactional`, and `isolation_level="read_uncommitted"` with it.
+            ConcurrentUseError: This member is already in use.
+            UnknownTopicError: The dead letter topic does not exist; or another one does not, and `until` is "end".
+            SystemExit: With until="end", SIGTERM stopped the pool before the end. Ctrl-C raises `KeyboardInterrupt`.
+        """
+        from kafkalite.workers import pool  # noqa: PLC0415  (multiprocessing is slow to import)
+
+        if max_records is None:
+            max_records = self.settings["max_poll_records"]
+
+        pool.run(
+            self,
+            handler,
+            max_records=max_records,
+            max_wait=max_wait,
+            transactional=transactional,
             workers=workers,
             concurrency=concurrency,
             lifespan=lifespan,

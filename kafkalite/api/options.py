@@ -5,10 +5,14 @@ Only type checkers read these. The methods themselves name each argument, with i
 
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
-from typing import Generic, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Generic, Literal, TypedDict, TypeVar
 
 from kafkalite.config import ConfigMapping, GroupSettings, TopicSettings
 from kafkalite.model import Headers, TopicPartition
+
+if TYPE_CHECKING:
+    # Every program imports this module, and `backoff` imports slow modules of the standard library.
+    from kafkalite.common.backoff import Backoff
 
 G = TypeVar("G")
 T = TypeVar("T")
@@ -39,6 +43,27 @@ class ShareOptions(TypedDict, Generic[T], total=False):
     max_delivery_count: int
     acquire_timeout_ms: int
     dead_letter: str | T | None
+
+
+class PoolOptions(TypedDict, Generic[T], total=False):
+    """The options of `ConsumerGroup.run`. `T` is the type of a topic."""
+
+    workers: int
+    concurrency: int
+    retries: int | None
+    backoff: "Backoff | float | None"
+    job_timeout: float | None
+    max_jobs: int | None
+    on_error: Literal["raise", "skip", "dead_letter"] | None
+    dead_letter: str | T | None
+    until: Literal["end"] | None
+
+
+class BatchPoolOptions(PoolOptions[T], total=False):
+    """The options of `ConsumerGroup.run_batches`."""
+
+    max_records: int | None
+    max_wait: float
 
 
 class _DeliveryOptions(TypedDict, total=False):

@@ -507,7 +507,8 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             handler: A function, plain or `async def`, that takes a record, and accepts it by returning. Workers import
                 it, so define it at the top level of a module.
             workers: The number of processes, 1 to 256.
-            concurrency: How many calls of an async handler each worker runs at a time, 1 to 1000.
+            concurrency: How many calls each worker runs at a time, 1 to 1000. Calls of a blocking handler run in
+                threads, which share the lifespan's value.
             lifespan: Each worker's startup and shutdown: a module-level generator function that yields once, or a
                 function that returns a context manager. It may be asynchronous if the handler is. What it yields,
                 unless that is `None`, is the handler's second argument.

@@ -66,6 +66,14 @@ class Handling(NamedTuple):
     begin: Callable[[], object] | None
     stores_own_sends: bool = False
     """Whether the handler waits for its sends and deals with their failures, as the runner of tasks does."""
+    is_transactional: bool = False
+    """Whether the handler gets the keyword `tx`, a transaction that also commits the offsets."""
+    orders_by_key: bool = False
+    """Whether records of one partition may run concurrently if their keys differ."""
+    batch_size: int | None = None
+    """The maximum number of records in a batch, or `None` if the handler takes single records."""
+    max_wait: float = 0.0
+    """Seconds that a batch may wait for more records."""
 
     def name(self, record: Record[Any, Any]) -> str:
         """Return what the log calls a record's job."""

@@ -880,6 +880,8 @@ def _fullest_overload(found: Sequence[Any]) -> Any:
     count: Callable[[Any], int] = lambda node: len(node.args.args) + len(node.args.kwonlyargs)  # noqa: E731
     if not overloads:
         return found[-1]
+    if any(argument.arg == "transactional" for argument in found[-1].args.kwonlyargs):
+        return found[-1]  # Each overload of a pool's method allows only one value of this option.
     node, implemented = max(overloads, key=count), found[-1].args
     if node.args.kwarg and node.args.kwarg.arg != getattr(implemented.kwarg, "arg", None):  # from `api.options`
         typed = len(node.args.kwonlyargs)

@@ -9,7 +9,7 @@ import pytest
 
 import kafkalite
 
-PROGRAMS = [Path(__file__).parent / "typing" / name for name in ("use.py", "use_aio.py")]
+PROGRAMS = [Path(__file__).parent / "typing" / name for name in ("use.py", "use_aio.py", "use_pools.py")]
 HOME = Path(kafkalite.__file__).parent.parent
 
 

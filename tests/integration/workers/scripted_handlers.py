@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
 from typing import Any
 
@@ -127,6 +127,11 @@ async def store_lifespan() -> AsyncIterator[Any]:
     async with kafkalite.aio.connect(directory() / "out.klite") as store:
         yield await store.topic("out"), asyncio.get_running_loop()
     _note("closed", "store")
+
+
+def returns_async_context() -> Any:
+    """Only a call shows that this lifespan is asynchronous, so the pool cannot refuse it before a worker starts."""
+    return asynccontextmanager(store_lifespan)()
 
 
 async def copy(record: Any, state: Any) -> None:

@@ -84,7 +84,7 @@ def test_handlers_use_the_store_that_the_lifespan_opened(
         (handlers.concurrent, handlers.failing_startup, "startup failed: ConnectionError: no database"),
         (handlers.concurrent, handlers.failing_shutdown, "shutdown failed: ConnectionError: not flushed"),
         (handlers.concurrent, handlers.without_yield, "put `yield` between"),
-        (handlers.with_state, handlers.store_lifespan, "the handler must be `async def` too"),
+        (handlers.with_state, handlers.returns_async_context, "the handler must be `async def` too"),
         (handlers.blocking, handlers.lifespan, "called with a record and the value that the lifespan yields"),
     ],
 )

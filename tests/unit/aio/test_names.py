@@ -11,7 +11,7 @@ from kafkalite import aio
 NOT_HERE: dict[str, set[str]] = {
     "Store": set(),
     "Admin": set(),
-    "ConsumerGroup": {"run"},
+    "ConsumerGroup": {"run", "run_batches"},
     "ShareGroup": {"run"},
     "Topic": {"to_arrow"},
     "QueryResult": set(),

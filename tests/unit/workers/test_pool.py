@@ -118,7 +118,6 @@ def test_worker_starts_no_workers(store: kafkalite.Store, monkeypatch: pytest.Mo
         ({"retries": -1}, ConfigError, "retries=-1"),
         ({"backoff": -1}, ConfigError, "backoff=-1"),
         ({"concurrency": 0}, ConfigError, "concurrency=0"),
-        ({"concurrency": 2}, ConfigError, "needs an `async def` handler"),
         ({"lifespan": lambda: None}, ConfigError, "the lifespan .* is a lambda"),
         ({"until": "latest"}, ConfigError, "until='latest'"),
         ({"dead_letter": "nowhere"}, UnknownTopicError, "nowhere"),
