@@ -1,5 +1,4 @@
-"""`kafkalite work`: a pool of worker processes, which pass the records of a consumer group or share group to a
-function.
+"""`kafkalite work`: a pool of processes that pass the records of a consumer group or share group to a function.
 
 The command line follows those of dramatiq and celery: MODULE:FUNCTION, found from the working directory; `--processes`;
 log lines on standard error. The first SIGTERM or Ctrl-C lets workers finish their in-flight records; the second kills
@@ -14,6 +13,7 @@ from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
 from time import monotonic
+from types import ModuleType
 from typing import Any, Final, Literal
 from uuid import UUID
 
@@ -31,7 +31,7 @@ from kafkalite.common.backoff import backoff_of
 from kafkalite.errors import ConfigError
 from kafkalite.system import log_lines
 from kafkalite.workers import PoolStatus, pool
-from kafkalite.workers.arguments import MAX_CONCURRENCY, MAX_WORKERS
+from kafkalite.workers.arguments import MAX_BATCH_RECORDS, MAX_CONCURRENCY, MAX_WORKERS
 from kafkalite.workers.groups import wait_for_topics
 
 BACKOFF: Final = "'initial=1, factor=5, maximum=600, jitter=0.2'"
@@ -45,15 +45,17 @@ TYPES: Final[dict[str, Any]] = {
 }
 
 
-def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkalite.Backoff | None:
+def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkalite.Backoff | None:
     """Parse --backoff: seconds, or the fields of a `Backoff`."""
     if text is None:
         return None
+
     try:
         if "=" not in text:
             return backoff_of(float(text))
         pairs = (part.partition("=") for part in text.split(","))
-        return kafkalite.Backoff(**{name.strip(): float(number) for name, _, number in pairs})
+        fields = {name.strip(): float(number) for name, _, number in pairs}
+        return kafkalite.Backoff(**fields)
     except ConfigError as error:
         raise click.BadParameter(str(error)) from error
     except (TypeError, ValueError) as error:
@@ -66,6 +68,9 @@ def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkali
         "kafkalite work shop.klite billing:bill --group billing --topic orders --workers 4",
         "kafkalite work shop.klite billing:bill -g billing -t orders --retries 5 --dead-letter orders.failed",
         "kafkalite work shop.klite billing:bill -g billing -t orders --value billing:Order --burst",
+        "kafkalite work shop.klite ledger:book -g books -t payments --transactional",
+        "kafkalite work shop.klite warehouse:insert -g loaders -t orders --max-records 1000 --max-wait 0.5",
+        "kafkalite work shop.klite customers:notify -g notices -t orders --ordering key --concurrency 32",
         "kafkalite work shop.klite mails:send --share -g senders -t mails --workers 8",
         "kafkalite work shop.klite hooks:post --share -g hooks -t events --concurrency 50 --lifespan hooks:client",
     ),
@@ -76,64 +81,129 @@ def _backoff(_: click.Context, __: click.Parameter, text: str | None) -> kafkali
     "-g", "--group", required=True, metavar="GROUP", shell_complete=complete_group, help="The group of the workers."
 )
 @click.option(
-    "-t", "--topic", "topics", multiple=True, required=True, metavar="TOPIC", shell_complete=complete_topic,
+    "-t",
+    "--topic",
+    "topics",
+    multiple=True,
+    required=True,
+    metavar="TOPIC",
+    shell_complete=complete_topic,
     help="A topic to read. May be repeated.",
-)  # fmt: skip
+)
 @click.option(
-    "--share", "is_share_group", is_flag=True,
+    "--share",
+    "is_share_group",
+    is_flag=True,
     help="The group is a share group, a job queue: workers share partitions, without ordering.",
-)  # fmt: skip
+)
 @click.option("--priority", is_flag=True, help="With --share: take the topics in the order given, not in turns.")
 @click.option(
-    "-w", "--workers", "--processes", "-p", "workers", type=click.IntRange(1, MAX_WORKERS), default=1,
-    show_default=True, metavar="N", help="Worker processes.",
-)  # fmt: skip
+    "-w",
+    "--workers",
+    "--processes",
+    "-p",
+    "workers",
+    type=click.IntRange(1, MAX_WORKERS),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Worker processes.",
+)
 @click.option(
-    "--concurrency", type=click.IntRange(1, MAX_CONCURRENCY), default=1, show_default=True, metavar="N",
-    help="Calls of an async function that each worker runs at a time. Without --share, at most one per partition.",
-)  # fmt: skip
+    "--concurrency",
+    type=click.IntRange(1, MAX_CONCURRENCY),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Calls that each worker runs at a time, in threads unless the function is async. At most one per partition, "
+    "unless you pass --ordering key or --share.",
+)
 @click.option(
-    "--lifespan", metavar="MODULE:FUNCTION",
+    "--ordering",
+    type=click.Choice(["partition", "key"]),
+    help="Which records run one at a time and in order: those of a partition, or those of a key. [default: partition]",
+)
+@click.option(
+    "--transactional",
+    is_flag=True,
+    help="Process each record exactly once. The function also takes `tx`, a transaction that commits what it sends "
+    "together with the offsets.",
+)
+@click.option(
+    "--max-records",
+    type=click.IntRange(1, MAX_BATCH_RECORDS),
+    metavar="N",
+    help="Call the function with batches of up to this many records. With only --max-wait, it is max.poll.records.",
+)
+@click.option(
+    "--max-wait",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="Call the function with batches, and wait this long for one to fill. With only --max-records, it is 0.",
+)
+@click.option(
+    "--lifespan",
+    metavar="MODULE:FUNCTION",
     help="Each worker's startup and shutdown: a generator function, or one that returns a context manager. What it "
     "yields is the second argument of the function.",
-)  # fmt: skip
+)
 @click.option(
-    "--retries", type=click.IntRange(min=0), default=4, show_default=True, metavar="N",
+    "--retries",
+    type=click.IntRange(min=0),
+    default=4,
+    show_default=True,
+    metavar="N",
     help="How many times to retry a failed record.",
-)  # fmt: skip
+)
 @click.option(
-    "--backoff", callback=_backoff, metavar="DELAYS",
+    "--backoff",
+    callback=_parse_backoff,
+    metavar="DELAYS",
     help=f"The delays between attempts: seconds for a fixed delay, or some of the defaults {BACKOFF}.",
-)  # fmt: skip
+)
 @click.option(
-    "--job-timeout", type=click.FloatRange(min=0, min_open=True), metavar="SECONDS",
+    "--job-timeout",
+    type=click.FloatRange(min=0, min_open=True),
+    metavar="SECONDS",
     help="Fail an attempt that takes longer: cancel an async function, or else kill its worker. [default: no limit]",
-)  # fmt: skip
+)
 @click.option(
-    "--max-jobs", type=click.IntRange(min=1), metavar="N",
+    "--max-jobs",
+    type=click.IntRange(min=1),
+    metavar="N",
     help="Replace a worker with a new process after this many calls of the function. [default: no limit]",
-)  # fmt: skip
+)
 @click.option(
-    "--on-error", type=click.Choice(["raise", "skip", "dead_letter"]),
+    "--on-error",
+    type=click.Choice(["raise", "skip", "dead_letter"]),
     help="What happens to records that failed every time, killed three workers, or cannot be decoded: exit "
     "with the error (raise, the default), log and skip them, or send them to --dead-letter. Not for "
     "--share, which discards them unless you pass --dead-letter.",
-)  # fmt: skip
+)
 @click.option(
-    "--dead-letter", metavar="TOPIC", shell_complete=complete_topic,
+    "--dead-letter",
+    metavar="TOPIC",
+    shell_complete=complete_topic,
     help="The topic for such records; sets --on-error to dead_letter.",
-)  # fmt: skip
+)
 @click.option("--burst", is_flag=True, help="Exit once all records that existed at startup are processed.")
 @click.option(
-    "--value", default="bytes", show_default=True, metavar="TYPE",
+    "--value",
+    default="bytes",
+    show_default=True,
+    metavar="TYPE",
     help=f"The type of a record's value for the function: {', '.join(TYPES)}, or a class or serde of a module, such as "
     "shop:Order.",
-)  # fmt: skip
+)
 @click.option("--key", default="bytes", show_default=True, metavar="TYPE", help="The type of its key, as for --value.")
 @click.option(
-    "--path", "path", type=click.Path(exists=True, file_okay=False), default=".", show_default=True,
+    "--path",
+    "path",
+    type=click.Path(exists=True, file_okay=False),
+    default=".",
+    show_default=True,
     help="The first directory to search for the module.",
-)  # fmt: skip
+)
 @click.option("-v", "--verbose", is_flag=True, help="The same as --log-level debug.")
 @settings_option
 def work(
@@ -144,6 +214,10 @@ def work(
     topics: Sequence[str],
     is_share_group: bool,
     priority: bool,
+    ordering: Literal["partition", "key"] | None,
+    transactional: bool,
+    max_records: int | None,
+    max_wait: float | None,
     lifespan: str | None,
     on_error: Literal["raise", "skip", "dead_letter"] | None,
     dead_letter: str | None,
@@ -157,30 +231,42 @@ def work(
 ) -> None:
     """Pass the records of topics to a Python function, in worker processes that share the partitions.
 
-    The function takes a record; when it returns, the record is finished. After SIGTERM or Ctrl-C, workers finish their
-    in-flight records. -c sets consumer settings, such as -c auto.offset.reset=latest. With --share, the only setting is
+    The function takes a record, or a batch of records with --max-records or --max-wait. When it returns, they are
+    finished. After SIGTERM or Ctrl-C, workers finish their in-flight records.
+
+    -c sets consumer settings, such as -c auto.offset.reset=latest. With --share, the only setting is
     -c acquire.timeout.ms=30000, after which the records of a stopped pool are redelivered.
 
     Without --burst, the command waits for topics that do not exist yet. The dead letter topic must exist.
     """
     if verbose:
         logging.root.setLevel(logging.DEBUG)
-    begin = partial(log_lines.start_worker, logging.root.level, as_json=log_lines.is_json())
-    found = load_handler(handler, path)
-    options["lifespan"] = None if lifespan is None else load_handler(lifespan, path)
-    options |= {"until": "end" if burst else None, "begin": begin, "dead_letter": dead_letter}
+
+    function = load_handler(handler, path)
     types = {"key": _load_type(key, path), "value": _load_type(value, path)}
+    options["begin"] = partial(log_lines.start_worker, logging.root.level, as_json=log_lines.is_json())
+    options["dead_letter"] = dead_letter
+    if lifespan is not None:
+        options["lifespan"] = load_handler(lifespan, path)
+    if burst:
+        options["until"] = "end"
+
+    has_batches = max_records is not None or max_wait is not None
+    _check_mode(ordering, is_share_group=is_share_group, transactional=transactional, has_batches=has_batches)
     if is_share_group and on_error is not None:
         raise click.UsageError(
             "--on-error cannot be used with --share: pass --dead-letter, or failed records are skipped"
         )
     if priority and not is_share_group:
         raise click.UsageError("--priority applies only to a job queue: add --share")
-    limits = _share_settings(settings) if is_share_group else {}
+    share_settings = _share_settings(settings) if is_share_group else {}
+
     started = monotonic()
     with open_store(store, write=True) as opened, live_display() as live:
-        view = _View(opened, group)
-        watch = None if live is None else lambda status: live.update(view.drawn(status), refresh=True)
+        if live is not None:
+            view = _StatusView(opened, group)
+            options["watch"] = lambda status: live.update(view.render(status), refresh=True)
+
         if dead_letter is not None and dead_letter not in opened.topics():
             raise CommandFailedError(
                 f"there is no topic {dead_letter!r} for dead letters: create it with `kafkalite topic create "
@@ -189,24 +275,48 @@ def work(
         if not burst and not wait_for_topics(topics, partial(opened.topic, create=False)):
             return
         handles = [opened.topic(get_topic(opened, name).name, create=False, **types) for name in topics]
+
         if is_share_group:
-            queue = opened.share_group(group, handles, priority=priority, **limits)
-            status = pool.run(queue, found, watch=watch, **options)
+            queue = opened.share_group(group, handles, priority=priority, **share_settings)
+            status = pool.run(queue, function, on_error=on_error, **options)
         else:
             members = opened.consumer_group(group, handles, config=settings)
-            status = pool.run(members, found, on_error=on_error, watch=watch, **options)
+            if ordering is not None:
+                options["ordering"] = ordering
+            if has_batches:
+                options["max_records"] = members.settings["max_poll_records"] if max_records is None else max_records
+            if max_wait is not None:
+                options["max_wait"] = max_wait
+            status = pool.run(members, function, on_error=on_error, transactional=transactional, **options)
+
     output.print_message(_summary(status, monotonic() - started))
 
 
-def _share_settings(given: dict[str, str]) -> dict[str, Any]:
+def _check_mode(ordering: str | None, *, is_share_group: bool, transactional: bool, has_batches: bool) -> None:
+    """Refuse options that exclude each other. The pool would do so only after the command has waited for its topics."""
+    needs_consecutive_records = transactional or has_batches
+    if is_share_group and (needs_consecutive_records or ordering is not None):
+        raise click.UsageError(
+            "--transactional, --ordering, --max-records and --max-wait need a consumer group: remove them, or --share"
+        )
+    if ordering == "key" and needs_consecutive_records:
+        raise click.UsageError(
+            "--ordering key cannot be used with --transactional, --max-records or --max-wait, which need consecutive "
+            "records: remove it, and add partitions for more parallelism"
+        )
+
+
+def _share_settings(settings: dict[str, str]) -> dict[str, Any]:
     """Return the settings of a share group's members, from -c."""
-    known = {name.replace(".", "_"): text for name, text in given.items()}
-    for name, text in known.items():
+    parsed = {}
+    for dotted_name, text in settings.items():
+        name = dotted_name.replace(".", "_")
         if name != "acquire_timeout_ms" or not text.isdecimal():
             raise click.UsageError(
                 f"-c {name} cannot be used with --share, or is not a number: use -c acquire.timeout.ms=MILLISECONDS"
             )
-    return {name: int(text) for name, text in known.items()}
+        parsed[name] = int(text)
+    return parsed
 
 
 def _load_type(name: str, path: str) -> Any:
@@ -222,59 +332,84 @@ def load_handler(name: str, path: str) -> Callable[[Any], object]:
     module_name, separator, function_name = name.partition(":")
     if not separator or not module_name or not function_name:
         raise click.UsageError(f"{name!r} is not MODULE:FUNCTION, such as billing:bill")
-    sys.path.insert(0, str(Path(path).absolute()))  # workers get the same path
+
+    target: Any = _import_module(module_name, Path(path).absolute())
+    for attribute in function_name.split("."):
+        if not hasattr(target, attribute):
+            similar_names = get_close_matches(attribute, dir(target), n=1)
+            hint = f"did you mean {similar_names[0]!r}?" if similar_names else "specify a top-level function"
+            raise CommandFailedError(f"module {module_name!r} has no {attribute!r}: {hint}")
+        target = getattr(target, attribute)
+    return target  # type: ignore[no-any-return]  # `run` checks that it can be called
+
+
+def _import_module(name: str, directory: Path) -> ModuleType:
+    # The directory stays in `sys.path`, which the workers inherit.
+    sys.path.insert(0, str(directory))
     try:
-        module = importlib.import_module(module_name)
+        return importlib.import_module(name)
     except ModuleNotFoundError as error:
-        if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
+        if error.name is None or not f"{name}.".startswith(f"{error.name}."):
+            # The module exists, and one of its own imports failed. The traceback shows which.
             raise
         raise CommandFailedError(
-            f"there is no module {module_name!r}: the search covers {Path(path).absolute()} (--path), then the "
-            "directories in sys.path"
+            f"there is no module {name!r}: the search covers {directory} (--path), then the directories in sys.path"
         ) from error
-    found: Any = module
-    for part in function_name.split("."):
-        if not hasattr(found, part):
-            near = get_close_matches(part, dir(found), n=1)
-            hint = f"did you mean {near[0]!r}?" if near else "specify a top-level function"
-            raise CommandFailedError(f"module {module_name!r} has no {part!r}: {hint}")
-        found = getattr(found, part)
-    return found  # type: ignore[no-any-return]  # `run` checks that it can be called
 
 
 def _summary(status: PoolStatus, seconds: float) -> str:
     text = f"{output.plural(status.handled, 'record')} handled in {output.format_duration(seconds)}"
-    text += f", {output.plural(status.letters, 'dead letter')}" if status.letters else ""
-    return text + (f", {output.plural(status.restarts, 'worker')} restarted" if status.restarts else "")
+    if status.letters:
+        text += f", {output.plural(status.letters, 'dead letter')}"
+    if status.restarts:
+        text += f", {output.plural(status.restarts, 'worker')} restarted"
+    return text
 
 
-class _View:
-    """The table of the workers, with rates since it was last drawn."""
+class _StatusView:
+    """The table of the workers, and a line with the pool's totals."""
 
-    def __init__(self, opened: kafkalite.Store, group: str) -> None:
-        self._opened = opened
-        self._group = group
-        self._handled = 0
-        self._at = monotonic()
+    def __init__(self, store: kafkalite.Store, group_id: str) -> None:
+        self._store = store
+        self._group_id = group_id
+        self._previous_handled = 0
+        self._previous_time = monotonic()
 
-    def drawn(self, status: PoolStatus) -> Group:
+    def render(self, status: PoolStatus) -> Group:
         """Draw the current state of the pool."""
         rows = []
-        for one in status.workers:
-            held = "" if one.in_flight is None else "{}-{} @{}".format(*one.in_flight)
-            rows.append((one.number, str(one.pid or "-"), one.state, one.handled, held))
-        table = output.table_of(("worker", "process", "state", "handled", "in flight"), rows, right=("handled",))
-        return Group(table, Text(self._line(status), style="bold"))
+        for worker in status.workers:
+            process = str(worker.pid) if worker.pid else "-"
+            in_flight = "" if worker.in_flight is None else "{}-{} @{}".format(*worker.in_flight)
+            rows.append((worker.number, process, worker.state, worker.handled, in_flight))
 
-    def _line(self, status: PoolStatus) -> str:
-        now, handled = monotonic(), status.handled
-        rate = (handled - self._handled) / max(now - self._at, 1e-9)
-        self._at, self._handled = now, handled
+        table = output.table_of(("worker", "process", "state", "handled", "in flight"), rows, right=("handled",))
+        return Group(table, Text(self._totals_text(status), style="bold"))
+
+    def _totals_text(self, status: PoolStatus) -> str:
+        rate = self._measure_rate(status.handled)
+        text = f"{output.count(status.handled)} handled, {output.count(rate)}/s, lag {self._lag_text()}"
+        if status.retried:
+            text += f", {output.count(status.retried)} retried"
+        if status.letters:
+            text += f", {output.plural(status.letters, 'dead letter')}"
+        if status.is_stopping:
+            text += "; stopping"
+        return text
+
+    def _measure_rate(self, handled: int) -> int:
+        """Return the records per second since the previous call."""
+        now = monotonic()
+        seconds = max(now - self._previous_time, 1e-9)
+        rate = (handled - self._previous_handled) / seconds
+
+        self._previous_time = now
+        self._previous_handled = handled
+        return round(rate)
+
+    def _lag_text(self) -> str:
         try:
-            lag = output.count(self._opened.admin.groups(self._group)[0].lag)
-        except kafkalite.KafkaliteError:  # the store is busy, or no worker has joined yet: the next line tries again
-            lag = "?"
-        text = f"{output.count(handled)} handled, {output.count(round(rate))}/s, lag {lag}"
-        text += f", {output.count(status.retried)} retried" if status.retried else ""
-        text += f", {output.plural(status.letters, 'dead letter')}" if status.letters else ""
-        return text + ("; stopping" if status.is_stopping else "")
+            return output.count(self._store.admin.groups(self._group_id)[0].lag)
+        except kafkalite.KafkaliteError:
+            # The store is busy, or no worker has joined yet. The next refresh tries again.
+            return "?"

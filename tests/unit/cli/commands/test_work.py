@@ -2,9 +2,11 @@
 
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from kafkalite.workers import PoolStatus, pool
 from tests.unit.cli.commands.kit import directory
 from tests.unit.cli.conftest import Run
 
@@ -47,11 +49,43 @@ def test_unknown_topic_is_reported_with_a_hint(run: Run, directory: Path, orders
         ("--backoff=soon", "pass seconds, or some of 'initial=1"),
         ("--backoff=first=1", "pass seconds, or some of 'initial=1"),
         ("--backoff=initial=9,maximum=2", "maximum=2.0 is not valid"),
+        ("--share --transactional", "need a consumer group"),
+        ("--share --ordering=key", "need a consumer group"),
+        ("--share --ordering=partition", "need a consumer group"),
+        ("--share --max-records=5", "need a consumer group"),
+        ("--share --max-wait=0", "need a consumer group"),
+        ("--ordering=key --transactional", "--ordering key cannot be used"),
+        ("--ordering=key --max-wait=1", "--ordering key cannot be used"),
         ("--dead-letter=nowhere", "there is no topic 'nowhere'"),
     ],
 )
 def test_mistakes_are_reported_before_waiting_for_a_topic(
     run: Run, directory: Path, orders: Path, option: str, why: str
 ) -> None:
-    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "later", option, "--path", directory)
+    done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "later", *option.split(), "--path", directory)
     assert why in " ".join(done.stderr.replace("│", "").split())
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ("", {"transactional": False, "max_records": None}),
+        ("--transactional", {"transactional": True, "max_records": None}),
+        ("--ordering key", {"ordering": "key"}),
+        ("--max-records 7", {"max_records": 7}),
+        ("--max-wait 0", {"max_records": 500}),
+        ("--max-wait 0.5 -c max.poll.records=9", {"max_records": 9, "max_wait": 0.5}),
+    ],
+)
+def test_options_select_the_mode_of_the_pool(
+    run: Run, directory: Path, orders: Path, monkeypatch: pytest.MonkeyPatch, options: str, expected: dict[str, object]
+) -> None:
+    run_pool = Mock(return_value=PoolStatus((), is_stopping=True))
+    monkeypatch.setattr(pool, "run", run_pool)
+
+    done = run(
+        "work", "-s", orders, "handlers:handle", "-g", "g", "-t", "orders", *options.split(), "--path", directory
+    )
+
+    assert done.exit_code == 0, done.stderr
+    assert {name: run_pool.call_args.kwargs.get(name) for name in expected} == expected
