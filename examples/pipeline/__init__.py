@@ -1,0 +1,1 @@
+"""A pipeline of three worker pools, which parse flights, enrich them with state, and load them into SQLite."""
