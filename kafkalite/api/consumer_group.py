@@ -211,6 +211,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._sends.is_exit_clean = error is None
         with noted_on(error, f"leaving group {self.group_id!r}"):
             self.close()
+        # A `stop` that was meant for this block must not stop a later `run`.
+        self._stop_requested = False
 
     def join(self) -> None:
         """Join the group, as entering the block does. Does nothing if already joined.
@@ -321,7 +323,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._has_left = True
 
     def stop(self) -> None:
-        """Stop the iteration as if there were no more records. Safe to call from any thread or signal handler."""
+        """Stop the iteration as if there were no more records. Safe to call from any thread or signal handler.
+
+        Outside a `with` block, this stops `run`, or else the next `run`, whose thread may just be starting.
+        """
         self._stop_requested = True
         self._wake()
 
@@ -1145,6 +1150,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         A record fails permanently if all its attempts fail, if it crashes its worker or the whole pool three times, or
         if it cannot be deserialized. If neither `on_error` nor `dead_letter` is passed, the group's settings apply.
+
+        The pool may run in any thread, but handles signals only in the main one. It also stops when the main thread
+        ends or the store is closed, and then kills the workers that are still busy after 5 s.
 
         Args:
             handler: A module-level function, plain or `async def`, that takes a `Record`. Returning confirms it.

@@ -146,7 +146,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
                 self._acquisitions.leave()
 
     def stop(self) -> None:
-        """Stop the running iteration or `poll`, or else the next one, as if there were no more records.
+        """Stop the running iteration, `poll` or `run`, or else the next one, as if there were no more records.
 
         Requesting the next record still accepts the in-flight one. Any thread or signal handler may call this.
         """
@@ -490,6 +490,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         backoff: Backoff | float | None = None,
         job_timeout: float | None = None,
         max_jobs: int | None = None,
+        on_error: Literal["skip", "dead_letter"] | None = None,
         dead_letter: str | Topic[Any, Any] | None = None,
         until: Literal["end"] | None = None,
     ) -> None:
@@ -501,7 +502,10 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
 
         A record whose handler raises is delivered again, to any worker, after a delay. A record whose worker is killed
         is delivered again too, which also uses up a retry. When it has no retries left, or if it cannot be
-        deserialized, a record is logged and archived, and copied to the dead letter topic if there is one.
+        deserialized, a record is logged and archived, and copied to the dead letter topic.
+
+        The pool may run in any thread, but handles signals only in the main one. It also stops when the main thread
+        ends or the store is closed, and then kills the workers that are still busy after 5 s.
 
         Args:
             handler: A function, plain or `async def`, that takes a record, and accepts it by returning. Workers import
@@ -520,11 +524,14 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
                 attempt. An async handler is canceled; the worker is killed if it blocks, or has not ended 5 s later.
             max_jobs: Replace a worker with a new process after this many calls of the handler, failed ones included,
                 which frees memory that the handler leaks. `None` means no limit.
-            dead_letter: The dead letter topic or its name. `None` uses the group's.
+            on_error: With "skip", discard a record that has failed permanently. `None` means "dead_letter".
+            dead_letter: The dead letter topic or its name. `None` uses the group's, or else `<group>.dead-letters`,
+                which the pool creates with a retention of 30 days.
             until: With "end", return when all existing records are finished. With `None`, wait for new records.
 
         Raises:
-            ConfigError: An argument is not valid, or workers cannot import the handler.
+            ConfigError: An argument is not valid, workers cannot import the handler, or the pool cannot create or use
+                `<group>.dead-letters`.
             ConcurrentUseError: The group is used in a `with` block.
             UnknownTopicError: The dead letter topic does not exist.
             WorkerError: Workers cannot start, the lifespan raised an exception, or the handler returned an awaitable.
@@ -543,6 +550,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             backoff=backoff,
             job_timeout=job_timeout,
             max_jobs=max_jobs,
+            on_error=on_error,
             dead_letter=dead_letter,
             until=until,
         )

@@ -41,6 +41,7 @@ from kafkalite.tasks.cron import Schedule
 from kafkalite.tasks.runner import Call, Limits, Runner, TaskContext, steps
 from kafkalite.tasks.signature import Signature
 from kafkalite.tasks.state import UNKNOWN_NAME, Status, TaskState, now
+from kafkalite.tasks.stopping import Stopper
 from kafkalite.tasks.task_store import MAX_TTL, PREFIX, RESULT_TTL, Connection, TaskStore, Unfinished, new_state
 
 P = ParamSpec("P")
@@ -161,6 +162,7 @@ class Tasks:
         self._queues = dict.fromkeys([*queues, "default"])
         self._tasks: dict[str, Task[..., Any]] = {}
         self._schedules: list[Schedule] = []
+        self._stopper = Stopper()
 
     def __repr__(self) -> str:
         return f"<Tasks of {self._connection.location!r}>"
@@ -280,10 +282,13 @@ class Tasks:
         imports: Sequence[str] = (),
         begin: Callable[[], object] | None = None,
     ) -> list[TaskState]:
-        """Run tasks and their schedules in worker processes until SIGTERM or Ctrl-C, as `kafkalite tasks run` does.
+        """Run tasks and schedules in worker processes until SIGTERM, Ctrl-C or `stop`, like `kafkalite tasks run`.
 
         The first signal lets running tasks finish, and a second one kills them. In a script, call this under
         `if __name__ == "__main__":`.
+
+        The pool may run in any thread, but handles signals only in the main one. It also stops when the main thread
+        ends or the store is closed, and then kills the workers that are still busy after 5 s.
 
         Args:
             workers: The number of processes, 1 to 256.
@@ -314,8 +319,16 @@ class Tasks:
         return pool.run(
             self.task_store, start, queues or known, schedules=self._schedules, burst=burst, workers=workers,
             concurrency=concurrency, max_jobs=max_jobs, reload=reload, begin=begin,
-            max_crashes=self._limits.max_lost_workers,
+            max_crashes=self._limits.max_lost_workers, stopper=self._stopper,
         )  # fmt: skip
+
+    def stop(self) -> None:
+        """Make `run` return once the running tasks have finished. This call does not wait for that.
+
+        It stops all pools of this object in this process. If there is none, it stops the next one, whose thread may
+        just be starting. Any thread or signal handler may call it.
+        """
+        self._stopper.stop()
 
     def _import_path(self, first: list[str]) -> tuple[str, str]:
         for module in [*first, *sys.modules]:

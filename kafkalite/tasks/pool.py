@@ -16,6 +16,7 @@ from kafkalite.tasks.cron import Schedule
 from kafkalite.tasks.reloading import supervise
 from kafkalite.tasks.runner import LOGGER, PAUSE_SECONDS, process_name, rarely
 from kafkalite.tasks.state import TaskState, now, seconds_until_due
+from kafkalite.tasks.stopping import Stopper
 from kafkalite.tasks.task_store import LEVELS, TaskStore, id_of
 
 MAX_DELIVERIES: Final = 32767
@@ -37,13 +38,15 @@ def run(
     burst: bool = False,
     reload: bool = False,
     concurrency: int = 1,
+    stopper: Stopper | None = None,
     **options: Any,
 ) -> list[TaskState]:
     """Run these queues, by priority and then in the order given. After a burst, return the tasks that are blocked.
 
     Each worker calls `start_worker`, which returns `Runner.handle` or a wrapper. `options` are for `workers.run`.
     """
-    if reload and supervise():
+    stopper = stopper or Stopper()
+    if reload and supervise(stopper):
         return []
     tasks.apply_settings()
     topics = [tasks.queue(name, level) for level in LEVELS for name in dict.fromkeys(queues)]
@@ -53,11 +56,13 @@ def run(
     if due and not burst:
         threading.Thread(target=_run_cron, args=(tasks, due, stopped), name="kafkalite-cron", daemon=True).start()
     try:
-        workers.run(
-            group, _handle if concurrency == 1 else _handle_in_thread, concurrency=concurrency,
-            lifespan=partial(_lifespan, start_worker, concurrency), until=end.is_reached if burst else None,
-            name_of=_name_of, on_timeout=partial(_mark_timed_out, tasks), stores_own_sends=True, **options,
-        )  # fmt: skip
+        # A failed task keeps its FAILED state, so it needs no dead letter.
+        with stopper.watching(group):
+            workers.run(
+                group, _handle if concurrency == 1 else _handle_in_thread, concurrency=concurrency, on_error="skip",
+                lifespan=partial(_lifespan, start_worker, concurrency), until=end.is_reached if burst else None,
+                name_of=_name_of, on_timeout=partial(_mark_timed_out, tasks), stores_own_sends=True, **options,
+            )  # fmt: skip
     finally:
         stopped.set()
     for state in end.blocked[:MAX_REPORTED]:

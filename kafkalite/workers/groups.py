@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from kafkalite.api.consumer_group import ConsumerGroup
 from kafkalite.api.groups.acquisitions import PREFETCH_SECONDS
-from kafkalite.api.groups.subscription import check_dead_letter, check_topics, error_settings
+from kafkalite.api.groups.subscription import check_topics, error_settings
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement, AcknowledgeType, Backend, Exchange, ShareConfig
@@ -39,6 +39,7 @@ from kafkalite.system import clock, signals
 from kafkalite.system.member_file import new_pool_id
 from kafkalite.workers import recall
 from kafkalite.workers.consumer_work import ConsumerWork
+from kafkalite.workers.failed_jobs import dead_letter_topic
 from kafkalite.workers.link import log_id_of
 from kafkalite.workers.messages import (
     FETCH_MS,
@@ -80,13 +81,13 @@ class PooledConsumerGroup:
             handling,
         )  # fmt: skip
 
-    def prepare(self, workers: int, until: object) -> bool:
+    def prepare(self, workers: int, until: object, must_stop: Callable[[], bool]) -> bool:
         """Wait for the topics, and find the ends. Return False if the pool is stopped first."""
         group, backend, dead_letter = self.group, self._backend, self.job.settings["dead_letter"]
         if dead_letter is not None:  # no producer will create it, so do not wait for it
             backend.topics.get(dead_letter)
         names = group._subscription.serdes if until is None else ()
-        if not wait_for_topics(names, backend.topics.get, lambda: group._stop_requested):
+        if not wait_for_topics(names, backend.topics.get, must_stop):
             return False
         check_topics(backend, group._subscription, dead_letter)
         _warn_of_idle_workers(group, workers)
@@ -125,22 +126,20 @@ class PooledShareGroup:
     def __init__(
         self, group: ShareGroup[Any, Any], handling: Handling, retries: int | None, on_error: Any, dead_letter: Any
     ) -> None:
-        if on_error is not None:
-            raise ConfigError(f"on_error={on_error!r} cannot be used with a share group: pass dead_letter=, or neither")
         group._check_open()
         _refuse_entered(group, is_entered=group._is_entered)
         group._backend.check_open()
         self.group, self._backend = group, group._backend
         self.laps: GroupLaps | None = None
-        self._config = config = _share_config(group, retries, dead_letter)
-        self.timeout_ms = config.acquire_timeout_ms
         group._acquisitions.member.renew((), DEFAULT_TIMEOUT)  # fails if the backend cannot renew locks
+        self._config = config = _share_config(group, retries, on_error, dead_letter)
+        self.timeout_ms = config.acquire_timeout_ms
         self._member = self._backend.share_member(config)
         self._checked_ms: dict[Slot, int] = {}
         opener, limit = self._backend.opener(), config.max_delivery_count
         self.job = Job(opener, ShareWork, group.group_id, config, {}, (None, None, None), limit, handling)
 
-    def prepare(self, _workers: int, until: object) -> bool:
+    def prepare(self, _workers: int, until: object, _must_stop: Callable[[], bool]) -> bool:
         """Find the ends."""
         if until == "end":
             _wait_for_due_records(self._backend, [source.topic for source in self._config.sources])
@@ -305,16 +304,12 @@ def _attempts(retries: object, max_attempts: int | None = None) -> int:
     return retries + 1
 
 
-def _share_config(group: "ShareGroup[Any, Any]", retries: int | None, dead_letter: Any) -> ShareConfig:
-    """Return the group's configuration, with the delivery limit and `dead_letter` replaced if they were passed."""
+def _share_config(group: "ShareGroup[Any, Any]", retries: int | None, on_error: Any, dead_letter: Any) -> ShareConfig:
+    """Return the group's configuration, with the pool's delivery limit and dead letter topic."""
     config = group._config._replace(acquire_timeout_ms=max(group._config.acquire_timeout_ms, MIN_LOCK_MS))
     if retries is not None:
         config = config._replace(max_delivery_count=_attempts(retries, MAX_DELIVERY_COUNT))
-    if dead_letter is not None:
-        name = error_settings(None, dead_letter)["dead_letter"]
-        config = config._replace(dead_letter=group._backend.topics.get(name))
-        check_dead_letter(group._backend, name, [source.topic.name for source in config.sources])
-    return config
+    return config._replace(dead_letter=dead_letter_topic(group._backend, config, on_error, dead_letter))
 
 
 def _error_settings(group: "ConsumerGroup[Any, Any]", on_error: str | None, dead_letter: Any) -> dict[str, Any]:

@@ -53,6 +53,7 @@ from kafkalite.workers.arguments import (
     checked_handling,
 )
 from kafkalite.workers.groups import CALL_SECONDS, AnyGroup, PooledConsumerGroup, PooledShareGroup, recording_signals
+from kafkalite.workers.lifetime import Lifetime, notice_if_reaped
 from kafkalite.workers.memory import PoolMemory
 from kafkalite.workers.messages import (
     CLAIMED,
@@ -124,7 +125,7 @@ def run(
         handler: A module-level function, plain or `async def`, that takes a record.
         workers: The number of processes.
         retries: How many times to retry a record after the handler raises.
-        on_error: What a consumer group does with a permanently failed record.
+        on_error: What to do with a permanently failed record, as in the group's `run`.
         dead_letter: The dead letter topic or its name.
         watch: Called in this thread with the pool's status, periodically and at the end.
         watch_seconds: The interval of those calls.
@@ -152,15 +153,13 @@ def run(
     if type(max_crashes) is not int or max_crashes < 0:
         raise ConfigError(f"max_crashes={max_crashes!r} is not valid: pass an int, 0 or more")
     kind: Any = PooledShareGroup if isinstance(group, ShareGroup) else PooledConsumerGroup
-    pooled = kind(group, checked_handling(handler, **options), retries, on_error, dead_letter)
-    check_picklable(pooled.job)
-    group._stop_requested, until = False, options.get("until")
-    try:
-        if not pooled.prepare(workers, until):
+    until = options.get("until")
+    with Lifetime(group, is_finite=until is not None) as lifetime:
+        pooled = kind(group, checked_handling(handler, **options), retries, on_error, dead_letter)
+        check_picklable(pooled.job)
+        if not pooled.prepare(workers, until, lifetime.must_stop):
             return PoolStatus((), is_stopping=True)
-        return _Pool(pooled, workers, watch, watch_seconds, until, on_timeout, max_crashes).run()
-    finally:
-        group._stop_requested = False
+        return _Pool(pooled, workers, watch, watch_seconds, until, on_timeout, max_crashes, lifetime).run()
 
 
 @dataclass(eq=False, repr=False)
@@ -172,6 +171,7 @@ class _Pool:
     _until: object
     _on_timeout: Callable[[str, int], object] | None
     _max_crashes: int
+    _lifetime: Lifetime
 
     def __post_init__(self) -> None:
         self._job = self._group.job
@@ -212,6 +212,9 @@ class _Pool:
             with recording_signals(self._signals):
                 while not all(slot.has_ended and slot.process is None for slot in self._slots):
                     self._round()
+                    if self._lifetime.must_kill():
+                        _log.warning("killing the workers that are still busy: their records will be delivered again")
+                        break
         finally:
             self._kill()
             self._reaper.close()
@@ -230,7 +233,7 @@ class _Pool:
 
     def _round(self) -> None:
         """Start the workers that are due, and check on all of them."""
-        if (self._signals or self._group.group._stop_requested) and not self._is_stopping:
+        if (self._lifetime.must_stop() or self._signals) and not self._is_stopping:
             self._stop()
             _log.info("stopping: finishing the in-flight records; a second signal exits immediately")
         if len(self._signals) > 1:
@@ -349,6 +352,7 @@ class _Pool:
         """Receive a worker's messages, and detect its exit."""
         if slot.process is None:
             return
+        notice_if_reaped(slot.process)
         has_ended = not slot.process.is_alive()  # checked first, so that its last messages are received
         assert slot.connection is not None
         try:

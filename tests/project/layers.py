@@ -175,6 +175,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "system.platform": "the type of a file's status",
         **PLATFORMS,
         "system.semaphores": "the flags of `sem_open`",
+        "workers.lifetime": "recognizes a forked child, and a worker that other code has reaped",
         "workers.worker": "exits although a handler has left threads running",
         "tasks.runner": "a worker's id has its process id",
         "tasks.task_store": "a forked child needs threads of its own",
@@ -304,6 +305,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
 EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("api.store", "sql"): "`Store.sql` runs a query, and imports this when it does",
     ("api.consumer_group", "workers"): "`ConsumerGroup.run` starts a pool, and imports this when it does",
+    ("tasks.stopping", "system"): "a forked child forgets the pools of its parent",
     ("api.share_group", "workers"): "as `api.consumer_group`",
     ("api.handlers", "aio.transaction"): "the type of an async handler's `tx`, imported only by type checkers",
     ("api.store", "storage"): "`check`, `backup` and `compact`, and `engine_of` for the server",

@@ -177,14 +177,15 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     "--on-error",
     type=click.Choice(["raise", "skip", "dead_letter"]),
     help="What happens to records that failed every time, killed three workers, or cannot be decoded: exit "
-    "with the error (raise, the default), log and skip them, or send them to --dead-letter. Not for "
-    "--share, which discards them unless you pass --dead-letter.",
+    "with the error (raise, the default), log and skip them, or send them to --dead-letter. With --share, the "
+    "default is dead_letter, and raise is not possible.",
 )
 @click.option(
     "--dead-letter",
     metavar="TOPIC",
     shell_complete=complete_topic,
-    help="The topic for such records; sets --on-error to dead_letter.",
+    help="The topic for such records; sets --on-error to dead_letter. With --share, the default is "
+    "GROUP.dead-letters, which is created with a retention of 30 days.",
 )
 @click.option("--burst", is_flag=True, help="Exit once all records that existed at startup are processed.")
 @click.option(
@@ -237,7 +238,7 @@ def work(
     -c sets consumer settings, such as -c auto.offset.reset=latest. With --share, the only setting is
     -c acquire.timeout.ms=30000, after which the records of a stopped pool are redelivered.
 
-    Without --burst, the command waits for topics that do not exist yet. The dead letter topic must exist.
+    Without --burst, the command waits for topics that do not exist yet. The topic of --dead-letter must exist.
     """
     if verbose:
         logging.root.setLevel(logging.DEBUG)
@@ -253,9 +254,9 @@ def work(
 
     has_batches = max_records is not None or max_wait is not None
     _check_mode(ordering, is_share_group=is_share_group, transactional=transactional, has_batches=has_batches)
-    if is_share_group and on_error is not None:
+    if is_share_group and on_error == "raise":
         raise click.UsageError(
-            "--on-error cannot be used with --share: pass --dead-letter, or failed records are skipped"
+            "--on-error raise cannot be used with --share: omit it to keep failed jobs, or pass skip to discard them"
         )
     if priority and not is_share_group:
         raise click.UsageError("--priority applies only to a job queue: add --share")

@@ -54,3 +54,34 @@ def test_a_job_that_outlasts_its_lock_runs_once(store: kafkalite.Store) -> None:
 
     assert sorted(values("began")) == ["b", "slow"]
     assert sorted(values("handled")) == ["b", "slow"]
+
+
+def test_a_failed_job_is_kept_by_default_and_can_be_resent(store: kafkalite.Store) -> None:
+    store.topic("jobs").append(b"bad")
+    queue = store.share_group("g", "jobs")
+
+    queue.run(handlers.fail_at_bad, retries=0, until="end")
+    kafkalite.resend(store, "g.dead-letters")
+    queue.run(handlers.handle, until="end")
+
+    assert values("handled") == ["bad"]
+
+
+def test_an_undecodable_job_is_kept_after_its_topics_size_limit_was_raised(store: kafkalite.Store) -> None:
+    jobs = store.topic("jobs", max_message_bytes=1000)
+    store.share_group("g", jobs).run(handlers.handle, until="end")
+    jobs.alter(max_message_bytes=3_000_000)
+    jobs.append(bytes(2_000_000))
+
+    store.share_group("g", store.topic("jobs", value=kafkalite.JSON)).run(handlers.handle, until="end")
+    kafkalite.resend(store, "g.dead-letters")
+
+    assert [len(job.value) for job in jobs.read()] == [2_000_000, 2_000_000]
+
+
+def test_a_job_that_would_expire_before_its_retry_is_kept_by_default(store: kafkalite.Store) -> None:
+    store.topic("jobs", retention_ms=3_600_000).append(b"bad")
+
+    store.share_group("g", "jobs").run(handlers.fail_at_bad, backoff=7200, until="end")
+
+    assert [letter.value for letter in store.topic("g.dead-letters").read()] == [b"bad"]

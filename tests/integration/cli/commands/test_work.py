@@ -80,9 +80,18 @@ def test_keys_and_values_can_be_integers_and_uuids(directory: Path, path: Path) 
 
 
 def test_share_group_gives_up_failed_records_and_continues(directory: Path, orders: Path) -> None:
-    with started(directory, orders, "handlers:Desk.fail", "--share", "--retries", "0", "--burst") as process:
+    options = ("--share", "--retries", "0", "--burst", "--on-error", "skip")
+    with started(directory, orders, "handlers:Desk.fail", *options) as process:
         _, log = process.communicate(timeout=PATIENCE_S)
     assert (process.returncode, log.count("archived, there is no dead letter topic")) == (0, 5)
+
+
+def test_share_group_keeps_failed_records_by_default(directory: Path, orders: Path) -> None:
+    with started(directory, orders, "handlers:Desk.fail", "--share", "--retries", "0", "--burst") as process:
+        _, log = process.communicate(timeout=PATIENCE_S)
+
+    assert process.returncode == 0
+    assert "5 dead letters" in log
 
 
 def test_failure_is_one_line_and_status_1_after_the_handlers_traceback(directory: Path, orders: Path) -> None:
