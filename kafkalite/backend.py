@@ -17,6 +17,7 @@ from kafkalite.common.topic_state import TopicState, matching
 from kafkalite.common.unstored_sends import SendBarrier
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.native import Columns, HeaderTuple
+from kafkalite.formats.records.runs import size_of
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
 from kafkalite.system.clock import Deadline
@@ -70,6 +71,10 @@ class Fetched(NamedTuple):
         """Return the records between two indexes, as a slice does."""
         columns: Any = [column[start:end] for column in self.columns]
         return self._replace(columns=Columns(*columns))
+
+    def size_bytes(self) -> int:
+        """Return the uncompressed size of the keys, values and headers."""
+        return size_of(self.columns)
 
     def is_joinable(self, later: "Fetched") -> bool:
         """Return whether later records can join these in one batch, which has one leader epoch and timestamp type."""

@@ -102,7 +102,9 @@ def concatenate(parts: Iterable[Columns]) -> Columns:
 def size_of(columns: Columns) -> int:
     """Return about how many bytes the keys, values and headers of these records have."""
     size = sum(map(len, filter(None, chain(columns.keys, columns.values))))
-    return size + sum(len(name) + len(value or b"") for name, value in chain.from_iterable(columns.headers))
+    if any(columns.headers):
+        size += sum(len(name) + len(value or b"") for name, value in chain.from_iterable(columns.headers))
+    return size
 
 
 def _columns(envelope: Envelope, payload: bytes | memoryview) -> Columns:
