@@ -304,7 +304,10 @@ class MemberConfig(NamedTuple):
     wait: Wait | None = None
     """Replaces the backend's own way to sleep; asyncio passes one that raises."""
     is_worker: bool = False
-    """Whether the member must not stop at the end while partitions are still moving between members."""
+    """Whether the member must not stop at the end while partitions are still moving between members.
+
+    Such a member also keeps to `common.read_limits`.
+    """
 
 
 class Backlog(NamedTuple):
@@ -383,7 +386,10 @@ class Member(Protocol[P]):
         """Return the backlogs of all ready partitions, in the order of their turns, without waiting."""
 
     def take_batch(self, partition: P, max_records: int, ends: Mapping[P, int] | None) -> Fetched | None:
-        """Like `take`, but return as many records as possible, regardless of the batches in which they are stored."""
+        """Like `take`, but return as many records as possible, regardless of the batches in which they are stored.
+
+        A worker gets at most `MAX_TAKEN_BYTES`, or one record.
+        """
 
     def shorten(self, partition: P, fetched: Fetched, count: int) -> Fetched:
         """Return the first `count` of the records just taken, and put back the others, to be taken next."""
@@ -474,6 +480,8 @@ class ShareConfig(NamedTuple):
     dead_letter: TopicState | None
     has_priority: bool = False
     """Whether a record is acquired only if no earlier source has one available."""
+    is_worker: bool = False
+    """Whether the member keeps to `common.read_limits`."""
 
     def retention_ms(self, topic: str) -> float:
         """Return the retention of one of the member's topics, or infinity for any other topic."""

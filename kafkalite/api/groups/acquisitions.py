@@ -104,7 +104,7 @@ class Acquisitions:
 
     def __init__(self, backend: Backend, config: ShareConfig, *, is_worker: bool) -> None:
         """`is_worker` means that a pool's supervisor renews the locks."""
-        self.member = backend.share_member(config)
+        self.member = backend.share_member(config._replace(is_worker=is_worker))
         self.sends = SendBarrier(f"share group {config.group_id!r}")
         self._last_send = 0
         """The number of the last send that the pending acknowledgements wait for."""

@@ -101,7 +101,7 @@ def concatenate(parts: Iterable[Columns]) -> Columns:
 
 def size_of(columns: Columns) -> int:
     """Return about how many bytes the keys, values and headers of these records have."""
-    size = sum(map(len, filter(None, chain(columns.keys, columns.values))))
+    size = sum(map(len, filter(None, columns.keys))) + sum(map(len, filter(None, columns.values)))
     if any(columns.headers):
         size += sum(len(name) + len(value or b"") for name, value in chain.from_iterable(columns.headers))
     return size

@@ -17,11 +17,18 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite.backend import Backlog, Fetched, Subscription
+from kafkalite.common.read_limits import (
+    MAX_KEPT_BYTES,
+    MAX_TAKEN_BYTES,
+    count_to_take,
+    prefix,
+    prefix_within,
+)
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.turns import first_turns
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
-from kafkalite.formats.records.runs import concatenate
+from kafkalite.formats.records.runs import concatenate, size_of
 from kafkalite.local.groups.group_log import Owner
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.read import log_reader
@@ -37,7 +44,12 @@ PART_RECORDS: Final = 1000
 class OwnedPartitions:
     """A member's partitions, by log id. `positions` are the offsets of the next records to deliver."""
 
-    def __init__(self, engine: Engine, subscription: Subscription, settings: Mapping[str, Any]) -> None:
+    def __init__(
+        self, engine: Engine, subscription: Subscription, settings: Mapping[str, Any], *, is_worker: bool
+    ) -> None:
+        self._is_worker = is_worker
+        self._record_bytes: dict[int, int] = {}
+        """The average size of the records that a worker last took from each partition with `fill_batch`."""
         self._settings = settings
         self._engine = engine
         self._subscription = subscription
@@ -122,6 +134,7 @@ class OwnedPartitions:
             self._pending.remove(log_id)
             self.readers.pop(log_id, None)
             self.positions.pop(log_id, None)
+            self._record_bytes.pop(log_id, None)
         self.paused.difference_update(logs)
 
     def go_to(self, log_id: int, offset: int) -> None:
@@ -276,7 +289,9 @@ class OwnedPartitions:
         backlogs = {}
         for log_id, (_, end) in zip(ready, bounds, strict=True):
             size = max(1, end - self.positions[log_id])  # a topic that was deleted just now has no end
-            is_complete = size >= max_records
+            # The index has only compressed sizes, so this assumes that the records are like the last ones.
+            estimated_bytes = size * self._record_bytes.get(log_id, 0)
+            is_complete = size >= max_records or estimated_bytes >= MAX_TAKEN_BYTES
             backlogs[log_id] = Backlog(size, is_complete)
         return backlogs
 
@@ -303,7 +318,8 @@ class OwnedPartitions:
         if end is not None and (max_records is None or position + max_records > end):
             max_records = max(1, end - position)
 
-        if reader.has_rest:
+        is_cached = reader.has_rest
+        if is_cached:
             reader.has_rest = False
         else:
             try:
@@ -328,14 +344,31 @@ class OwnedPartitions:
             self.positions[log_id] = reader.log.offset
             return None
 
+        if self._is_worker and not is_cached:
+            self._trim_batch(reader, columns)
         if not reader.log.has_looked_up():
             # The batches of the last lookup are used up, which ends this partition's turn.
             self._turns.move_to_end(log_id)
         return columns
 
+    def _trim_batch(self, reader: PartitionReader, taken: Columns) -> None:
+        """Reduce a reader's new batch to its partition's share of the memory. The rest is read again later."""
+        assert reader.fetched is not None
+        max_bytes = MAX_KEPT_BYTES // len(self.readers)
+        unconfirmed = log_reader.between(reader.fetched.columns, taken.offsets[0], None)
+        kept = prefix_within(unconfirmed, max_bytes)
+
+        reader.fetched = reader.fetched._replace(columns=kept)
+        if reader.has_rest and len(kept.offsets) < len(unconfirmed.offsets):
+            self.continue_after(reader.log.log_id, taken)
+
     def fill_batch(self, log_id: int, first: Fetched, max_records: int, ends: Mapping[int, int] | None) -> Fetched:
-        """Return the records that were just taken together with the following ones, up to `max_records` in all."""
+        """Return the records that were just taken together with the following ones, up to `max_records` in all.
+
+        A worker gets at most `MAX_TAKEN_BYTES`, which may be less than it has just taken.
+        """
         parts = [first.columns]
+        size = first.size_bytes() if self._is_worker else 0
         capacity = max_records - len(first.columns.offsets)
         end = None if ends is None else ends[log_id]
 
@@ -345,7 +378,7 @@ class OwnedPartitions:
             self.positions[log_id] = first.columns.offsets[-1] + 1
             # The next read raises the same error again, after these records were delivered.
             with suppress(KafkaliteError):
-                while capacity and self._may_read(log_id, ends) and self.has_next(log_id):
+                while capacity and size < MAX_TAKEN_BYTES and self._may_read(log_id, ends) and self.has_next(log_id):
                     columns = self.next_columns(log_id, capacity, end)
                     if columns is None:  # a transaction marker, for example
                         continue
@@ -353,13 +386,19 @@ class OwnedPartitions:
                     if not first.is_joinable(self.readers[log_id].wrap(columns)):
                         break
                     parts.append(columns)
+                    if self._is_worker:
+                        size += size_of(columns)
                     capacity -= len(columns.offsets)
                     self.positions[log_id] = columns.offsets[-1] + 1
         finally:
             self.positions[log_id] = confirmed
 
-        self.continue_after(log_id, parts[-1])
-        return first._replace(columns=concatenate(parts))
+        batch = first.columns if len(parts) == 1 else concatenate(parts)
+        self._record_bytes[log_id] = size // len(batch.offsets)
+        if size > MAX_TAKEN_BYTES:
+            batch = prefix(batch, count_to_take(batch))
+        self.continue_after(log_id, batch)
+        return first._replace(columns=batch)
 
     def continue_after(self, log_id: int, columns: Columns) -> None:
         """Have a partition's reader continue after these records, although it may have read further."""

@@ -68,7 +68,9 @@ class LocalMember:
         self._join()
 
     def _reset_assignment(self) -> None:
-        self._assignment = OwnedPartitions(self._engine, self._config.subscription, self._config.settings)
+        self._assignment = OwnedPartitions(
+            self._engine, self._config.subscription, self._config.settings, is_worker=self._config.is_worker
+        )
         self.positions = self._assignment.positions
         self.paused = self._assignment.paused
 
@@ -327,7 +329,9 @@ class LocalMember:
 
     def take_batch(self, partition: int, max_records: int, ends: Mapping[int, int] | None) -> Fetched | None:
         first = self.take(partition, max_records, ends)
-        if first is None or len(first.columns.offsets) == max_records:
+        if first is None:
+            return None
+        if len(first.columns.offsets) == max_records and not self._config.is_worker:
             return first
         return self._assignment.fill_batch(partition, first, max_records, ends)
 

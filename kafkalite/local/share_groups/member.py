@@ -20,6 +20,7 @@ from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareC
 from kafkalite.common.dead_letter import dead_letter
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append
+from kafkalite.common.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.records.budget import is_budget_spent
 from kafkalite.formats.serde import resolve, resolve_key
@@ -433,6 +434,10 @@ class LocalShareMember:
         failure: CorruptRecordError | None = None
         undelivered: dict[SharePartitionKey, list[Acknowledgement]] = {}
         self._held.trim()
+        is_worker = self._config.is_worker
+        if is_worker:
+            # A worker chooses its count by the size of earlier records, but these may be much larger.
+            max_bytes = MAX_TAKEN_BYTES
 
         for key, acquired in step.taken:
             # On a server, each `read` below also charges what it decodes to the budget of the current request.
@@ -444,6 +449,9 @@ class LocalShareMember:
 
             self._keys_with_batches.add(key)
             result = self._readers[key].read(acquired, max_bytes)
+            if is_worker:
+                next_offset = acquired.last + 1 if result.unread_from is None else result.unread_from
+                self._readers[key].trim(next_offset, MAX_KEPT_BYTES // len(self._readers))
             exchange.acquired += result.batches
             if self._config.dead_letter is not None:
                 self._held.add(key, result.batches)
@@ -463,7 +471,7 @@ class LocalShareMember:
             if acknowledgements:
                 undelivered.setdefault(key, []).extend(acknowledgements)
 
-        if max_bytes is not None:
+        if max_bytes is not None and not is_worker:
             # To bound a server's memory, only the partitions of this step keep their cached batches.
             for key in self._keys_with_batches.difference(step.candidates):
                 self._readers[key].clear()

@@ -16,6 +16,7 @@ from kafkalite.backend import Acknowledgement, AcquiredBatch, Fetched, Source
 from kafkalite.common.dead_letter import dead_letter
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append, Priority
+from kafkalite.common.read_limits import prefix_within
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records.budget import is_budget_spent
 from kafkalite.formats.records.envelope import Envelope
@@ -135,7 +136,7 @@ class HeldRecords:
 class SharePartitionReader:
     """Reads acquired records of one share partition, by their offsets."""
 
-    __slots__ = ("_batch", "_engine", "_reader", "_rewrites", "share_partition", "source")
+    __slots__ = ("_batch", "_engine", "_is_trimmed", "_reader", "_rewrites", "share_partition", "source")
 
     def __init__(self, engine: Engine, share_partition: SharePartitionKey, source: Source) -> None:
         self._engine = engine
@@ -143,6 +144,7 @@ class SharePartitionReader:
         self.source = source
         self._reader: LogReader | None = None
         self._batch: FetchedBatch | None = None
+        self._is_trimmed = False
         self._rewrites = 0
         """The log's `rewrite_count`, as read before anything that is now cached was looked up."""
 
@@ -212,6 +214,22 @@ class SharePartitionReader:
             return range(offset, offsets[next_index])
         return range(offset, batch.envelope.last_offset + 1)
 
+    def trim(self, start: int, max_bytes: int) -> None:
+        """Reduce a newly cached batch to the records from the offset `start` on that fit in `max_bytes` of memory."""
+        if self._batch is None or self._is_trimmed:
+            return
+        envelope, columns = self._batch
+        rest = log_reader.between(columns, start, None)
+        kept = prefix_within(rest, max_bytes)
+
+        # The header must not cover a dropped record, which would then be skipped as a gap.
+        first = max(start, envelope.base_offset)
+        last = envelope.last_offset
+        if len(kept.offsets) < len(rest.offsets):
+            last = rest.offsets[len(kept.offsets)] - 1
+        self._batch = FetchedBatch(envelope._replace(base_offset=first, last_offset_delta=last - first), kept)
+        self._is_trimmed = True
+
     def clear(self) -> None:
         """Free the cached batch."""
         self._batch = None
@@ -246,6 +264,7 @@ class SharePartitionReader:
             # The new reader is told the end, because a redelivery needs no later batch.
             self._reader = LogReader(self._engine, topic, partition, offset, end)
 
+        self._is_trimmed = False
         while True:
             try:
                 self._batch = self._reader.next_run(end)
