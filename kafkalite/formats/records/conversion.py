@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from itertools import chain, takewhile
 from typing import Final
 
-from kafkalite.errors import CorruptRecordError, RecordTooLargeError
+from kafkalite.errors import CorruptRecordError, KafkaliteError, RecordTooLargeError
 from kafkalite.formats.records import control, kafka_v2, native, runs
 from kafkalite.formats.records.batch import columns as columns_of
 from kafkalite.formats.records.checksum import crc32c
@@ -44,6 +44,8 @@ from kafkalite.formats.records.envelope import (
 
 KEPT_BYTES: Final = 32 << 20
 MAX_UNCOMPRESSED_BYTES: Final = 1 << 20
+MAX_EXPANDED_BYTES: Final = 32 << 20
+"""A larger batch is always sent compressed, because clients limit the size of a response."""
 MAX_TINY_RECORDS: Final = 10
 
 
@@ -57,6 +59,17 @@ def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
         has_own = envelope.attributes & OWN_ATTRIBUTES
         return _joined(envelope, envelope.codec, memoryview(batch)[HEADER_SIZE:]) if has_own else batch
     return _packed(envelope, native.decode(envelope, memoryview(batch)[HEADER_SIZE:]))
+
+
+def without_compression(batch: bytes | memoryview) -> bytes | memoryview:
+    """Return a v2 batch with its payload decompressed. If that fails, return it as it is, for the client to try."""
+    envelope = parse(batch)
+    if envelope.codec == NONE:
+        return batch
+    try:
+        return _joined(envelope, NONE, decompress(envelope.codec, memoryview(batch)[HEADER_SIZE:], MAX_EXPANDED_BYTES))
+    except KafkaliteError:
+        return batch
 
 
 def is_tiny(batch: bytes | memoryview) -> bool:

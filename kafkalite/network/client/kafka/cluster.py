@@ -174,7 +174,7 @@ class KafkaCluster:
         if self.server is not None and self.server.is_replicated:
             settings |= FAILOVER_SETTINGS
         if kind is ConsumerClient:
-            settings |= FETCH_SETTINGS
+            settings = FETCH_SETTINGS | settings
         overrides = {name.replace("_", "."): value for name, value in settings.items()}
         try:
             client = kind(self._settings | own | overrides)

@@ -9,6 +9,7 @@ from collections import OrderedDict, deque
 from collections.abc import Iterator
 
 from kafkalite.backend import Fetched
+from kafkalite.common.read_limits import memory_of
 from kafkalite.formats.records.runs import concatenate
 from kafkalite.network.client.kafka.reader import PartitionKey
 
@@ -16,8 +17,17 @@ from kafkalite.network.client.kafka.reader import PartitionKey
 class FetchBuffer:
     """Runs of records by partition. Iterating yields the partitions that have any, in the order of their turns."""
 
-    def __init__(self) -> None:
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
         self._runs: OrderedDict[PartitionKey, deque[Fetched]] = OrderedDict()
+        self._sizes: dict[PartitionKey, int] = {}
+        self.total_bytes = 0
+        """The memory of the records in all partitions."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the member should add no more records."""
+        return self.total_bytes >= self._max_bytes
 
     def __iter__(self) -> Iterator[PartitionKey]:
         return iter(self._runs)
@@ -28,6 +38,14 @@ class FetchBuffer:
     def count(self, key: PartitionKey) -> int:
         """Return the number of a partition's records."""
         return sum(len(run.columns.offsets) for run in self._runs.get(key, ()))
+
+    def memory_bytes(self, key: PartitionKey) -> int:
+        """Return the memory of a partition's records."""
+        return self._sizes.get(key, 0)
+
+    def _add_bytes(self, key: PartitionKey, change: int) -> None:
+        self._sizes[key] = self._sizes.get(key, 0) + change
+        self.total_bytes += change
 
     def total_count(self) -> int:
         """Return the number of records in all partitions."""
@@ -44,19 +62,40 @@ class FetchBuffer:
     def add(self, key: PartitionKey, run: Fetched) -> None:
         """Add records after the others of their partition."""
         self._runs.setdefault(key, deque()).append(run)
+        self._add_bytes(key, memory_of(run.columns))
 
     def put_back(self, key: PartitionKey, run: Fetched) -> None:
         """Return records that were taken. They come next."""
         self._runs.setdefault(key, deque()).appendleft(run)
+        self._add_bytes(key, memory_of(run.columns))
         self.move_to_front(key)
 
     def move_to_front(self, key: PartitionKey) -> None:
         """Give a partition the next turn."""
         self._runs.move_to_end(key, last=False)
 
+    def move_to_back(self, key: PartitionKey) -> None:
+        """End a partition's turn."""
+        self._runs.move_to_end(key)
+
     def drop(self, key: PartitionKey) -> None:
         """Discard a partition's records, if it has any."""
         self._runs.pop(key, None)
+        self.total_bytes -= self._sizes.pop(key, 0)
+
+    def drop_newest(self, key: PartitionKey) -> int:
+        """Discard the later half of a partition's last run, at least one record. Return the first discarded offset."""
+        runs = self._runs[key]
+        run = runs.pop()
+        kept_count = len(run.columns.offsets) // 2
+        dropped = run.part(kept_count, None).columns
+        self._add_bytes(key, -memory_of(dropped))
+
+        if kept_count:
+            runs.append(run.part(0, kept_count))
+        elif not runs:
+            self.drop(key)
+        return dropped.offsets[0]
 
     def take(self, key: PartitionKey, max_records: int, end: int) -> Fetched:
         """Remove and return up to `max_records` records before the offset `end`. There must be at least one.
@@ -80,8 +119,11 @@ class FetchBuffer:
             parts.append(runs.popleft())
             self._runs.move_to_end(key)
 
-        if not runs:
-            del self._runs[key]
-        if len(parts) == 1:
-            return parts[0]
-        return first._replace(columns=concatenate([part.columns for part in parts]))
+        taken = parts[0]
+        if len(parts) > 1:
+            taken = first._replace(columns=concatenate([part.columns for part in parts]))
+        if runs:
+            self._add_bytes(key, -memory_of(taken.columns))
+        else:
+            self.drop(key)
+        return taken

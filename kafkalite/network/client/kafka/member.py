@@ -9,6 +9,10 @@ Fetched records are delivered once the ids of their topics are checked. While th
 
 The library always fetches partitions in the same order. So a new member chooses which one has the first turn, and waits
 for its records (`_FirstTurn`).
+
+While its buffer is full, the member does not poll, so the library's queue fills and it stops fetching. But the member
+must poll for callbacks, and for other partitions if it can deliver none of its records. Then it discards the newest
+records of a partition, which is *suspended*: not fetched until those records are the next to deliver.
 """
 
 import threading
@@ -23,6 +27,7 @@ from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
 from kafkalite import model
 from kafkalite.backend import Admin, Backlog, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
 from kafkalite.common import calls
+from kafkalite.common.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES, count_to_take
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.turns import first_turns
 from kafkalite.config import INT64_MAX, SETTINGS
@@ -52,8 +57,10 @@ from kafkalite.network.client.kafka.cluster import (
     KafkaCluster,
 )
 from kafkalite.network.client.kafka.fetch_buffer import FetchBuffer
+from kafkalite.network.client.kafka.fetch_size import worker_settings
 from kafkalite.network.client.kafka.reader import (
     GROWTH_SECONDS,
+    READ_AHEAD_BYTES,
     READ_AHEAD_RECORDS,
     PartitionKey,
     by_partition,
@@ -71,6 +78,8 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS
 
 SERVE_SECONDS: Final = 1.0
+MAX_BUFFERED_BYTES: Final = 256 << 20
+"""The size of the buffer outside a pool, where the application may ask for large batches."""
 MAX_POLL_INTERVAL_MS: Final = 86_400_000
 """The maximum that librdkafka accepts."""
 HEARTBEAT_MS: Final = 1000
@@ -126,8 +135,12 @@ class KafkaMember:
         self.paused: set[PartitionKey] = set()
         self.busy: set[PartitionKey] = set()
         self.seek_offsets: dict[PartitionKey, int] = {}
-        self._moving: set[PartitionKey] = set()
-        """Partitions that the library has yet to move to their positions. Their messages are dropped until then."""
+        self._moving: dict[PartitionKey, int] = {}
+        """The offsets to which the library has yet to move partitions. Their messages are dropped until then."""
+        self._suspended: set[PartitionKey] = set()
+        """The partitions in `_moving` that wait until their discarded records are needed."""
+        self._requested_ends: Mapping[PartitionKey, int] | None = None
+        """The `ends` with which the caller last asked for records."""
         self._committed: dict[PartitionKey, int] = {}
         self._pending_starts: dict[PartitionKey, int] = {}
         """Starting offsets to commit. Until then a partition has no lag, and a restart at "latest" skips records."""
@@ -135,9 +148,11 @@ class KafkaMember:
         self._ends: dict[PartitionKey, int] = {}
         """The offset at which each partition reached its end, after all fetched records."""
         self._end_ids: dict[str, bytes] = {}  # the topics of the last `end_offsets`, unless they were replaced since
-        self._buffer = FetchBuffer()
-        self._delivered: dict[PartitionKey, Fetched] = {}
-        """The most recently delivered records of each partition."""
+        self._buffer = FetchBuffer(MAX_KEPT_BYTES if config.is_worker else MAX_BUFFERED_BYTES)
+        self._delivered: dict[PartitionKey, Fetched | None] = {}
+        """The most recently delivered records of each partition, unless they were freed. They can save a seek."""
+        self._delivered_bytes = 0
+        """The memory of the records that were delivered since `_free_confirmed`."""
         self._topics: dict[str, TopicState] = {}
         self._names: tuple[str, ...] = ()
         self._applied_pauses: set[PartitionKey] = set()
@@ -158,7 +173,7 @@ class KafkaMember:
         self._poll_lock = threading.RLock()
         self._member_id = JOINING
         self._id_check = calls.Resumable()
-        self._consumer: Any = _new_consumer(cluster, config, protocol_settings)
+        self._consumer: Any = _new_consumer(cluster, topics, config, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
         self._subscribe()
         self._original = {(name, n) for name, topic in self._topics.items() for n in range(topic.partition_count)}
@@ -302,7 +317,7 @@ class KafkaMember:
             self._error = error
         self.has_forfeited |= not self.uncommitted(self.positions).keys().isdisjoint(keys)
         self.paused.difference_update(keys)
-        self._moving.difference_update(keys)
+        self._suspended.difference_update(keys)
         self._first_turn = None
         if not self._is_leaving:
             self._apply_pauses()  # otherwise a partition could still be paused when it comes back
@@ -310,6 +325,7 @@ class KafkaMember:
             for table in (self.owned, self.positions, self.seek_offsets, self._committed, self._ends, self._delivered):
                 table.pop(key, None)
             self._pending_starts.pop(key, None)
+            self._moving.pop(key, None)
             self._buffer.drop(key)
         self._unstarted = [one for one in self._unstarted if (one.topic, one.partition) not in keys]
 
@@ -321,17 +337,25 @@ class KafkaMember:
             with suppress(KafkaTimeoutError):  # the next fetch retries
                 self._fetch(JOIN_POLL_SECONDS)
         if clock.monotonic() - self._polled_at > SERVE_SECONDS:
-            self._fetch(0)
+            # A slow consumer must not get records faster than it takes them.
+            self._fetch(0, reads_ahead=self._buffer.total_bytes < READ_AHEAD_BYTES)
         if self._next_commit.passed():
             self._auto_commit()
 
-    def _fetch(self, seconds: float) -> None:
+    def _fetch(self, seconds: float, *, reads_ahead: bool = True) -> None:
         """Queue the library's fetched messages, waiting at most `seconds` for the first."""
         self._cluster.check_open()
         if self._corrupt is not None:
             raise self._corrupt
         if not self._check_ids():
             return
+        if self._buffer.is_full and not self._must_poll():
+            if seconds and self.ready(self._requested_ends) is None:
+                clock.sleep(seconds)
+            return
+
+        self._make_room()
+        self._suspended = {key for key in self._suspended if not self._is_starved(key)}
         self._apply_pauses()
         self._apply_seeks()
         if self._unstarted:
@@ -341,8 +365,9 @@ class KafkaMember:
             with suppress(KafkaTimeoutError):
                 self._subscribe()
 
-        # Even with a full buffer, the library must be polled for its callbacks.
-        room = max(self._max_poll_records, READ_AHEAD_RECORDS - self._buffer.total_count())
+        room = 1
+        if reads_ahead:
+            room = max(self._max_poll_records, READ_AHEAD_RECORDS - self._buffer.total_count())
         has_messages = False
         for messages in read_ahead(self._poll, room, seconds):
             has_messages |= bool(messages)
@@ -358,6 +383,28 @@ class KafkaMember:
         if self._error is not None:  # last, so that no record is lost
             error, self._error = self._error, None
             raise error
+
+    def _must_poll(self) -> bool:
+        """Return whether the library must be polled although the buffer is full."""
+        if self._first_turn is not None or clock.monotonic() - self._polled_at > SERVE_SECONDS:
+            return True
+        return self.ready(self._requested_ends) is None and any(map(self._is_starved, self.positions))
+
+    def _is_starved(self, key: PartitionKey) -> bool:
+        """Return whether the caller would take a partition's next records, and none of them is buffered."""
+        if key in self._buffer or key in self.paused:
+            return False
+        next_offset = self._moving.get(key, self.positions[key])
+        return next_offset < self._deliverable_end(key, self._requested_ends)
+
+    def _make_room(self) -> None:
+        """Discard records until the buffer is not full, first those that cannot be delivered now."""
+        while self._buffer.is_full:
+            blocked = [key for key in self._buffer if not self._is_ready(key, self._requested_ends)]
+            key = max(blocked or self._buffer, key=self._buffer.memory_bytes)
+            self._moving[key] = self._buffer.drop_newest(key)
+            self._suspended.add(key)
+            self._ends.pop(key, None)
 
     def _check_first_turn(self) -> None:
         """Stop waiting for the partition with the first turn if it has records, or is not going to have any."""
@@ -474,7 +521,7 @@ class KafkaMember:
 
         Pausing sooner would slow down a brief pause: the library drops what it has fetched, and is slow to resume.
         """
-        full = self.paused & self._applied_pauses
+        full = self._suspended | (self.paused & self._applied_pauses)
         full.update(key for key in self.paused if self._buffer.count(key) >= self._max_poll_records)
         if self._first_turn is not None and self._first_turn.pause_others.passed() and self._buffer.total_count():
             full |= self.owned.keys() - {self._first_turn.key}
@@ -485,6 +532,7 @@ class KafkaMember:
 
     def ready(self, ends: Mapping[PartitionKey, int] | None) -> PartitionKey | None:
         """Return the next partition with fetched records before its end in `ends`, or None."""
+        self._requested_ends = ends
         if self._first_turn is not None:
             return None
         for key in self._buffer:
@@ -516,6 +564,7 @@ class KafkaMember:
         }
 
     def wait(self, ends: Mapping[PartitionKey, int] | None, deadline: Deadline) -> bool:
+        self._requested_ends = ends
         try:
             if ends is not None and self._is_at(ends):
                 self._has_tried = False
@@ -556,7 +605,9 @@ class KafkaMember:
     def _is_at(self, ends: Mapping[PartitionKey, int]) -> bool:
         """Return whether all records before these ends were delivered, and no partition is still to come."""
         ends = {key: end for key, end in ends.items() if key[0] in self._end_ids}
-        queued = {key: self._buffer.next_offset(key) for key in self._buffer}  # past transaction markers
+        # Unlike the positions, the offsets of fetched records are past transaction markers.
+        queued = {key: self._moving[key] for key in self._suspended}
+        queued |= {key: self._buffer.next_offset(key) for key in self._buffer}
         if self._unstarted or any(queued.get(key, at) < ends.get(key, 0) for key, at in self.positions.items()):
             return False
         is_complete = ends.keys() <= self._original | self.owned.keys()
@@ -587,10 +638,30 @@ class KafkaMember:
     ) -> Fetched | None:
         if max_records is None:
             max_records = self._max_poll_records
-        self._delivered[partition] = self._buffer.take(partition, max_records, self._deliverable_end(partition, ends))
-        return self._delivered[partition]
+        if self._delivered_bytes > READ_AHEAD_BYTES:
+            self._free_confirmed()
+
+        bytes_before = self._buffer.total_bytes
+        taken = self._buffer.take(partition, max_records, self._deliverable_end(partition, ends))
+        taken_bytes = bytes_before - self._buffer.total_bytes
+        self._delivered[partition] = taken
+        self._delivered_bytes += taken_bytes
+
+        if taken_bytes > MAX_TAKEN_BYTES and self._config.is_worker:
+            taken = self.shorten(partition, taken, count_to_take(taken.columns))
+            if partition in self._buffer:
+                self._buffer.move_to_back(partition)
+        return taken
+
+    def _free_confirmed(self) -> None:
+        """Free the delivered records that were confirmed. Otherwise each of many partitions would keep a batch."""
+        for key, delivered in self._delivered.items():
+            if delivered is not None and delivered.columns.offsets[-1] < self.positions[key]:
+                self._delivered[key] = None
+        self._delivered_bytes = 0
 
     def backlogs(self, ends: Mapping[PartitionKey, int] | None, max_records: int) -> dict[PartitionKey, Backlog]:
+        self._requested_ends = ends
         # Only the buffered records can be counted, so empty the library's queue unless a batch is complete before that.
         backlogs = self._buffered_backlogs(ends, max_records)
         while not any(backlog.is_complete for backlog in backlogs.values()):
@@ -610,8 +681,14 @@ class KafkaMember:
                 size = self._buffer.count(key)
                 fetched_end = max(self._buffer.end_offset(key), self._ends.get(key, 0))
                 is_at_end = ends is not None and fetched_end >= ends[key]
-                backlogs[key] = Backlog(size, size >= max_records or is_at_end)
+                backlogs[key] = Backlog(size, size >= max_records or is_at_end or self._is_full(key))
         return backlogs
+
+    def _is_full(self, key: PartitionKey) -> bool:
+        """Return whether a limit in bytes keeps a partition's next batch from growing."""
+        if self._buffer.is_full or key in self._suspended:
+            return True
+        return self._config.is_worker and self._buffer.memory_bytes(key) >= MAX_TAKEN_BYTES
 
     def take_batch(
         self, partition: PartitionKey, max_records: int, ends: Mapping[PartitionKey, int] | None
@@ -622,8 +699,9 @@ class KafkaMember:
         if count >= len(fetched.columns.offsets):
             return fetched
         self._buffer.put_back(partition, fetched.part(count, None))
-        self._delivered[partition] = fetched.part(0, count)
-        return self._delivered[partition]
+        shortened = fetched.part(0, count)
+        self._delivered[partition] = shortened
+        return shortened
 
     def tracker(self, partition: PartitionKey) -> Callable[[int], None]:
         def track(_: int) -> None:
@@ -667,14 +745,15 @@ class KafkaMember:
             return
         self._buffer.drop(key)
         self._ends.pop(key, None)
-        self._moving.add(key)
+        self._suspended.discard(key)
+        self._moving[key] = offset
         self._apply_seeks()
 
     def _apply_seeks(self) -> None:
-        for key in list(self._moving):
+        for key in self._moving.keys() - self._suspended:
             try:
-                self._consumer.seek(TopicPartition(*key, self.positions[key]))
-                self._moving.remove(key)
+                self._consumer.seek(TopicPartition(*key, self._moving[key]))
+                del self._moving[key]
             except KafkaliteError as error:
                 if code_of(error) not in _NOT_FETCHING:
                     raise
@@ -805,13 +884,16 @@ class KafkaMember:
         }
 
 
-def _new_consumer(cluster: KafkaCluster, config: MemberConfig, protocol_settings: dict[str, Any]) -> ConsumerClient:
+def _new_consumer(
+    cluster: KafkaCluster, topics: Topics, config: MemberConfig, protocol_settings: dict[str, Any]
+) -> ConsumerClient:
     settings = config.settings
     values = {name: settings[name] for name in ("client_id", "isolation_level")} | protocol_settings
     if settings["group_instance_id"] is not None:
         values["group_instance_id"] = settings["group_instance_id"]
     if config.is_worker:
         values["client_software_name"] = WORKER_SOFTWARE
+        values |= worker_settings(cluster, topics, config.group_id, config.subscription)
     poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
     return cluster.client(
         ConsumerClient,

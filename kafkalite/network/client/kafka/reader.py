@@ -36,6 +36,8 @@ T = TypeVar("T")
 
 MAX_RECORDS: Final = 1000
 POLL_RECORDS: Final = 500
+FIRST_POLL_RECORDS: Final = 8
+"""The library cannot limit a poll in bytes, so a small one first shows how large the records are."""
 READ_AHEAD_RECORDS: Final = 10_000
 READ_AHEAD_BYTES: Final = 4 << 20
 """How much is taken from the client library's queue at a time, so that each of many partitions gets a large batch."""
@@ -93,14 +95,18 @@ def fetched(consumer: ConsumerClient, max_records: int, seconds: float) -> list[
 def read_ahead(poll: Callable[[int, float], list[Any]], max_records: int, seconds: float) -> Iterator[list[Any]]:
     """Yield the results of `poll` until the library's queue is empty or a limit is reached. Only the first waits."""
     size = 0
+    fitting_count = FIRST_POLL_RECORDS
     while max_records > 0 and size < READ_AHEAD_BYTES:
-        count = min(max_records, POLL_RECORDS)
+        count = min(max_records, fitting_count, POLL_RECORDS)
         messages = poll(count, seconds)
         yield messages
         if len(messages) < count:
             return
         max_records -= count
-        size += sum(map(len, messages))
+        polled_bytes = sum(map(len, messages))
+        size += polled_bytes
+        record_bytes = max(1, polled_bytes // count)
+        fitting_count = max(1, (READ_AHEAD_BYTES - size) // record_bytes)
         seconds = 0
 
 

@@ -136,8 +136,12 @@ def _fetch_ranges(call: Call, topic: FetchTopic) -> list[FetchRange | int]:
     except KafkaliteError as error:
         return [code or code_of(error) for code in codes]
     marks_end = call.version >= END_MARKER_VERSION
+    is_worker = call.stream.is_worker
     return [
-        code or FetchRange(found, one.partition, one.fetch_offset, one.partition_max_bytes, marks_end=marks_end)
+        code
+        or FetchRange(
+            found, one.partition, one.fetch_offset, one.partition_max_bytes, marks_end=marks_end, decompresses=is_worker
+        )
         for code, one in zip(codes, topic.partitions, strict=True)
     ]
 

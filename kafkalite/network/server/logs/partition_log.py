@@ -127,6 +127,8 @@ class FetchRange(NamedTuple):
     end: int = MAX_OFFSET
     marks_end: bool = False
     """Whether a marker stands in for the partition's last record if that was removed (`conversion.with_end_marker`)."""
+    decompresses: bool = False
+    """Whether to send no compressed batch, so that `max_bytes` limits the client's memory too."""
 
 
 class AbortedRange(NamedTuple):
@@ -286,7 +288,7 @@ class PartitionLogs:
         With `reads_committed` a partition ends at its last stable offset, before the first transaction that is open.
         """
         outcomes: list[FetchedPartition | KafkaliteError] = []
-        size = count = 0
+        size = count = last_batch_bytes = 0
         try:
             at_end = self._engine.read(self._unchanged, wanted)
         except KafkaliteError:  # each partition reports it
@@ -295,9 +297,14 @@ class PartitionLogs:
             if known is not None and known.high_watermark == one.offset:
                 outcomes.append(known)
                 continue
-            room = _FetchBudget(min(one.max_bytes, max_bytes - size), MAX_FETCHED_BATCHES - count, is_first=not size)
+            free_bytes = min(one.max_bytes, max_bytes - size)
+            if one.decompresses and free_bytes < last_batch_bytes:
+                # Otherwise each further partition would decompress a batch, only to find that it does not fit.
+                free_bytes = 0
+            room = _FetchBudget(free_bytes, MAX_FETCHED_BATCHES - count, is_first=not size)
             outcomes.append(_outcome(self._fetch, one, room, reads_committed))
-            if isinstance(outcomes[-1], FetchedPartition):
+            if isinstance(outcomes[-1], FetchedPartition) and outcomes[-1].batches:
+                last_batch_bytes = len(outcomes[-1].batches[-1])
                 size += sum(map(len, outcomes[-1].batches))
                 count += len(outcomes[-1].batches) + outcomes[-1].joined
         return outcomes
@@ -343,6 +350,8 @@ class PartitionLogs:
                     break  # the next fetch begins here
                 raise
             converted, added = self._convert(wanted, batch, rows, number, room.max_bytes - size)
+            if wanted.decompresses:
+                converted = conversion.without_compression(converted)
             size += len(converted)  # more than it has in the journal if it was compressed there
             if size > room.max_bytes and (batches or not room.is_first):
                 break

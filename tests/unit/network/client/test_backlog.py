@@ -1,12 +1,17 @@
 """A backlog in the client library's queue, where the records of all partitions are in the order of their arrival."""
 
+import json
 from collections import deque
+from contextlib import closing
 from typing import Any
 
+import confluent_kafka
 import pytest
 
 import kafkalite
 from kafkalite.network.client.kafka import member, reader
+from kafkalite.network.protocol.apis.api_versions import WORKER_SOFTWARE
+from tests.kit.manual_clock import until
 
 pytestmark = pytest.mark.slow
 
@@ -65,3 +70,26 @@ def test_no_record_is_lost_when_partitions_pause_for_the_first_turn(
                 offsets.setdefault(record.partition, []).append(record.offset)
 
         assert list(offsets.values()) == [list(range(run * RECORDS, (run + 1) * RECORDS))] * 4
+
+
+def test_a_server_sends_a_worker_uncompressed_batches(server: kafkalite.Server, served: kafkalite.Store) -> None:
+    served.topic("t")
+    producer = confluent_kafka.Producer({"bootstrap.servers": server.bootstrap, "compression.type": "zstd"})
+    for _ in range(10):
+        producer.produce("t", bytes(900_000))
+    producer.flush()
+    settings: dict[str, Any] = {
+        "bootstrap.servers": server.bootstrap,
+        "group.id": "g",
+        "client.software.name": WORKER_SOFTWARE,
+        "stats_cb": lambda text: received_bytes.append(json.loads(text)["rx_bytes"]),
+        "statistics.interval.ms": 10,
+    }
+    received_bytes = [0]
+
+    with closing(confluent_kafka.Consumer(settings)) as consumer:
+        consumer.assign([confluent_kafka.TopicPartition("t", 0, 0)])
+        values = [message.value() for message in consumer.consume(10, 60)]
+
+        assert values == [bytes(900_000)] * 10
+        until(lambda: consumer.poll(0.01) is None and received_bytes[-1] > 9_000_000, "the client counts their bytes")
