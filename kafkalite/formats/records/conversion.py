@@ -21,6 +21,7 @@ from typing import Final
 from kafkalite.errors import CorruptRecordError, KafkaliteError, RecordTooLargeError
 from kafkalite.formats.records import control, kafka_v2, native, runs
 from kafkalite.formats.records.batch import columns as columns_of
+from kafkalite.formats.records.budget import Budget, current_budget
 from kafkalite.formats.records.checksum import crc32c
 from kafkalite.formats.records.compression import GZIP, GZIP_FORMAT, NONE, decompress
 from kafkalite.formats.records.envelope import (
@@ -66,10 +67,15 @@ def without_compression(batch: bytes | memoryview) -> bytes | memoryview:
     envelope = parse(batch)
     if envelope.codec == NONE:
         return batch
+
+    budget = current_budget() or Budget()
     try:
-        return _joined(envelope, NONE, decompress(envelope.codec, memoryview(batch)[HEADER_SIZE:], MAX_EXPANDED_BYTES))
+        payload = decompress(envelope.codec, memoryview(batch)[HEADER_SIZE:], MAX_EXPANDED_BYTES)
     except KafkaliteError:
+        budget.charge(MAX_EXPANDED_BYTES)
         return batch
+    budget.charge(len(payload))
+    return _joined(envelope, NONE, payload)
 
 
 def is_tiny(batch: bytes | memoryview) -> bool:
