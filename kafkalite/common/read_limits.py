@@ -14,6 +14,8 @@ MAX_TAKEN_BYTES: Final = 8 << 20
 """The size of the records that a worker gets at once. A larger record comes alone."""
 MAX_KEPT_BYTES: Final = 24 << 20
 """The memory of the records that a worker's member has read ahead, in all its partitions."""
+MAX_CACHED_BYTES: Final = 48 << 20
+"""The same in a local consumer group, which has no client library, and decodes a batch again for what it drops."""
 ENTRY_BYTES: Final = 128
 """The memory of a decoded record or header, besides its data."""
 

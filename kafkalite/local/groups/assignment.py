@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from kafkalite.backend import Backlog, Fetched, Subscription
 from kafkalite.common.read_limits import (
-    MAX_KEPT_BYTES,
+    MAX_CACHED_BYTES,
     MAX_TAKEN_BYTES,
     count_to_take,
     prefix,
@@ -354,7 +354,7 @@ class OwnedPartitions:
     def _trim_batch(self, reader: PartitionReader, taken: Columns) -> None:
         """Reduce a reader's new batch to its partition's share of the memory. The rest is read again later."""
         assert reader.fetched is not None
-        max_bytes = MAX_KEPT_BYTES // len(self.readers)
+        max_bytes = MAX_CACHED_BYTES // len(self.readers)
         unconfirmed = log_reader.between(reader.fetched.columns, taken.offsets[0], None)
         kept = prefix_within(unconfirmed, max_bytes)
 

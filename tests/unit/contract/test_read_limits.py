@@ -109,7 +109,7 @@ def test_paused_partitions_keep_little_and_starve_no_other(
 
     with worker_group(store) as group:
         member = group._checked_member()
-        with keeps_at_most(40 * MB):
+        with keeps_at_most(52 * MB):
             for _ in range(partitions):
                 partition = next_ready(member)
                 member.take(partition, 1, None)
@@ -119,7 +119,7 @@ def test_paused_partitions_keep_little_and_starve_no_other(
                 member.wait(None, Deadline(0.01))
 
         member.paused.clear()
-        with keeps_at_most(20 * MB):
+        with keeps_at_most(52 * MB):
             for record in group.records(until="end"):
                 offsets[record.partition].append(record.offset)
 
@@ -144,8 +144,10 @@ def test_records_after_the_ends_starve_no_other_partition(store: Store) -> None:
 def test_no_record_is_skipped_or_repeated_with_little_memory(
     store: Store, target: str, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    module = "network.client.kafka.member" if target.startswith("kafka://") else "local.groups.assignment"
-    monkeypatch.setattr(f"kafkalite.{module}.MAX_KEPT_BYTES", 100_000)
+    if target.startswith("kafka://"):
+        monkeypatch.setattr("kafkalite.network.client.kafka.member.MAX_KEPT_BYTES", 100_000)
+    else:
+        monkeypatch.setattr("kafkalite.local.groups.assignment.MAX_CACHED_BYTES", 100_000)
     rng = random.Random(seed)
     for _ in range(4):
         fill(store, 4, [bytes(rng.choice([1, 100, 6000])) for _ in range(25)])
@@ -166,7 +168,9 @@ def test_no_record_is_skipped_or_repeated_with_little_memory(
             member.wait(None, Deadline(0))
             member.paused.clear()
 
-    assert list(offsets.values()) == [list(range(100))] * 4
+    # On Apache Kafka, a transaction marker follows each append.
+    stored_offsets = [record.offset for record in store.topic("t").read() if record.partition == 0]
+    assert list(offsets.values()) == [stored_offsets] * 4
 
 
 @only("file", "served")
