@@ -804,6 +804,10 @@ class Backend(Protocol):
         """Whether calls wait for the network."""
 
     @property
+    def keeps_transactions_open(self) -> bool:
+        """Whether a process that dies during a commit leaves its transaction open, as on Apache Kafka."""
+
+    @property
     def topics(self) -> Topics:
         """The operations on the catalog of topics, and on their offsets."""
 

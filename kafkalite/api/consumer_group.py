@@ -662,7 +662,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         if policy == "dead_letter":
             try:
-                self._send_dead_letter(partition, fetched, undecodable(error), delivery_count=0)
+                next_offset = fetched.columns.offsets[0] + 1
+                self._send_dead_letter(
+                    partition, fetched, undecodable(error), delivery_count=0, next_offset=next_offset
+                )
             except RecordTooLargeError as size_error:
                 # Apache Kafka refuses a dead letter that its added headers have made too large.
                 policy = "raise"
@@ -684,8 +687,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         rarely.warning("group %r: %s; %s", self.group_id, message, _LOGGED_ACTIONS[policy])
         self._store_position(confirms=True)
 
-    def _send_dead_letter(self, partition: Hashable, fetched: Fetched, reason: str, delivery_count: int) -> None:
-        """Append the first of these records to the dead letter topic, and commit its offset in the same transaction."""
+    def _send_dead_letter(
+        self, partition: Hashable, fetched: Fetched, reason: str, delivery_count: int, next_offset: int
+    ) -> None:
+        """Append the first of these records to the dead letter topic, and commit an offset in the same transaction."""
         member = self._checked_member()
         topics = self._backend.topics
         letter_topic = topics.get(self.settings["dead_letter"])
@@ -700,7 +705,6 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         # A `LetterCommit` is exempt from the limits on a user's records. The priority lets it use a part of a full
         # store's reserve.
         commit = LetterCommit([letter], priority=Priority.COPYING)
-        next_offset = fetched.columns.offsets[0] + 1
         commit.member_offsets = MemberOffsets(member, {partition: next_offset})
         try:
             self._store._handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, overload
+from typing import Any, Final, Protocol, Self, TypeVar, Unpack, overload
 
 from kafkalite.api.batches import decode_records
 from kafkalite.api.handle import Handle
@@ -35,7 +35,7 @@ from kafkalite.api.topic import Topic, transaction_encoder_of
 from kafkalite.api.writing.delays import cancellation, due_time
 from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.writing.topic_view import TopicView
-from kafkalite.backend import Backend, Commit, GroupOffsets, Source, Writer
+from kafkalite.backend import Backend, Commit, GroupOffsets, MemberOffsets, Source, Writer
 from kafkalite.common import calls
 from kafkalite.common.encoder import RawColumns, TopicEncoder, header_tuple, missing_key
 from kafkalite.common.offsets import check_offsets
@@ -67,9 +67,6 @@ from kafkalite.storage.journal.frame import MAX_OVERHEAD
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
-if TYPE_CHECKING:
-    from kafkalite.api.consumer_group import ConsumerGroup
-
 K = TypeVar("K")
 V = TypeVar("V")
 
@@ -88,6 +85,17 @@ class TransactionPhase(Enum):
     COMMITTED = "was committed"
     ABORTED = "was aborted"
     UNKNOWN = "has an unknown outcome"
+
+
+class OffsetOwner(Protocol):
+    """Supplies the offsets that a transaction commits: a `ConsumerGroup`, or an attempt in a worker pool."""
+
+    group_id: str
+    _backend: Backend
+
+    def _begin_transaction(self) -> None: ...
+    def _transaction_offsets(self) -> MemberOffsets | None: ...
+    def _end_transaction(self, offsets: Mapping[Any, int], *, is_committed: bool) -> None: ...
 
 
 class _Batches:
@@ -274,7 +282,7 @@ class Transaction:
         writer: Writer,
         topics: Callable[[str], Topic[bytes, Raw]],
         settings: Mapping[str, Any],
-        group: "ConsumerGroup[Any, Any] | None" = None,
+        group: OffsetOwner | None = None,
         on_begin: "Callable[[Transaction], object]" = lambda _: None,
         on_end: Callable[[], object] = lambda: None,
     ) -> None:

@@ -89,6 +89,7 @@ class LocalBackend:
     """A `Backend` that owns one reference to an engine. All handles on one store in a process share the engine."""
 
     is_remote = False
+    keeps_transactions_open = False
 
     def __init__(self, engine: Engine, *, read_only: bool = False, is_private: bool = False) -> None:
         self.identity = engine

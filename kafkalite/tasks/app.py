@@ -549,7 +549,6 @@ class Task(Generic[P, R]):
         return Call(
             lambda context: self.func(*[context] * self._takes_context, *bound.args, **bound.kwargs),
             partial(self._signature().encode, "return"), get("retries", 0), self._backoff, get("timeout"),
-            inspect.iscoroutinefunction(self.func),
         )  # fmt: skip
 
 

@@ -1,9 +1,7 @@
 """The worker pool of an application's tasks: a share group over its queues, and a thread for cron."""
 
-import asyncio
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
@@ -17,7 +15,7 @@ from kafkalite.tasks.reloading import supervise
 from kafkalite.tasks.runner import LOGGER, PAUSE_SECONDS, process_name, rarely
 from kafkalite.tasks.state import TaskState, now, seconds_until_due
 from kafkalite.tasks.stopping import Stopper
-from kafkalite.tasks.task_store import LEVELS, TaskStore, id_of
+from kafkalite.tasks.task_store import LEVELS, TaskStore, Unfinished, id_of
 
 MAX_DELIVERIES: Final = 32767
 """The highest limit that a share group can have."""
@@ -37,7 +35,6 @@ def run(
     schedules: Sequence[Schedule] = (),
     burst: bool = False,
     reload: bool = False,
-    concurrency: int = 1,
     stopper: Stopper | None = None,
     **options: Any,
 ) -> list[TaskState]:
@@ -56,13 +53,19 @@ def run(
     if due and not burst:
         threading.Thread(target=_run_cron, args=(tasks, due, stopped), name="kafkalite-cron", daemon=True).start()
     try:
-        # A failed task keeps its FAILED state, so it needs no dead letter.
         with stopper.watching(group):
             workers.run(
-                group, _handle if concurrency == 1 else _handle_in_thread, concurrency=concurrency, on_error="skip",
-                lifespan=partial(_lifespan, start_worker, concurrency), until=end.is_reached if burst else None,
-                name_of=_name_of, on_timeout=partial(_mark_timed_out, tasks), stores_own_sends=True, **options,
-            )  # fmt: skip
+                group,
+                _handle,
+                lifespan=partial(_lifespan, start_worker),
+                until=end.is_reached if burst else None,
+                on_error="skip",  # A failed task keeps its FAILED state, so it needs no dead letter.
+                name_of=_name_of,
+                on_timeout=partial(_mark_timed_out, tasks),
+                on_stop=partial(_excuse_worker, tasks),
+                stores_own_sends=True,
+                **options,
+            )
     finally:
         stopped.set()
     for state in end.blocked[:MAX_REPORTED]:
@@ -119,27 +122,37 @@ def _name_of(record: ShareRecord[Any, Any]) -> str:
     return f"task {(record.value or b'').partition(b' ')[2][:200].decode(errors='ignore')} {id_of(record)}"
 
 
-def _mark_timed_out(tasks: TaskStore, name: str, pid: int) -> None:
+def _running_task(tasks: TaskStore, name: str, pid: int) -> Unfinished | None:
+    """Return the task that has this result of `_name_of`, if it is running in a worker."""
+    task = tasks.unfinished(name.rpartition(" ")[2])
+    if task is not None and task.state.status == "RUNNING" and task.state.worker_ids[-1].startswith(process_name(pid)):
+        return task
+    return None
+
+
+def _mark_timed_out(tasks: TaskStore, name: str, pid: int, stack: str) -> None:
     """Let the task's next worker tell a timeout from a crash."""
-    with suppress(KafkaliteError):  # then it counts as a lost worker
-        found = tasks.unfinished(name.rpartition(" ")[2]) if tasks.is_responsive() else None
-        if found and found.state.status == "RUNNING" and found.state.worker_ids[-1].startswith(process_name(pid)):
-            tasks.mark_timed_out(found)
+    # In an outage, the store may be the reason for the timeout. The kill then counts as a lost worker.
+    with suppress(KafkaliteError):
+        if tasks.is_responsive() and (task := _running_task(tasks, name, pid)):
+            tasks.mark_timed_out(task, stack)
+
+
+def _excuse_worker(tasks: TaskStore, names: list[str], pid: int) -> None:
+    """Let the next workers of these tasks tell a deploy from a crash."""
+    with suppress(KafkaliteError):  # Then a kill counts as a lost worker.
+        for name in names:
+            if task := _running_task(tasks, name, pid):
+                tasks.excuse(task.state.worker_ids[-1])
+                return
 
 
 # In a worker
 
 
-def _lifespan(start_worker: Callable[[], Handler], concurrency: int) -> Iterator[Handler]:
-    with ThreadPoolExecutor(concurrency, "kafkalite-task") as threads:
-        if concurrency > 1:
-            asyncio.get_running_loop().set_default_executor(threads)
-        yield start_worker() if concurrency == 1 else threads.submit(start_worker).result()
+def _lifespan(start_worker: Callable[[], Handler]) -> Iterator[Handler]:
+    yield start_worker()
 
 
 def _handle(record: ShareRecord[Any, Any], handler: Handler) -> None:
     handler(record)
-
-
-async def _handle_in_thread(record: ShareRecord[Any, Any], handler: Handler) -> None:
-    await asyncio.to_thread(handler, record)

@@ -7,6 +7,7 @@
     it raises after an outdated read              runs again            nothing, until `MAX_ERROR_RERUNS`
     its step has a conflict                       runs again            nothing; after `MAX_RERUNS`, it is blocked
     its worker is killed for another's timeout    READY                 nothing
+    its worker is killed after SIGTERM            READY                 nothing
     it is found RUNNING: its worker was lost      READY, or FAILED      `max_lost_workers`
     it is *blocked*: unknown, or in an outage     READY, or FAILED      `max_blocked_time`
 
@@ -33,6 +34,7 @@ from kafkalite.system import clock, descriptors, processes
 from kafkalite.tasks.state import TaskState, error_of, failed, limited, now, seconds_until_due, unblocked, with_error
 from kafkalite.tasks.task_store import TaskStore, Unfinished, id_of
 from kafkalite.workers import failure_of, time_limit
+from kafkalite.workers.time_limits import CANCEL_SECONDS, Overdue, await_in_loop
 
 LOGGER: Final = "kafkalite.tasks"
 rarely: Final = RepeatedLog(LOGGER)
@@ -54,8 +56,6 @@ MAX_WAIT_SECONDS, CHECK_SECONDS = 15.0, 0.02
 MAX_DEFERRAL: Final = 86400
 RECONNECT_SECONDS: Final = 3.0
 """A server redelivers all records after an outage. Their workers have this long to store their outcomes."""
-CANCEL_SECONDS: Final = 5.0
-"""How long an async task may take to end after its timeout has canceled it."""
 
 steps: Final["WeakSet[Transaction]"] = WeakSet()
 """The transactions of running tasks, which are exempt from back pressure."""
@@ -118,7 +118,6 @@ class Call(NamedTuple):
     backoff: Backoff | None
     """With None, only `RetryAfter` causes a retry."""
     timeout: float | None
-    is_async: bool = False
 
 
 class Limits(NamedTuple):
@@ -150,7 +149,7 @@ class Runner:
         self._id = process_name(self._pid) + secrets.token_hex(3)  # a restarted container has the same name
         self._began, self._checks_end = now(), 0.0
         self._running: dict[str, object] = {}
-        self._interruptions: tuple[type[BaseException], ...] = ()
+        self._interruptions: tuple[type[BaseException], ...] = (Overdue,)
 
     def handle(self, record: ShareRecord[Any, Any]) -> None:
         """Run the task of a queue's record, unless it is finished. Raises `Defer` if it is unfinished afterward."""
@@ -172,7 +171,7 @@ class Runner:
 
     def run_due(self, *, skip_delays: bool = False) -> int:
         """Run the tasks that are due, and those that they enqueue, without a queue. Return the number of runs."""
-        self._interruptions = (KeyboardInterrupt,)
+        self._interruptions = (Overdue, KeyboardInterrupt)
         tried: set[tuple[str, int]] = set()
         while True:
             before = len(tried)
@@ -209,15 +208,17 @@ class Runner:
         """End an attempt that has no outcome."""
         state, offset = found
         worker, limit = state.worker_ids[-1], self._limits.max_lost_workers
-        # Either the response to its start was lost, or it was killed for the timeout of another task.
-        if worker == self._id or (not state.is_timed_out and self.tasks.was_killed(worker)):
+        # Either the response to its start was lost, or its worker was killed for a reason other than this task.
+        if worker == self._id or (not state.is_timed_out and self.tasks.is_excused(worker)):
             return self._save(_unstarted(state), offset)
         if state.is_timed_out:
             call = None
             with suppress(BaseException):  # without its code, this counts as a lost worker
                 call = self._call_of(state)
             if call:
-                return self._fail(found, call, errors.TaskTimeoutError(f"worker {worker} was killed: {_late(call)}"))
+                timeout = errors.TaskTimeoutError(f"worker {worker} was killed: {_late(call)}")
+                timeout.add_note(self.tasks.stack_at_timeout(state))
+                return self._fail(found, call, timeout)
         elif self.tasks.store.location.startswith("kafka://"):
             self.tasks.wait(found, RECONNECT_SECONDS)
         state = replace(state, status="READY", lost_workers=state.lost_workers + 1, is_timed_out=False)
@@ -282,7 +283,7 @@ class Runner:
         return None
 
     def _check_caught(self, error: BaseException) -> None:
-        """Raise an exception again if it stops a test, or ends a child that the task has forked."""
+        """Raise an exception again if it ends an overdue attempt, a test, or a child that the task has forked."""
         if isinstance(error, self._interruptions) or os.getpid() != self._pid:
             raise error
 
@@ -390,27 +391,22 @@ def _persistently(
 
 
 def _called(call: Call, context: TaskContext) -> object:
-    with time_limit(call.timeout and call.timeout + CANCEL_SECONDS * call.is_async):
+    with time_limit(call.timeout):
         value = call.function(context)
-        if value is None or not isinstance(value, Awaitable):  # a decorator may hide that the task is async
-            return value
-        value, error = asyncio.run_coroutine_threadsafe(_awaited(call, value), _event_loop(os.getpid())).result()
+    if value is None or not isinstance(value, Awaitable):
+        return value
+
+    # The timeout cancels an async task. Its worker is replaced only if that has no effect.
+    with time_limit(None if call.timeout is None else call.timeout + CANCEL_SECONDS):
+        value, error, is_timed_out = await_in_loop(call.timeout, value, _event_loop(os.getpid()))
+
+    if is_timed_out:
+        # The cause of asyncio's `TimeoutError` is the cancellation, whose traceback shows where the task hung.
+        cause = None if error is None else error.__cause__ or error
+        raise errors.TaskTimeoutError(_late(call)) from cause
     if error is not None:
         raise error
     return value
-
-
-async def _awaited(call: Call, running: Awaitable[object]) -> tuple[object, BaseException | None]:
-    value, error, limit = None, None, asyncio.timeout(call.timeout)
-    try:
-        async with limit:
-            value = await running
-    except BaseException as raised:  # noqa: BLE001  (the calling thread raises it)
-        error = raised
-    if limit.expired():  # even if the task suppressed the cancellation
-        cause, error = error, errors.TaskTimeoutError(_late(call))
-        error.__cause__ = cause and (cause.__cause__ or cause)
-    return value, error
 
 
 _loops: Final[dict[int, asyncio.AbstractEventLoop]] = {}

@@ -127,6 +127,8 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.finished_at or self.enqueued_at
 
 
+_CALLING_PACKAGES: Final = ("kafkalite.tasks", "kafkalite.workers")
+"""A task's traceback omits the leading frames of these."""
 _decode: Final = msgspec.json.Decoder(TaskState).decode
 encode: Final = msgspec.json.encode
 
@@ -176,7 +178,7 @@ def error_of(error: BaseException) -> TaskError:
     text = message
     with suppress(Exception):  # its attributes are the user's code too
         frames = error.__traceback__
-        while frames and frames.tb_next and frames.tb_frame.f_globals.get("__package__") == __package__:
+        while frames and frames.tb_next and frames.tb_frame.f_globals.get("__package__") in _CALLING_PACKAGES:
             frames = frames.tb_next
         text = (
             "".join(traceback.format_exception(type(error), error, frames)).encode(errors="backslashreplace").decode()

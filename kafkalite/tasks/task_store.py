@@ -364,18 +364,33 @@ class TaskStore:
         headers = {"finished_ms": b"%d" % since_ms}  # as its timestamp, this would cause a compaction at once
         return tx.send(self._arguments, None, key=key, partition=0, headers=headers, deliver_at=due).schedule_id
 
-    def mark_timed_out(self, found: Unfinished) -> None:
+    def mark_timed_out(self, running: Unfinished, stack: str) -> None:
         """Record that a task's worker is being killed for it, and so not for its other tasks."""
-        key = encode(["killed", found.state.worker_ids[-1]])
+        state = replace(running.state, is_timed_out=True)
         with self.store.transaction() as tx:
-            state = encode(replace(found.state, is_timed_out=True))
-            tx.send(self.states, state, key=_key(found.state.id), partition=0, expected_key_offset=found.offset)
-            tx.send(self.keys, b"true", key=key, partition=0)
-            tx.send(self.keys, None, key=key, partition=0, delay=timedelta(days=1))
+            tx.send(self.states, encode(state), key=_key(state.id), partition=0, expected_key_offset=running.offset)
+            self._send_note(tx, ["killed", state.worker_ids[-1]], b"true")
+            self._send_note(tx, ["stack", state.id, state.worker_ids[-1]], encode(stack))
 
-    def was_killed(self, worker_id: str) -> bool:
-        """Return whether a worker was killed for a timeout in the last day."""
+    def stack_at_timeout(self, state: TaskState) -> str:
+        """Return where a task hung before its worker was killed. It is empty if that is unknown."""
+        note = self.keys.get(encode(["stack", state.id, state.worker_ids[-1]]), partition=0)
+        return value_of(note, str) or ""
+
+    def excuse(self, worker_id: str) -> None:
+        """Record that a worker is stopping, so that its tasks are not at fault if it is killed."""
+        with self.store.transaction() as tx:
+            self._send_note(tx, ["killed", worker_id], b"true")
+
+    def is_excused(self, worker_id: str) -> bool:
+        """Return whether a worker was stopping, or was killed for a timeout, in the last day."""
         return self.keys.get(encode(["killed", worker_id]), partition=0) is not None
+
+    def _send_note(self, tx: Transaction, key_parts: list[str], value: bytes) -> None:
+        """Store a value for one day."""
+        key = encode(key_parts)
+        tx.send(self.keys, value, key=key, partition=0)
+        tx.send(self.keys, None, key=key, partition=0, delay=timedelta(days=1))
 
     def cancel(self, task_id: str) -> bool:
         """Cancel a task that is READY. Return whether this call did."""

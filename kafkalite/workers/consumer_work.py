@@ -1,371 +1,662 @@
-"""A worker's side of a consumer group: which record is next, and what its outcome does to its partition.
+"""A worker's side of a consumer group: which records are next, and what their outcome does to their partition.
 
-A partition has at most one record in flight, and its position stays at that record until it is finished. So the order
-holds, and no commit passes an unfinished record. The partition is paused while its record runs or waits for a retry,
-and the other partitions continue.
+Its `Order` says which records may run, and keeps the positions. Only a single record uses up attempts:
 
-A record that has failed is put back, and is read again when it is due. Its `History` goes to the supervisor, so a
-partition can move to another worker during the wait. After each rebalance, a worker requests the history of a partition
-again. A record without attempts left goes to the dead letter topic, is skipped, or stops the pool (`on_error`).
+    what has failed                                    what follows
+    a single record, or a transaction's first one      a retry; without attempts left, what `on_error` says
+    a later record of a transaction                    the records before it run again, and are committed
+    a batch                                            its halves run; with `RetryAfter` or `Defer`, it waits as a whole
+    a commit, by a conflict, fencing or an outage      the same records run again, unless they were stored
 
-With until="end", a worker stays until the whole group has committed the pool's end offsets. Until then it may inherit
-partitions: from other workers, from another pool, or from dead members whose sessions have yet to expire.
+The supervisor keeps the `History` of the records that have failed, so a partition can move to another worker while one
+waits for its retry. It has no history of other pools; `marks` tell of their crashes.
 """
 
 import logging
-from collections.abc import Hashable
-from contextlib import suppress
+from bisect import bisect_left
+from collections.abc import Collection, Hashable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from kafkalite.api.batches import decode_batch
+from kafkalite import errors
+from kafkalite.api.batches import RecordBatch, decode_batch
 from kafkalite.api.consumer_group import Callback, ConsumerGroup
-from kafkalite.backend import Fetched, Subscription
+from kafkalite.api.groups.batch_timer import BatchTimer
+from kafkalite.api.retries import expires_within
+from kafkalite.api.store import Store
+from kafkalite.backend import MemberOffsets, Subscription
 from kafkalite.common.backoff import Backoff
-from kafkalite.errors import DeserializationError, FencedMemberError, KafkaliteError, RecordTooLargeError
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
 from kafkalite.model import TopicPartition
 from kafkalite.noop import always
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
-from kafkalite.workers.attempt import NO_EXCEPTION, Attempt, AttemptFailure, Worker
+from kafkalite.workers.attempt import Attempt
+from kafkalite.workers.burst import Burst
+from kafkalite.workers.failures import NO_EXCEPTION, AttemptFailure, failure_of, failure_with_stack
+from kafkalite.workers.history import NO_HISTORY, BatchLimit, History, PartitionHistory
+from kafkalite.workers.key_order import WINDOW_RECORDS, KeyOrder
 from kafkalite.workers.link import SupervisorLink
-from kafkalite.workers.messages import (
-    LETTERS,
-    MAX_KILLS,
-    History,
-    HistoryRequest,
-    Job,
-    Retrying,
-    TurnRequest,
-    position_text,
-)
-from kafkalite.workers.suspects import WINDOW, Mark
+from kafkalite.workers.marks import NO_MARK, RANGE_RECORDS, Mark, Marks
+from kafkalite.workers.messages import FinishedAhead, HistoryRequest, Job, Retrying, TurnRequest, position_text
+from kafkalite.workers.order import Ends, Order, Taken
+from kafkalite.workers.partition_order import PartitionOrder
+from kafkalite.workers.suspects import MAX_CRASHES
+from kafkalite.workers.transactions import Transactions
+from kafkalite.workers.work import POLL_SECONDS, RunningAttempts, retry_or_discard
 
 NO_POLL_LIMIT_MS: Final = 2**31 - 1
-POLL_SECONDS: Final = 0.02
-"""How often a worker looks for new records and rebalances while tasks are running. An idle worker does not poll."""
-END_BACKOFF: Final = Backoff(initial=0.01, factor=1.5, maximum=0.5, jitter=0)
-"""How often a worker that has reached its ends checks whether the other members have."""
-END_LOG_CHECKS: Final = 20
-REFETCH_MS: Final = 400
-"""After a longer wait, a member on a connection discards the records that it has fetched: they may be deleted."""
-RECHECK_MS: Final = 5000
-"""How often a record that waits for its retry is read again. If it was deleted, its partition continues."""
-_NO_MARK: Final = -1, Mark()
+MAX_CONFLICTS: Final = 10
+"""After this many conflicts in a row, a batch is halved. Halving it sooner made contended pipelines far slower."""
+MAX_ERROR_RERUNS: Final = 3
+"""How often an exception after outdated reads uses no attempt. The handler itself may have changed those keys."""
+CONFLICT_BACKOFF: Final = Backoff(initial=0.002, factor=2, maximum=0.25, jitter=1)
+OUTAGE_SECONDS: Final = 0.25
+"""The pause after a commit that the store could not accept for now."""
+RESOLVE_SECONDS: Final = 15.0
+"""The timeout of each request for the outcome of a commit."""
+_OUTAGES: Final = (errors.TransientError, errors.NotLeaderError, errors.KafkaTimeoutError, errors.SequenceError)
+_CONFLICTS: Final = (errors.OffsetConflictError, errors.NotScheduledError)
+_REFUSALS: Final = (errors.UsageError, errors.StorePermissionError)
+"""The errors of a commit that the handler's records have caused."""
 
 
-class _Taken(NamedTuple):
-    """One record, with its partition's key and position."""
+@dataclass(slots=True)
+class _PartitionState:
+    """What the worker knows about one of its partitions."""
 
-    partition: Hashable
-    position: int
-    fetched: Fetched
-
-    @property
-    def offset(self) -> int:
-        return self.fetched.columns.offsets[0]
+    topic_id: bytes
+    log_id: int
+    history: PartitionHistory
+    conflicts: int = 0
+    error_reruns: int = 0
+    """Both are counted since the partition's last progress or failed attempt."""
 
 
 class ConsumerWork:
-    """The records of a consumer group."""
+    """The `Work` of a consumer group."""
 
-    def __init__(self, store: Worker, job: Job, link: SupervisorLink) -> None:
+    def __init__(self, store: Store, running: RunningAttempts, job: Job, link: SupervisorLink) -> None:
+        handling = job.handling
+        self._store = store
+        self._running = running
         self._job = job
         self._link = link
-        self._finish = store.finish
-        settings = job.settings | {"max_poll_interval_ms": NO_POLL_LIMIT_MS}
-        assigned, revoked, lost = job.callbacks
-        if job.handling.is_async:  # with callbacks, no partition is taken from the member without its consent
-            revoked, lost = partial(self._release, revoked), partial(self._release, lost or revoked)
-        assert isinstance(job.subscription, Subscription)
-        self.group: ConsumerGroup[Any, Any] = ConsumerGroup(
-            store, job.group_id, job.subscription, settings, (assigned, revoked, lost), is_worker=True
-        )
-        self.sends = self.group._sends
-        self.has_dead_letter = settings["dead_letter"] is not None
-        self._ends: dict[Any, int] | None = None
-        """The member's own, which may be later than the pool's."""
-        self._limits: dict[Any, int] = dict(job.ends or {})
-        self._end_checks = 0
-        self._epoch = "", -1
+
+        self._auto_commits = not handling.is_transactional and not handling.orders_by_key
+        self._controls_rebalances = not self._auto_commits or not handling.runs_in_member_thread
+        """Whether `_on_release` runs before a partition moves. Otherwise the group may take idle ones at any time."""
+        self._group = self._new_group()
+        self._member = self._group._checked_member
+        self.sends = self._group._sends
+        self.has_dead_letter = job.settings["dead_letter"] is not None
+
+        self._full_size, self._order = self._new_order()
+        commits_rarely = self._auto_commits and handling.batch_size is None
+        self._range_size = RANGE_RECORDS if commits_rarely else self._full_size
+        self._marks = Marks(job.settings["pool_id"], self._commit_mark, commits_rarely=commits_rarely)
+        self._burst = None if job.ends is None else Burst(store._backend, link, job.ends)
+        self._transactions: Transactions | None = None
+        if handling.is_transactional:
+            self._transactions = Transactions(store, job.transactional_id, is_async=handling.is_async)
+
+        self._epoch = -1
         self._next_fetch = Deadline(0)
-        self._taken: dict[Attempt, _Taken] = {}
-        self._histories: dict[int, History] = {}
-        """By log id, since the last rebalance."""
-        self._due_ms: dict[Hashable, int] = {}
-        """When to resume each partition that waits for a retry."""
-        self._to_refetch: set[Hashable] = set()
-        self._marks: dict[Hashable, tuple[int, Mark]] = {}
-        """The last mark that this worker committed in each partition, with its offset."""
-        self._found: dict[Hashable, tuple[int, Mark]] = {}
-        """The same for the marks of workers that have died."""
-        self._has_suspects = False
+        self._next_commit = Deadline(0)
+        """After a failed commit of the positions, when to try again."""
+        self._states: dict[Hashable, _PartitionState] = {}
+        self._taken: dict[Attempt, Taken] = {}
+
+    def _new_group(self) -> ConsumerGroup[Any, Any]:
+        job = self._job
+        assert isinstance(job.subscription, Subscription)
+        settings = job.settings | {"max_poll_interval_ms": NO_POLL_LIMIT_MS, "enable_auto_commit": self._auto_commits}
+
+        callbacks = job.callbacks
+        if self._controls_rebalances:
+            on_assigned, on_revoked, on_lost = callbacks
+            callbacks = (
+                partial(self._run_callback, on_assigned),
+                partial(self._on_release, on_revoked, is_lost=False),
+                partial(self._on_release, on_lost or on_revoked, is_lost=True),
+            )
+        return ConsumerGroup(self._store, job.group_id, job.subscription, settings, callbacks, is_worker=True)
+
+    def _new_order(self) -> tuple[int, Order]:
+        """Return how many records of a partition are normally taken at a time, and the order that takes them."""
+        handling = self._job.handling
+        if handling.orders_by_key:
+            return max(WINDOW_RECORDS, handling.concurrency), KeyOrder(self._member, self._max_records)
+        if handling.batch_size is None and not handling.is_transactional:
+            return 1, PartitionOrder(self._member, self._max_records, None)
+
+        size = handling.batch_size or self._job.settings["max_poll_records"]
+        return size, PartitionOrder(self._member, self._max_records, BatchTimer(size, handling.max_wait))
+
+    # The membership
+
+    @contextmanager
+    def joined(self) -> Iterator[None]:
+        with self._group:
+            self._link.stop_group = self._group.stop
+            yield
 
     def maintain(self) -> None:
-        """Apply changes of the group, and resume the partitions whose retries are due."""
-        member = self.group._checked_member()
+        """Apply changes of the group, resume the records whose retries are due, and commit if that is due."""
         self.sends.check()
-        member.sync()
-        epoch = member.member_id, member.epoch
-        is_new = epoch != self._epoch
-        if is_new:
-            self._epoch = epoch
-            self._link.identify(epoch[0])
-            self._histories.clear()
-        if self._due_ms:
-            now_ms = clock.boot_ms()
-            for partition in [one for one, due_ms in self._due_ms.items() if is_new or due_ms <= now_ms]:
-                del self._due_ms[partition]
-                if partition in self._to_refetch and partition in member.positions:
-                    member.confirm_up_to(partition, member.positions[partition], is_consumed=False)
-                self._to_refetch.discard(partition)
-                member.paused.discard(partition)
+        self._member().sync()
+        self._order.resume_due(is_rebalanced=self._notice_rebalance())
+        if self._order.needs_commit() and self._next_commit.passed():
+            self._commit_positions()
 
-    def close(self) -> None:
-        """Report the last handled records."""
-        self._link.report_handled()
+    def _notice_rebalance(self) -> bool:
+        """Return whether the group has changed since the last call."""
+        member = self._member()
+        if member.epoch == self._epoch:
+            return False
 
-    def _release(self, callback: "Callback | None", group: Any, partitions: list[TopicPartition]) -> None:
-        """Finish the in-flight records of partitions before another worker gets them, if that was not postponed."""
-        self._finish(lambda attempt: attempt.record[:2] in partitions)
-        with suppress(KafkaliteError):  # then the next owner repeats these records
-            group.commit()
+        self._epoch = member.epoch
+        self._link.identify(member.member_id)
+        if not self._controls_rebalances:
+            self._states.clear()  # Any partition may have had another owner in the meantime.
+        return True
+
+    def _on_release(self, callback: Callback | None, group: Any, names: list[TopicPartition], *, is_lost: bool) -> None:
+        """Finish the work in partitions that another member gets next, or has got already if they are lost."""
+        released_names = set(names)
+        owned = self._member().owned
+        partitions = {key for key, (topic, number) in owned.items() if (topic.name, number) in released_names}
+
+        def is_released(attempt: Attempt) -> bool:
+            return self._taken[attempt].partition in partitions
+
+        if self._job.handling.orders_by_key and not is_lost:
+            self._running.drain(is_released, partial(self._take_remaining, partitions))
+        self._running.wait_for(is_released)
+        if not is_lost:
+            self._commit_positions()
+            self._hand_over(partitions)
+
+        self._order.release(partitions)
+        for partition in partitions:
+            self._states.pop(partition, None)
+            self._marks.forget(partition)
+        self._run_callback(callback, group, names)
+
+    def _run_callback(self, callback: Callback | None, group: Any, names: list[TopicPartition]) -> None:
         if callback is not None:
-            callback(group, partitions)
+            with self._order.showing_positions():
+                callback(group, names)
+
+    def checkpoint(self) -> None:
+        """Commit the positions, and remove the marks of the in-flight records: a kill would not be their fault."""
+        if self._link.is_aborted:
+            return
+        self._commit_positions()
+        for taken in self._taken.values():
+            self._unmark(taken, 0)
+        self._hand_over(self._states)
+
+    def _hand_over(self, partitions: Collection[Hashable]) -> None:
+        """Keep the pool's next owner of these partitions from repeating finished records that no commit can pass."""
+        positions = self._order.positions()
+        for partition, offsets in self._order.finished_ahead().items():
+            if partition in partitions and self.sends.try_flush():
+                state = self._states[partition]
+                inherited = (offset for offset in state.history.finished_ahead if offset >= positions[partition])
+                self._link.send(FinishedAhead(state.log_id, offsets.union(inherited)))
+                self._marks.sign(partition, positions[partition])
+
+    # Commits outside of transactions. If one fails, the work continues, and a crash repeats more records.
+
+    def _commit_positions(self) -> bool:
+        """Commit the positions that have moved. Return whether all are committed now."""
+        offsets = self._member().uncommitted(self._order.positions())
+        if offsets and not self._try_commit(offsets, {}):
+            self._next_commit = Deadline(OUTAGE_SECONDS)
+            return False
+        self._order.record_commit()
+        return True
+
+    def _commit_mark(self, partition: Hashable, offset: int, metadata: str) -> None:
+        self._try_commit({partition: offset}, {partition: metadata})
+
+    def _try_commit(self, offsets: Mapping[Any, int], metadata: Mapping[Any, str]) -> bool:
+        # A commit whose outcome is unknown may have stored a later offset, which this one must not undo.
+        if self._group._offsets_in_doubt is not None or not self.sends.try_flush():
+            return False
+
+        try:
+            self._member().commit(offsets, metadata, is_explicit=bool(metadata))
+        except errors.FencedMemberError:
+            return False
+        except errors.KafkaliteError as error:
+            self._link.log(logging.WARNING, f"offsets were not committed: {error}")
+            return False
+        return True
 
     # Taking records
 
-    def take(self, _free: int, *, may_wait: bool) -> Attempt | None:
-        """Return the next record. Returns None at the end, when stopping, or if there is none and it may not wait."""
-        member, link = self.group._checked_member(), self._link
-        while not link.is_stopping:
-            if self._ends is None and self._job.ends is not None:
-                self._ends = member.end_offsets()
+    def take(self, free_seats: int, *, may_wait: bool) -> Attempt | None:
+        member = self._member()
+        while not self._link.is_stopping:
+            ends = None if self._burst is None else self._burst.ends(member)
             self.maintain()
-            if (partition := member.ready(self._ends)) is not None:
-                if self._ends is not None:
-                    topic, number = member.owned[partition]
-                    if (limit := self._limits.get((topic.name, number), 0)) < self._ends[partition]:
-                        self._ends[partition] = limit
-                        continue
-                fetched = member.take(partition, 1, self._ends)
-                attempt = fetched and self._attempt(_Taken(partition, member.positions[partition], fetched))
+
+            taken = self._order.take(ends)
+            if taken is not None:
+                attempt = self._new_attempt(taken)
                 if attempt is not None:
                     return attempt
-            elif not may_wait:
-                if not self._next_fetch.passed():
-                    break
-                member.wait(self._ends, Deadline(0))  # fetches, and commits
+            elif not self._order.is_filling() and member.ready(ends) is not None:
+                continue  # The member has passed offsets without records, or must sync first.
+            elif may_wait:
+                if not self._wait(ends):
+                    return None
+            elif self._next_fetch.passed():
+                member.wait(ends, Deadline(0))  # This fetches, and makes the automatic commit.
                 self._next_fetch = Deadline(POLL_SECONDS)
             else:
-                link.report_handled()
-                due_ms = min(self._due_ms.values(), default=None)
-                next_retry = Deadline(None if due_ms is None else max(0, due_ms - clock.boot_ms()) / 1000)
-                if member.wait(self._ends, next_retry) or next_retry.passed():
-                    continue
-                if self._is_group_done() and not self._begin_lap():
-                    break
+                return None
         return None
 
-    def _begin_lap(self) -> bool:
-        """Continue to later ends if compaction has overtaken the group. Return whether it has."""
-        ends = self._link.next_ends(self._job.ends)
-        if ends is None:
-            return False
-        self._job = self._job._replace(ends=ends)
-        self._limits = dict(ends)
-        self._ends = None
-        self._end_checks = 0
-        return True
+    def _wait(self, ends: Ends) -> bool:
+        """Wait until there may be records to run, while none is running. Return False at the end of a burst."""
+        member = self._member()
+        self._link.identify(member.member_id)
+        self._link.report_handled()
 
-    def _is_group_done(self) -> bool:
-        """Return whether the group has finished all records before the pool's ends. If not, sleep briefly."""
-        backend, left = self.group._backend, dict(self._job.ends or {})
-        for one in backend.admin.groups([self._job.group_id])[0].partitions if left else ():
-            name = TopicPartition(one.topic, one.partition)
-            if one.lag == 0 or max(one.start, one.committed or 0) >= min(one.end, left.get(name, 0)):
-                left.pop(name, None)
-            elif one.owner == self.group.member_id and self._end_checks >= END_LOG_CHECKS:
-                self._limits[name] = one.end  # only a later record can take its offset past a transaction's marker
-        existing = backend.topics.names() if left else ()
-        if not (waiting := [name for name in left if name.topic in existing]):
+        seconds = self._order.seconds_to_wait()
+        if not self._auto_commits:
+            if not self._commit_positions():
+                seconds = OUTAGE_SECONDS
+            elif not self._order.is_filling() and member.ready(ends) is not None:
+                return True  # The commit has made room in a window.
+
+        deadline = Deadline(seconds)
+        if not self._order.is_filling() and member.wait(ends, deadline):
             return True
-        self._end_checks += 1
-        if self._end_checks == END_LOG_CHECKS:
-            self._link.log(logging.INFO, f"waiting for the other members of the group: {len(waiting)} partitions left")
-        clock.sleep(END_BACKOFF.delay(self._end_checks))
-        self._ends = None
-        return False
+        if seconds is not None:
+            # The member does not wait if it has records for an incomplete batch, or has read up to its ends.
+            clock.sleep(min(deadline.left(), POLL_SECONDS))
+            return True
 
-    def _attempt(self, taken: _Taken) -> Attempt | None:
-        """Return the attempt at a record, or else release its partition: it is not due yet, or gets no attempt."""
-        topic, number = taken.fetched.source.topic, taken.fetched.partition
+        assert self._burst is not None
+        if not self._auto_commits:
+            self._commit_positions()  # At the end, the member has passed the offsets that have no records.
+        return not self._burst.is_over(member)
+
+    def take_remaining(self) -> Attempt | None:
+        return self._take_remaining(self._states)
+
+    def _take_remaining(self, partitions: Collection[Hashable]) -> Attempt | None:
+        while not self._link.is_aborted and (taken := self._order.take_remaining(partitions)):
+            attempt = self._new_attempt(taken)
+            if attempt is not None:
+                return attempt
+        return None
+
+    def _max_records(self, partition: Hashable) -> int:
+        """Implement `order.MaxRecords`, and load the partition's state if this is its first record."""
+        member = self._member()
+        if member.epoch != self._epoch:
+            return 0  # Counting the records of a batch has fetched more, which ran a rebalance.
+        if self._burst is not None and self._burst.limit(member, partition):
+            return 0
+
+        topic, _ = member.owned[partition]
+        state = self._states.get(partition)
+        if state is None or state.topic_id != topic.topic_id:
+            state = self._states[partition] = self._load_state(partition)
+
+        if self._marks.is_searching(partition, member.positions[partition]):
+            return 1
+        if state.history.batch_limit is not None:
+            return state.history.batch_limit.size
+        return self._full_size
+
+    def _load_state(self, partition: Hashable) -> _PartitionState:
+        """Find out what has happened to a partition's next records under its previous owners."""
+        member = self._member()
+        topic, number = member.owned[partition]
+        position = member.positions[partition]
         log_id = self._link.log_id(topic.name, number, topic.topic_id)
+
+        mark = NO_MARK
+        with suppress(errors.KafkaliteError):  # Then one crash is not counted.
+            mark = Mark.parse(*member.committed_metadata(partition))
+        if mark.offset != position:
+            mark = NO_MARK
+        self._marks.load(partition, mark)
+
+        is_own_mark = self._marks.is_own(mark)
+        request = HistoryRequest(log_id, position, earlier_crashes=0 if is_own_mark else mark.crashes)
+        history = self._link.ask(request) or PartitionHistory()
+        if not is_own_mark:
+            # Another pool may have repeated a key's earlier records, and then its later ones must follow again.
+            history.finished_ahead = frozenset()
+        return _PartitionState(topic.topic_id, log_id, history)
+
+    def _new_attempt(self, taken: Taken) -> Attempt | None:
+        """Return an attempt at records. Otherwise give them back: the first is not due yet, or gets no attempt."""
+        state = self._states[taken.partition]
         offset = taken.offset
-        known = self._histories.get(log_id) or self._link.ask(HistoryRequest(log_id, offset))
-        if known is None:
-            self._release_partition(taken, is_finished=False)
-            self._link.stop()
+        if offset in state.history.finished_ahead:
+            self._finish(taken, 1)
             return None
-        if log_id not in self._histories:
-            self._find_mark(taken.partition)
-        self._histories[log_id] = known
-        history = known.of(offset)
-        found_at, found = self._found.get(taken.partition, _NO_MARK)
-        if found_at == offset and not history.attempts:  # a timeout leaves its mark too
-            history = history._replace(kills=max(history.kills, found.kills))
-        if history.kills:
-            self._has_suspects = True
-        if history.kills >= MAX_KILLS or history.attempts >= self._job.max_attempts:
-            self._discard_poison_record(taken, history)
+
+        history = state.history.of(offset)
+        if history is not NO_HISTORY and not self._check_history(taken, history):
             return None
-        if history.due_ms and history.due_ms > clock.boot_ms():
-            self._wait(taken, history.due_ms)
+        self._isolate_failed_records(taken, state.history)
+        records = self._decode(taken)
+        if records is None:
             return None
-        try:
-            record = decode_batch(taken.fetched)[0]
-        except DeserializationError as error:
-            self._discard(taken, undecodable(error), 0)
+
+        turn = self._link.ask(TurnRequest(state.log_id, offset)) if history.crashes else None
+        if turn is not None and turn.delay:
+            self._order.delay(taken, _due_ms(turn.delay))  # The record keeps its mark.
             return None
-        is_last = history.kills + 1 >= MAX_KILLS
-        turn = self._link.ask(TurnRequest(log_id, offset, is_last, history.kills)) if history.kills else None
-        if turn and turn.delay:
-            self._wait(taken, clock.boot_ms() + round(1000 * turn.delay), keeps_mark=True)
-            return None
-        attempt = Attempt(record, log_id, history.attempts + 1, turn, topic.retention_ms)
+        if turn is not None and turn.is_alone:
+            self._running.wait_for(always)
+        self._mark(taken, history.crashes)
+
+        retention_ms = taken.fetched.source.topic.retention_ms
+        attempt = Attempt(records, records[0], state.log_id, history.attempts + 1, turn, retention_ms)
+        if self._job.handling.concurrency > 1:
+            attempt.size_bytes = taken.fetched.size_bytes()
+        if self._transactions is not None:
+            attempt.transaction = self._transactions.begin()
         self._taken[attempt] = taken
-        member = self.group._checked_member()
-        member.paused.add(taken.partition)
-        member.busy.add(taken.partition)
-        if turn and turn.is_alone:
-            self._finish(always)  # first, so that the mark counts no death that another record causes
-        if found.kills and found.covers(offset):
-            self._mark(taken, Mark(history.kills + 1, found.end))
-        elif history.kills or not self._marks.get(taken.partition, _NO_MARK)[1].covers(offset):
-            self._mark(taken, Mark(history.kills + 1, offset + WINDOW))
         return attempt
 
-    # Marks
+    def _check_history(self, taken: Taken, history: History) -> bool:
+        """Return whether the first record may run now. Otherwise it is discarded or delayed."""
+        if history.attempts >= self._job.max_attempts:
+            reason = f"failed {history.attempts} times, most recently by exceeding {history.exceeded_limit}"
+            self._discard(taken, reason, history.attempts, failure_with_stack(reason, history.stack))
+            return False
+        if history.crashes >= MAX_CRASHES and history.has_crashed_alone:
+            self._discard(taken, f"killed its worker {history.crashes} times", history.crashes)
+            return False
+        if history.due_ms > clock.boot_ms():
+            self._delay(taken, history.due_ms)
+            return False
+        return True
 
-    def _find_mark(self, partition: Hashable) -> None:
-        """Look for the mark of a previous owner."""
-        with suppress(KafkaliteError):  # then one death is not counted
-            offset, metadata = self.group._checked_member().committed_metadata(partition)
-            found = offset, Mark.parse(metadata)
-            if found[1].kills and found != self._marks.get(partition):
-                self._found[partition] = found
-
-    def _mark(self, taken: _Taken, mark: Mark) -> None:
-        self._marks[taken.partition] = taken.offset, mark
-        self._commit(taken, taken.offset, str(mark))
-
-    def _unmark(self, taken: _Taken, *, is_finished: bool) -> None:
-        """Remove the mark of a record that has not killed the worker. A first start may wait for the next commit."""
-        kills = 0
-        for marks in (self._marks, self._found):
-            offset, mark = marks.get(taken.partition, _NO_MARK)
-            if offset == taken.offset:
-                kills = max(kills, mark.kills)
-                marks[taken.partition] = -1, mark
-        if kills > is_finished:
-            self._commit(taken, taken.offset + is_finished, "")
-
-    def _commit(self, taken: _Taken, offset: int, metadata: str) -> None:
-        if not self.sends.try_flush():
+    def _isolate_failed_records(self, taken: Taken, histories: PartitionHistory) -> None:
+        """Shorten a batch so that a record with a history starts an attempt. One that has failed runs by itself."""
+        offsets = taken.fetched.columns.offsets
+        if len(offsets) == 1 or not histories.records:
             return
-        with suppress(KafkaliteError):  # a full disk or a rebalance must not stop the work
-            member = self.group._checked_member()
-            member.commit({taken.partition: offset}, {taken.partition: metadata}, is_explicit=True)
 
-    # Outcomes
+        first_history = histories.of(offsets[0])
+        if first_history.attempts or first_history.crashes:
+            self._shorten(taken, 1)
+            return
+        later_offsets = [offset for offset in histories.records if offsets[0] < offset <= offsets[-1]]
+        if later_offsets:
+            self._shorten(taken, bisect_left(offsets, min(later_offsets)))
+
+    def _shorten(self, taken: Taken, count: int) -> None:
+        taken.fetched = self._member().shorten(taken.partition, taken.fetched, count)
+
+    def _decode(self, taken: Taken) -> RecordBatch[Any, Any] | None:
+        """Deserialize the records before the first invalid one. If there are none, discard that record."""
+        offsets = taken.fetched.columns.offsets
+        try:
+            return decode_batch(taken.fetched)
+        except errors.DeserializationError as error:
+            if len(offsets) == 1:
+                self._discard(taken, undecodable(error), 0)
+                return None
+            # The error names no record if the user's serde has refused a column, but accepted each of its entries.
+            valid_count = 0 if error.record is None else bisect_left(offsets, error.record.offset)
+
+        self._shorten(taken, max(1, valid_count))
+        return self._decode(taken)
+
+    def _mark(self, taken: Taken, crashes: int) -> None:
+        if not self._marks.is_needed(taken.partition, taken.offset, crashes):
+            return
+        # With order by key, an earlier record may be unfinished, and then this offset must not be committed.
+        if self._order.is_current(taken) and self._order.position_after(taken, 0) == taken.offset:
+            self._marks.write(taken.partition, taken.offset, crashes, self._range_size)
+
+    def _unmark(self, taken: Taken, finished_count: int) -> None:
+        if self._marks.is_marked(taken.partition, taken.offset) and self._order.is_current(taken):
+            self._marks.remove(taken.partition, self._order.position_after(taken, finished_count))
+
+    # Successful attempts
 
     def accept(self, attempt: Attempt) -> None:
-        """Confirm a record."""
-        if attempt.record.topic in self._job.compacted_topics:
-            self._link.record_handled(attempt.record)
-        self._release_partition(self._taken.pop(attempt), is_finished=True)
+        if attempt.transaction is not None and not self._commit_transaction(attempt):
+            return
 
-    def put_back(self, attempt: Attempt) -> None:
-        """Leave a record to the next worker, without counting the attempt."""
-        self._release_partition(self._taken.pop(attempt), is_finished=False)
+        taken = self._end(attempt)
+        count = attempt.handled_count
+        self._link.header.handled += count
+        record = attempt.first_record
+        if record.topic in self._job.compacted_topics:
+            self._link.record_handled(record.topic, record.partition, taken.fetched.columns.offsets[:count])
+
+        self._resize_batches(taken, count)
+        self._finish(taken, count)
+        if self._job.handling.batch_size is not None and self._auto_commits:
+            self._commit_positions()
+
+    def _resize_batches(self, taken: Taken, handled_count: int) -> None:
+        """Choose the size of a partition's next batch, after a successful one."""
+        history = self._state_of(taken).history
+        limit = history.batch_limit
+        offsets = taken.fetched.columns.offsets
+        if handled_count < len(offsets):
+            # The transaction has run out of time or room. Reading more records than fit is a waste.
+            history.batch_limit = BatchLimit(handled_count, end=0)
+        elif limit is not None and offsets[-1] + 1 >= limit.end:
+            size = 2 * limit.size
+            history.batch_limit = BatchLimit(size, end=0) if size < self._full_size else None
+
+    def _commit_transaction(self, attempt: Attempt) -> bool:
+        """Return whether an attempt's transaction is stored. If not, its records have been given back."""
+        assert attempt.transaction is not None
+        taken = self._taken[attempt]
+        if not self._order.is_current(taken):
+            self.put_back(attempt)
+            return False
+
+        member = self._member()
+        position = self._order.position_after(taken, attempt.handled_count)
+        try:
+            self.sends.flush()
+            attempt.transaction.commit(MemberOffsets(member, {taken.partition: position}))
+        except errors.OutcomeUnknownError:
+            if not self._resolve_commit(taken.partition, position):
+                self.put_back(attempt)
+                return False
+        except (errors.FencedMemberError, *_OUTAGES) as error:
+            self._link.log(logging.WARNING, f"a transaction was not committed, and its records run again: {error}")
+            self._delay(self._end(attempt), _due_ms(OUTAGE_SECONDS))
+            return False
+        except _CONFLICTS as error:
+            self._handle_conflict(attempt, error)
+            return False
+        except _REFUSALS as error:
+            self._fail_records(attempt, attempt.handled_count, failure_of(error))
+            return False
+
+        member.record_commit({taken.partition: position})
+        return True
+
+    def _resolve_commit(self, partition: Hashable, position: int) -> bool:
+        """Return whether a commit of this position is stored, once the store can tell. A stop ends the wait."""
+        # If this raises, the group stays in doubt, and commits nothing as it leaves.
+        self._group._offsets_in_doubt = {partition: position}
+        while True:
+            try:
+                self._store._handle.writer.resolve_in_doubt(RESOLVE_SECONDS)
+                committed = self._member().committed(partition)
+            except (errors.OutcomeUnknownError, *_OUTAGES) as error:
+                if self._link.is_stopping:
+                    raise
+                self._link.log(logging.WARNING, f"waiting for the outcome of a transaction: {error}")
+                clock.sleep(OUTAGE_SECONDS)
+            else:
+                self._group._offsets_in_doubt = None
+                return committed == position
+
+    def _handle_conflict(self, attempt: Attempt, error: errors.KafkaliteError) -> None:
+        """Run the records again. If that keeps failing, the batch is too slow, or has a wrong expected offset."""
+        assert attempt.transaction is not None
+        state = self._state_of(self._taken[attempt])
+        state.conflicts += 1
+
+        if state.conflicts > MAX_CONFLICTS:
+            if attempt.handled_count > 1 or not attempt.transaction.has_outdated_reads():
+                self._fail_records(attempt, attempt.handled_count, failure_of(error))
+                return
+            name = self._job.handling.name(attempt.first_record)
+            self._link.log(logging.WARNING, f"{name} keeps running again, because the keys that it reads keep changing")
+        self._delay(self._end(attempt), _due_ms(CONFLICT_BACKOFF.delay(state.conflicts)))
+
+    # Failed attempts
+
+    def fail(self, attempt: Attempt, failure: AttemptFailure) -> None:
+        state = self._state_of(self._taken[attempt])
+        transaction = attempt.transaction
+        may_rerun = state.error_reruns < MAX_ERROR_RERUNS and not attempt.stack_at_timeout
+        if transaction is not None and may_rerun and transaction.has_outdated_reads():
+            # The handler may have seen an inconsistent state.
+            state.error_reruns += 1
+            self.put_back(attempt)
+        elif self._job.handling.batch_size is not None:
+            self._fail_records(attempt, len(attempt.records), failure)
+        elif attempt.handled_count:
+            self._fail_later_record(attempt, failure)
+        else:
+            self._fail_records(attempt, 1, failure)
+
+    def _fail_later_record(self, attempt: Attempt, failure: AttemptFailure) -> None:
+        """Abort a transaction, and give the failed record a history, so that the next batch ends before it."""
+        offset = attempt.records[attempt.handled_count].offset
+        due_ms = 0 if failure.delay is None else _due_ms(failure.delay)
+        self._record_retry(self._taken[attempt], offset, 0, due_ms)
+        self.put_back(attempt)
+
+    def _fail_records(self, attempt: Attempt, count: int, failure: AttemptFailure) -> None:
+        """Deal with a failure that any of an attempt's first `count` records may have caused."""
+        state = self._state_of(self._taken[attempt])
+        if count == 1:
+            state.conflicts = state.error_reruns = 0
+            retry_or_discard(self, attempt, failure, self._job, self._link)
+            return
+
+        record = attempt.first_record
+        text = f"a batch of {count} records from {position_text(record[:3])} failed: {failure.text}"
+        seconds = None if failure.is_final else failure.delay
+        # A record that would expire during the delay needs a dead letter, which only a single one can get.
+        if seconds is None or (self.has_dead_letter and expires_within(seconds, record, attempt.retention_ms)):
+            self._link.log(logging.INFO, f"{text}; running its halves")
+            state.history.halve_batch(record.offset, count)
+            self.put_back(attempt)
+            return
+
+        if not failure.is_deferred:
+            self._link.header.retried += 1
+            self._link.log(logging.WARNING, f"{text}; retrying in {round(seconds, 2):g} s")
+        self.retry(attempt, seconds, is_counted=False)
 
     def retry(self, attempt: Attempt, seconds: float, *, is_counted: bool) -> None:
-        """Deliver a record again after a delay."""
-        taken, due_ms = self._taken.pop(attempt), clock.boot_ms() + round(1000 * seconds) + 1
-        before = self._histories.get(attempt.log_id, History()).of(taken.offset)
+        taken = self._end(attempt)
         attempts = attempt.number if is_counted else attempt.number - 1
-        history = self._histories[attempt.log_id] = before._replace(attempts=attempts, due_ms=due_ms)
-        self._link.send(Retrying(attempt.log_id, history))
-        self._wait(taken, due_ms)
+        due_ms = _due_ms(seconds)
+        self._record_retry(taken, taken.offset, attempts, due_ms)
+        self._delay(taken, due_ms)
 
-    def discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
-        """Apply `on_error` to a record that has failed permanently."""
-        why = f"failed {attempt.number} times, most recently with {failure.text}"
-        self._discard(self._taken.pop(attempt), why, attempt.number, failure)
+    def _record_retry(self, taken: Taken, offset: int, attempts: int, due_ms: int) -> None:
+        if not self._order.is_current(taken):
+            return
+        state = self._state_of(taken)
+        state.history.update(offset, attempts=attempts, due_ms=due_ms)
+        position = self._order.position_after(taken, 0)
+        self._link.send(Retrying(state.log_id, offset, attempts, due_ms, position))
+
+    def put_back(self, attempt: Attempt) -> None:
+        self._finish(self._end(attempt), 0)
 
     def abandon(self, attempt: Attempt, cause: AttemptFailure) -> None:
-        """Do nothing before the worker exits: the supervisor counts that against the record."""
+        """Do nothing: the supervisor counts the exit as a crash."""
 
-    def _is_current(self, taken: _Taken) -> bool:
-        """Return whether the partition is still at this record. It may have been lost, truncated or replaced."""
-        member = self.group._checked_member()
-        return (
-            member.positions.get(taken.partition) == taken.position
-            and member.owned[taken.partition][0].topic_id == taken.fetched.source.topic.topic_id
-        )
+    def discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
+        reason = f"failed {attempt.number} times, most recently with {failure.text}"
+        self._discard(self._end(attempt), reason, attempt.number, failure)
 
-    def _release_partition(self, taken: _Taken, *, is_finished: bool, keeps_mark: bool = False) -> None:
-        member = self.group._checked_member()
-        if self._is_current(taken):
-            member.confirm_up_to(taken.partition, taken.offset + is_finished, is_consumed=is_finished)
-            if (self._has_suspects or not is_finished) and not keeps_mark:
-                self._unmark(taken, is_finished=is_finished)
-        member.paused.discard(taken.partition)
-        member.busy.discard(taken.partition)
+    def _discard(self, taken: Taken, reason: str, attempts: int, failure: AttemptFailure = NO_EXCEPTION) -> None:
+        """Apply `on_error` to the first record: skip it, send it to the dead letter topic, or stop the pool."""
+        link = self._link
+        letter_topic = self._job.settings["dead_letter"]
+        position = (taken.fetched.source.topic.name, taken.fetched.partition, taken.offset)
+        name = position_text(position)
+        with suppress(errors.DeserializationError):
+            name = self._job.handling.name(decode_batch(taken.fetched.part(0, 1))[0])
+        text = f"{name} {reason}"
 
-    def _wait(self, taken: _Taken, due_ms: int, *, keeps_mark: bool = False) -> None:
-        is_current = self._is_current(taken)
-        self._release_partition(taken, is_finished=False, keeps_mark=keeps_mark)
-        if is_current:
-            self.group._checked_member().paused.add(taken.partition)
-            self._due_ms[taken.partition] = min(due_ms, clock.boot_ms() + RECHECK_MS)
-            if due_ms > clock.boot_ms() + REFETCH_MS:
-                self._to_refetch.add(taken.partition)
-
-    def _discard_poison_record(self, taken: _Taken, history: History) -> None:
-        why, attempts = f"killed its worker {history.kills} times", history.kills
-        if history.attempts >= self._job.max_attempts:
-            attempts = history.attempts
-            why = f"failed {attempts} times, most recently by exceeding {history.limit}"
-        self._discard(taken, why, attempts)
-        with suppress(FencedMemberError):  # the supervisor forgets this record when a later one kills a worker
-            self.group.commit()
-
-    def _discard(self, taken: _Taken, why: str, attempts: int, failure: AttemptFailure = NO_EXCEPTION) -> None:
-        """Skip a record, send it to the dead letter topic, or stop the pool."""
-        link, target, lines = self._link, self._job.settings["dead_letter"], failure.lines
-        place = taken.fetched.source.topic.name, taken.fetched.partition, taken.offset
-        name = position_text(place)
-        with suppress(DeserializationError):
-            name = self._job.handling.name(decode_batch(taken.fetched)[0]) if self._job.handling.name_of else name
-        text, is_finished = f"{name} {why}", False
         if self._job.settings["on_error"] == "skip":
-            link.log(logging.ERROR, f"{text}; skipped{lines}")
-            is_finished = True
-        elif target is None:
-            link.fail(f"{text}; there is no dead letter topic", place, lines)
+            link.log(logging.ERROR, f"{text}; skipped{failure.lines}")
+            self._finish(taken, 1)
+            self._commit_positions()  # The supervisor forgets the record's history, so a crash must not repeat it.
+            return
+        if letter_topic is None:
+            link.fail(f"{text}; there is no dead letter topic", position, failure.lines)
+            self._finish(taken, 0)
+            return
+
+        try:
+            self._send_dead_letter(taken, with_traceback(reason, failure.traceback), attempts)
+        except errors.FencedMemberError:
+            link.log(logging.WARNING, f"{text}; another worker owns it now")
+            self._delay(taken, _due_ms(OUTAGE_SECONDS))
+        except errors.RecordTooLargeError as error:
+            link.fail(f"{text}; it does not fit the dead letter topic: {error}", position, failure.lines)
+            self._finish(taken, 0)
         else:
-            try:
-                self.group._send_dead_letter(
-                    taken.partition, taken.fetched, with_traceback(why, failure.traceback), attempts
-                )
-            except FencedMemberError:
-                link.log(logging.WARNING, f"{text}; another worker owns it now")
-            except RecordTooLargeError as error:
-                link.fail(f"{text}; it does not fit the dead letter topic: {error}", place, lines)
-            else:
-                link.words[LETTERS] += 1
-                link.log(logging.ERROR, f"{text}; sent to {target!r}{lines}")
-                is_finished = True
-        self._release_partition(taken, is_finished=is_finished)
+            link.header.letters += 1
+            link.log(logging.ERROR, f"{text}; sent to {letter_topic!r}{failure.lines}")
+            self._finish(taken, 1)
+
+    def _send_dead_letter(self, taken: Taken, message: str, attempts: int) -> None:
+        if not self._order.is_current(taken):
+            raise errors.FencedMemberError("the worker has lost the partition")
+        next_offset = self._order.position_after(taken, 1)
+        self._group._send_dead_letter(taken.partition, taken.fetched, message, attempts, next_offset)
+
+    # Giving records back to the order
+
+    def _state_of(self, taken: Taken) -> _PartitionState:
+        return self._states[taken.partition]
+
+    def _end(self, attempt: Attempt) -> Taken:
+        """Abort an attempt's transaction unless it is committed, and return its records."""
+        if attempt.transaction is not None:
+            attempt.transaction.close()
+        return self._taken.pop(attempt)
+
+    def _finish(self, taken: Taken, count: int) -> None:
+        """Finish the first `count` records, and let the others run again."""
+        if count:
+            state = self._state_of(taken)
+            state.conflicts = state.error_reruns = 0
+            state.history.records.pop(taken.offset, None)
+        self._unmark(taken, count)
+        self._order.finish(taken, count)
+
+    def _delay(self, taken: Taken, due_ms: int) -> None:
+        self._unmark(taken, 0)
+        self._order.delay(taken, due_ms)
+
+
+def _due_ms(seconds: float) -> int:
+    """Return the time after a delay, in ms since boot. It is never early, although the clock is rounded down."""
+    return clock.boot_ms() + round(1000 * seconds) + 1

@@ -1,16 +1,14 @@
 """The supervisor's side of each kind of group: the checks before the start, and what it does for its workers.
 
-A consumer group has one `History` per partition, because only a partition's first unconfirmed record can be in flight.
-It also holds that record's failed attempts, and lasts as long as the supervisor. A worker requests it before the first
-record of a new partition. A dead worker's partition may be reassigned before the supervisor notices the death. So if
-another worker's memory still has the record, the supervisor first waits for that worker to exit. The supervisor also
-removes dead workers from the group immediately.
+The supervisor is not a member. It keeps its workers' memberships or locks alive, because a thread of the worker could
+not: a handler may hold the GIL for minutes.
 
-A share group counts deliveries itself. No record stops its pool: the group archives the record and continues.
+In a consumer group, the attempts of a record are in its `History`. A share group counts deliveries itself, so there the
+supervisor acknowledges the records of a worker that is about to be killed.
 """
 
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Any, Final
 
@@ -32,6 +30,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     WorkerError,
 )
+from kafkalite.formats.records.dead_letter import with_traceback
 from kafkalite.log import log
 from kafkalite.model import TopicPartition
 from kafkalite.noop import never
@@ -41,87 +40,98 @@ from kafkalite.workers import recall
 from kafkalite.workers.consumer_work import ConsumerWork
 from kafkalite.workers.failed_jobs import dead_letter_topic
 from kafkalite.workers.link import log_id_of
-from kafkalite.workers.messages import (
-    FETCH_MS,
-    MAX_KILLS,
-    Handling,
-    Job,
-)
+from kafkalite.workers.messages import Handling, Job, RecordId
+from kafkalite.workers.process import WorkerProcess
 from kafkalite.workers.share_work import TOPIC_SECONDS, ShareWork, with_current_topics
-from kafkalite.workers.slot import Held, Slot
+from kafkalite.workers.suspects import SUSPECT_CRASHES
+from kafkalite.workers.timeouts import Timeout
 
 _log: Final = log("kafkalite.workers")
+DEFAULT_RETRIES: Final = 4
 MIN_LOCK_MS: Final = 2000
 """A shorter lock could expire between two rounds of the supervisor."""
 CALL_SECONDS: Final = 0.4
 """How long a write for the workers may block the supervisor."""
 RECALL_MS: Final = 1000 * PREFETCH_SECONDS + 100
 """By then, a worker that can run has returned its prefetched records itself."""
+KILL_SECONDS: Final = 0.5
+"""The shortest delay of a record that is released just before its worker is killed."""
+DUE_POLL_SECONDS: Final = 0.1
 
 AnyGroup = ConsumerGroup[Any, Any] | ShareGroup[Any, Any]
+_Acknowledgements = dict[TopicPartition, list[Acknowledgement]]
 
 
 class PooledConsumerGroup:
-    """A consumer group. `timeout_ms` is how long a renewal lasts."""
+    """A consumer group."""
+
+    has_exclusive_partitions = True
 
     def __init__(
         self, group: ConsumerGroup[Any, Any], handling: Handling, retries: int | None, on_error: Any, dead_letter: Any
     ) -> None:
         _refuse_entered(group, is_entered=group._member is not None)
-        if not group.settings["enable_auto_commit"]:
-            raise ConfigError("enable_auto_commit=False cannot be used with run(): workers commit their own progress")
         group._store._handle.check_writable()
-        self.group, self._backend = group, group._backend
+
+        self._group = group
+        self.backend = group._backend
         self.laps: GroupLaps | None = None
-        settings = _error_settings(group, on_error, dead_letter) | {"pool_id": new_pool_id()}
         self.timeout_ms: int = group.settings["session_timeout_ms"]
+        """How long a renewal lasts."""
         self.job = Job(
-            self._backend.opener(), ConsumerWork, group.group_id, group._subscription, settings,
-            (group._on_assigned, group._on_revoked, group._on_lost), _attempts(4 if retries is None else retries),
-            handling,
-        )  # fmt: skip
+            connect=self.backend.opener(),
+            make_work=ConsumerWork,
+            group_id=group.group_id,
+            subscription=group._subscription,
+            settings=_error_settings(group, on_error, dead_letter) | {"pool_id": new_pool_id()},
+            callbacks=(group._on_assigned, group._on_revoked, group._on_lost),
+            max_attempts=_attempts(DEFAULT_RETRIES if retries is None else retries),
+            handling=handling,
+        )
 
     def prepare(self, workers: int, until: object, must_stop: Callable[[], bool]) -> bool:
         """Wait for the topics, and find the ends. Return False if the pool is stopped first."""
-        group, backend, dead_letter = self.group, self._backend, self.job.settings["dead_letter"]
-        if dead_letter is not None:  # no producer will create it, so do not wait for it
-            backend.topics.get(dead_letter)
-        names = group._subscription.serdes if until is None else ()
-        if not wait_for_topics(names, backend.topics.get, must_stop):
+        topics = self.backend.topics
+        subscription = self._group._subscription
+        dead_letter = self.job.settings["dead_letter"]
+        if dead_letter is not None:
+            topics.get(dead_letter)  # No producer will create this topic, so its absence is an error at once.
+
+        awaited_names = subscription.serdes if until is None else ()
+        if not wait_for_topics(awaited_names, topics.get, must_stop):
             return False
-        check_topics(backend, group._subscription, dead_letter)
-        _warn_of_idle_workers(group, workers)
+
+        check_topics(self.backend, subscription, dead_letter)
+        _warn_of_idle_workers(self._group, workers)
         if until == "end":
-            self.laps = _laps(backend, group.group_id, group._subscription.names(backend.topics.names))
+            self.laps = _laps(self.backend, self.job.group_id, subscription.names(topics.names))
         return True
 
-    def interrupted(self) -> set[tuple[int, int]]:
-        """Return the log ids and offsets of records that may have killed a pool. Here, the workers find their marks."""
+    def inherited_suspects(self) -> set[RecordId]:
+        """Return the records that may have killed earlier pools. Here, the workers find them by their `marks`."""
         return set()
 
     def renew(self, member_ids: set[str]) -> None:
         """Keep these members in the group."""
-        self._backend.admin.renew_members(member_ids)
+        self.backend.admin.renew_members(member_ids)
 
-    def remove_dead(self, slots: list[Slot]) -> None:
+    def remove_dead(self, processes: Sequence[WorkerProcess]) -> None:
         """Remove dead workers from the group now. If that fails, the group removes them later."""
+        member_ids = [process.member_id for process in processes if process.member_id]
         with suppress(KafkaliteError):
-            member_ids = [one.member_id for one in slots if one.member_id]
-            self._backend.admin.remove_dead_members(self.job.group_id, member_ids)
+            self.backend.admin.remove_dead_members(self.job.group_id, member_ids)
 
-    def recall(self, slot: Slot, *, is_ending: bool) -> None:
+    def recall(self, process: WorkerProcess, *, is_ending: bool) -> None:
         """Do nothing: no other worker may have the records of a worker's partitions."""
 
-    def time_out(self, slot: Slot, held: Held) -> None:
-        """Do nothing before the kill: the next worker finds the timeout in the record's history."""
-
-    def kills_text(self, kills: int) -> str:
-        """Say how close a record is to its limit."""
-        return f", {kills} of {MAX_KILLS}"
+    def prepare_kill(self, process: WorkerProcess, timeouts: Sequence[Timeout]) -> None:
+        """Do nothing: the worker removes its own marks, and its successor finds the timeouts in the history."""
 
 
 class PooledShareGroup:
-    """A share group. The methods are those of `PooledConsumerGroup`."""
+    """A share group. The attributes and methods are those of `PooledConsumerGroup`."""
+
+    has_exclusive_partitions = False
 
     def __init__(
         self, group: ShareGroup[Any, Any], handling: Handling, retries: int | None, on_error: Any, dead_letter: Any
@@ -129,96 +139,163 @@ class PooledShareGroup:
         group._check_open()
         _refuse_entered(group, is_entered=group._is_entered)
         group._backend.check_open()
-        self.group, self._backend = group, group._backend
+        group._acquisitions.member.renew((), DEFAULT_TIMEOUT)  # This fails if the backend cannot renew locks.
+
+        config = _share_config(group, retries, on_error, dead_letter)
+        max_attempts = config.max_delivery_count
+        if handling.concurrency > 1 and max_attempts < MAX_DELIVERY_COUNT:
+            # `share_work` explains the spare delivery.
+            config = config._replace(max_delivery_count=max_attempts + 1)
+
+        self._group = group
+        self._config = config
+        self.backend = group._backend
+        self._member = self.backend.share_member(config)
+        """It never joins the group, and only acts for the workers."""
         self.laps: GroupLaps | None = None
-        group._acquisitions.member.renew((), DEFAULT_TIMEOUT)  # fails if the backend cannot renew locks
-        self._config = config = _share_config(group, retries, on_error, dead_letter)
         self.timeout_ms = config.acquire_timeout_ms
-        self._member = self._backend.share_member(config)
-        self._checked_ms: dict[Slot, int] = {}
-        opener, limit = self._backend.opener(), config.max_delivery_count
-        self.job = Job(opener, ShareWork, group.group_id, config, {}, (None, None, None), limit, handling)
+        self.job = Job(
+            connect=self.backend.opener(),
+            make_work=ShareWork,
+            group_id=group.group_id,
+            subscription=config,
+            settings={},
+            callbacks=(None, None, None),
+            max_attempts=max_attempts,
+            handling=handling,
+        )
 
     def prepare(self, _workers: int, until: object, _must_stop: Callable[[], bool]) -> bool:
         """Find the ends."""
         if until == "end":
-            _wait_for_due_records(self._backend, [source.topic for source in self._config.sources])
-            self.laps = self.group._laps(self._member)
+            _wait_for_due_records(self.backend, [source.topic for source in self._config.sources])
+            self.laps = self._group._laps(self._member)
         return True
 
-    def _records(self, is_wanted: Callable[[dict[str, Any]], bool]) -> dict[tuple[int, int], TopicPartition]:
-        """Return the partitions of the records in some spans, by log id and offset."""
-        return {
-            (log_id_of(one["topic"], one["partition"]), offset): TopicPartition(one["topic"], one["partition"])
-            for one in self._member.describe()
-            for span in filter(is_wanted, one["spans"])
-            for offset in range(span["first"], span["last"] + 1)
-        }
+    def _records(self, is_wanted: Callable[[dict[str, Any]], bool]) -> dict[RecordId, TopicPartition]:
+        """Return the records of some spans, each with its partition. A span is a range of records in one state."""
+        records = {}
+        for state in self._member.describe():
+            partition = TopicPartition(state["topic"], state["partition"])
+            log_id = log_id_of(*partition)
+            for span in filter(is_wanted, state["spans"]):
+                for offset in range(span["first"], span["last"] + 1):
+                    records[log_id, offset] = partition
+        return records
 
-    def interrupted(self) -> set[tuple[int, int]]:
+    def _locked_by(self, process: WorkerProcess) -> dict[RecordId, TopicPartition]:
+        self.renew(set())  # During an outage this fails soon, unlike the next call.
+        return self._records(lambda span: span.get("owner") == process.member_id)
+
+    def inherited_suspects(self) -> set[RecordId]:
         """Return the records that were delivered repeatedly, and that no running member holds."""
-        limit = max(1, min(MAX_KILLS, self.job.max_attempts) - 1)
-        with suppress(KafkaliteError):  # usually a new group
-            living = {one.member_id for one in self._backend.admin.groups([self.job.group_id])[0].members}
-            return set(self._records(lambda span: span["deliveries"] >= limit and span.get("owner") not in living))
-        return set()
+        # With few attempts, a record must become a suspect before its last one.
+        min_deliveries = max(1, min(SUSPECT_CRASHES, self.job.max_attempts - 1))
+        try:
+            (group,) = self.backend.admin.groups([self.job.group_id])
+            member_ids = {member.member_id for member in group.members}
+
+            def is_suspect(span: dict[str, Any]) -> bool:
+                return span["deliveries"] >= min_deliveries and span.get("owner") not in member_ids
+
+            return set(self._records(is_suspect))
+        except KafkaliteError:  # Usually the group is new.
+            return set()
 
     def renew(self, member_ids: set[str]) -> None:
         """Renew the locks of these members."""
         try:
             self._member.renew(member_ids, CALL_SECONDS)
-        except UnknownTopicError:  # the topic may have been created again
-            self._member = self._backend.share_member(with_current_topics(self._config, self._backend))
+        except UnknownTopicError:
+            # The topic may have been created again.
+            self._member = self.backend.share_member(with_current_topics(self._config, self.backend))
             raise
 
-    def remove_dead(self, slots: list[Slot]) -> None:
+    def remove_dead(self, processes: Sequence[WorkerProcess]) -> None:
         """Do nothing: a share group notices that itself."""
 
-    def recall(self, slot: Slot, *, is_ending: bool) -> None:
+    def recall(self, process: WorkerProcess, *, is_ending: bool) -> None:
         """Return the records that a worker cannot start. Check again whenever its acquisition is twice as old.
 
         If the worker has died, the server or another member may have released them already, which counts a delivery.
         """
-        fetch_ms, now_ms = slot.words[FETCH_MS], clock.awake_ms()
-        due_ms = fetch_ms + max(RECALL_MS, 2 * (self._checked_ms.get(slot, 0) - fetch_ms))
-        if not fetch_ms or (now_ms < due_ms and not is_ending) or not slot.held():
+        memory = process.memory
+        fetch_ms = memory.header.fetch_ms
+        now_ms = clock.awake_ms()
+        age_at_last_check_ms = process.recall_checked_ms - fetch_ms
+        is_due = is_ending or now_ms - fetch_ms >= max(RECALL_MS, 2 * age_at_last_check_ms)
+        if not fetch_ms or not is_due or not process.calls():
             return
-        self._checked_ms[slot] = now_ms
-        self.renew(set())  # fails soon during an outage, unlike the next call
-        locked = self._records(lambda span: span.get("owner", "") == slot.member_id)
-        if locked.keys() - recall.started(slot.words, slot.seats):
-            with recall.recalling(slot.words):
-                returned: dict[TopicPartition, list[Acknowledgement]] = {}
-                for key in sorted(locked.keys() - recall.started(slot.words, slot.seats)):
-                    returned.setdefault(locked[key], []).append(Acknowledgement(key[1], key[1], AcknowledgeType.RETURN))
-                self._acknowledge(slot, returned)
 
-    def time_out(self, slot: Slot, held: Held) -> None:
-        """Reject a record in its last delivery before the kill, which the group would take for a crash."""
-        if held.attempt >= self.job.max_attempts:
-            why = f"failed at delivery {held.attempt} of {self.job.max_attempts} with a timeout after {slot.limit}"
-            rejected = Acknowledgement(held.offset, held.offset, AcknowledgeType.REJECT, 0, why)
-            self._acknowledge(slot, {TopicPartition(*slot.partitions[held.log_id]): [rejected]})
+        process.recall_checked_ms = now_ms
+        locked = self._locked_by(process)
+        if locked.keys() <= recall.started(memory):
+            return
 
-    def _acknowledge(self, slot: Slot, acknowledgements: dict[TopicPartition, list[Acknowledgement]]) -> None:
-        self._member.acknowledge_for(slot.member_id or "", exchange := Exchange(acknowledgements), CALL_SECONDS)
-        slot.letters += exchange.archived_count if self._config.dead_letter else 0
+        with recall.recalling(memory.header):
+            # The worker may have started more records before it saw the recall.
+            unstarted = locked.keys() - recall.started(memory)
+            returns = {record: _acknowledgement(record, AcknowledgeType.RETURN) for record in unstarted}
+            self._acknowledge(process, locked, returns)
 
-    def kills_text(self, _kills: int) -> str:
-        """Say nothing: the limit is that of the deliveries."""
-        return ""
+    def prepare_kill(self, process: WorkerProcess, timeouts: Sequence[Timeout]) -> None:
+        """Have a kill of this worker count no delivery, except those of the calls that have timed out."""
+        locked = self._locked_by(process)
+        acknowledgements = {record: _acknowledgement(record, AcknowledgeType.EXCUSE) for record in locked}
+
+        counts_own_attempts = self.job.max_crashes > 0
+        for timeout in timeouts:
+            if timeout.call.record in locked and not counts_own_attempts:
+                acknowledgements[timeout.call.record] = self._failed_delivery(timeout)
+        self._acknowledge(process, locked, acknowledgements)
+
+    def _failed_delivery(self, timeout: Timeout) -> Acknowledgement:
+        job = self.job
+        call = timeout.call
+        if call.attempt < job.max_attempts:
+            seconds = max(KILL_SECONDS, job.handling.backoff.delay(call.attempt))
+            return _acknowledgement(call.record, AcknowledgeType.RELEASE)._replace(delay_ms=round(1000 * seconds))
+
+        reason = f"failed at delivery {call.attempt} of {job.max_attempts} with a timeout after {call.limit_text(job)}"
+        message = with_traceback(reason, timeout.stack)
+        return _acknowledgement(call.record, AcknowledgeType.REJECT)._replace(message=message)
+
+    def _acknowledge(
+        self,
+        process: WorkerProcess,
+        partitions: Mapping[RecordId, TopicPartition],
+        acknowledgements: Mapping[RecordId, Acknowledgement],
+    ) -> None:
+        by_partition: _Acknowledgements = {}
+        for record in sorted(acknowledgements):
+            by_partition.setdefault(partitions[record], []).append(acknowledgements[record])
+        if not by_partition:
+            return
+
+        exchange = Exchange(by_partition)
+        self._member.acknowledge_for(process.member_id, exchange, CALL_SECONDS)
+        if self._config.dead_letter is not None:
+            process.supervisor_letters += exchange.archived_count
+
+
+def _acknowledgement(record: RecordId, kind: AcknowledgeType) -> Acknowledgement:
+    _, offset = record
+    return Acknowledgement(offset, offset, kind)
+
+
+# Topics and their ends
 
 
 def _laps(backend: Backend, group_id: str, names: Iterable[str]) -> GroupLaps:
     """Return the current ends of a consumer group's partitions, and watch those that compaction may move."""
     topics = list(map(backend.topics.get, names))
     _wait_for_due_records(backend, topics)
-    ends = {
-        TopicPartition(topic.name, number): end
-        for topic in topics
-        for number, (start, end) in backend.topics.bounds(topic, range(topic.partition_count)).items()
-        if start < end
-    }
+
+    ends = {}
+    for topic in topics:
+        for number, (start, end) in backend.topics.bounds(topic, range(topic.partition_count)).items():
+            if start < end:
+                ends[TopicPartition(topic.name, number)] = end
 
     def committed_offsets() -> dict[TopicPartition, int]:
         try:
@@ -234,13 +311,20 @@ def _wait_for_due_records(backend: Backend, topics: Iterable[TopicState]) -> Non
     """Wait until the scheduled records that are due now are in their topics."""
     now_ms = clock.now_ms()
     for topic in topics:
-        first, deadline = b"", clock.Deadline(DEFAULT_TIMEOUT)
-        while (rows := backend.topics.scheduled(topic, b"")) and due_of(rows[0][0]) <= now_ms:
-            if rows[0][0] != first:
-                first, deadline = rows[0][0], clock.Deadline(DEFAULT_TIMEOUT)
+        awaited_key = b""
+        deadline = clock.Deadline(DEFAULT_TIMEOUT)
+        while rows := backend.topics.scheduled(topic, b""):
+            first_key = rows[0][0]
+            if due_of(first_key) > now_ms:
+                break
+
+            if first_key != awaited_key:
+                # Records are being delivered, so the timeout starts again.
+                awaited_key = first_key
+                deadline = clock.Deadline(DEFAULT_TIMEOUT)
             elif deadline.passed():
                 raise WorkerError(f"the due records of topic {topic.name!r} are not delivered: see the store's log")
-            clock.sleep(0.1)
+            clock.sleep(DUE_POLL_SECONDS)
 
 
 def wait_for_topics(
@@ -290,7 +374,8 @@ def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> Non
         warnings.warn(
             f"group {group.group_id!r} has {workers} workers for {partitions} {noun}, and a partition has one worker "
             f"at a time: {workers - partitions} will have nothing to do; add partitions with "
-            "topic.alter(partitions=...), or use a share group, whose workers take records from the same partitions",
+            "topic.alter(partitions=...), run more calls in each worker with ordering='key' and concurrency, or use a "
+            "share group, whose workers take records from the same partitions",
             RuntimeWarning,
             stacklevel=6,
         )
@@ -314,9 +399,8 @@ def _share_config(group: "ShareGroup[Any, Any]", retries: int | None, on_error: 
 
 def _error_settings(group: "ConsumerGroup[Any, Any]", on_error: str | None, dead_letter: Any) -> dict[str, Any]:
     """Return the group's settings, with `on_error` and `dead_letter` replaced if they were passed."""
-    settings = group.settings
-    if on_error is not None or dead_letter is not None:
-        if on_error is not None:
-            SETTINGS["group"]["on_error"].check(on_error)
-        settings = settings | error_settings(on_error, dead_letter)
-    return settings
+    if on_error is None and dead_letter is None:
+        return group.settings
+    if on_error is not None:
+        SETTINGS["group"]["on_error"].check(on_error)
+    return group.settings | error_settings(on_error, dead_letter)

@@ -18,12 +18,11 @@ import os
 import threading
 import warnings
 from contextlib import suppress
-from typing import Any, Final, Self
+from typing import Final, Self
 
-from kafkalite import interrupts
 from kafkalite.errors import ClosedError, ConfigError
 from kafkalite.log import log
-from kafkalite.system import clock, lifecycle, signals
+from kafkalite.system import clock, lifecycle
 from kafkalite.workers.arguments import WORKER_NAME
 from kafkalite.workers.groups import AnyGroup
 
@@ -33,8 +32,6 @@ KILL_SECONDS: Final = 3.0
 """How much longer to wait for a supervisor, which may be blocked by a store that does not respond."""
 EXIT_PRIORITY: Final = 100
 """Above that of all finalizers of `multiprocessing`, because jobs may use its queues and managers."""
-UNKNOWN_STATUS: Final = 255
-"""The exit status that asyncio, too, reports for a child that someone else has reaped."""
 
 _log: Final = log("kafkalite.workers")
 _MAIN_THREAD_ENDED: Final = "the main thread has ended; to keep the pool running, join() its thread"
@@ -138,20 +135,6 @@ class Lifetime:
             self._finished.wait(deadline.left())
 
 
-def notice_if_reaped(process: Any) -> None:
-    """Mark a worker as exited if other code has taken its exit status, as the master process of gunicorn does.
-
-    `multiprocessing` would consider that worker alive forever, so it would never be replaced.
-    """
-    if not signals.CAN_SEND or not process.is_alive():
-        return
-    try:
-        os.kill(process.pid, 0)  # Signal 0 only tests whether the process exists, which a zombie does.
-    except ProcessLookupError:
-        interrupts.reraise()
-        process._popen.returncode = UNKNOWN_STATUS
-
-
 def _is_awaited_by_closing_loop(thread: threading.Thread) -> bool:
     """Return whether `asyncio.run` is waiting for this thread of its executor. The main thread cannot end before."""
     target = getattr(thread, "_target", None)
@@ -205,13 +188,8 @@ def _forget_pools() -> None:
 def _register_hooks() -> None:
     lifecycle.at_fork(in_child=_forget_pools)
     try:
-        # The hooks run in reverse order, and ours must precede the one that waits for the threads of all executors.
-        import concurrent.futures.thread  # noqa: F401, PLC0415
-    except RuntimeError as error:
-        error.add_note(f"A pool cannot start, because {_MAIN_THREAD_ENDED}.")
-        raise
-
-    try:
+        # The hooks run in reverse order. So this one precedes the wait for the threads of all executors, which the
+        # package's `__init__` has registered.
         threading._register_atexit(_end_all)  # type: ignore[attr-defined]
     except RuntimeError:
         # The main thread has ended already.

@@ -1,26 +1,36 @@
-"""A worker's link to its supervisor, and the flag that stops the worker."""
+"""A worker's link to its supervisor, and the flags that stop the worker.
+
+call      cause                                       the worker
+stop      SIGTERM, or the pool is stopping            finishes its work, so that nothing is repeated
+retire    the supervisor replaces it                  finishes the attempts that it has
+abort     a failure, or the supervisor has exited     finishes only the attempts that are running
+"""
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from kafkalite import interrupts
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.model import Record, TopicPartition
+from kafkalite.model import TopicPartition
+from kafkalite.noop import do_nothing
 from kafkalite.system import signals
 from kafkalite.system.clock import Deadline
+from kafkalite.workers.memory import WorkerMemory
 from kafkalite.workers.messages import (
     EndsRequest,
     Failed,
     Handled,
-    HistoryRequest,
+    HangRequest,
     Joined,
     LogMessage,
     Reads,
     RecordPosition,
-    TurnRequest,
+    Request,
+    Retire,
+    Stop,
 )
 
 if TYPE_CHECKING:
@@ -31,45 +41,91 @@ REPORT_SECONDS: Final = 0.05
 """How often a busy worker reports the records that it has handled."""
 
 
-def log_id_of(topic: str, partition: int, incarnation: bytes = b"") -> int:
-    """Return an integer for a partition that is the same in every process."""
-    return hash64(repr((topic, partition, incarnation)).encode()) >> 1
+def log_id_of(topic: str, partition: int, topic_id: bytes = b"") -> int:
+    """Return an integer for a partition that is the same in every process, and fits into a signed 64-bit field."""
+    return hash64(repr((topic, partition, topic_id)).encode()) >> 1
 
 
 class SupervisorLink:
-    """The pipe and the shared memory. One thread at a time may send; any thread or signal handler may call `stop`."""
+    """The pipe and the shared memory. Any thread may send and stop; only the member's thread makes requests."""
 
-    def __init__(self, connection: Pipe, words: Any) -> None:
-        self.words = words
+    def __init__(self, connection: Pipe, memory: WorkerMemory) -> None:
+        self.header = memory.header
+        self.seats = memory.seats
+
         self.is_stopping = False
+        """Whether the worker takes no more records, for any reason."""
+        self.is_retired = False
+        self.is_aborted = False
+        self._is_stop_requested = False
         self._is_interruptible = False
-        self.stop_group: Callable[[], None] | None = None
+        self._parent_id = signals.parent_id()
+
+        self.stop_group: Callable[[], None] = do_nothing
+        """Ends a wait for records. A signal handler may call it."""
+        self.on_stop_message: Callable[[], None] = do_nothing
+        """The listening thread calls this when the supervisor stops or retires the worker. It must not block."""
+        self.on_hang_request: Callable[[int], None] = do_nothing
+        """The listening thread calls this with the index of a seat."""
+
         self._connection = connection
+        self._send_lock = threading.Lock()
         self._responses: SimpleQueue[Any] = SimpleQueue()
         self._member_id = ""
-        self._parent_id = signals.parent_id()
         self._log_ids: dict[tuple[str, int, bytes], int] = {}
         self._handled: dict[TopicPartition, list[list[int]]] = {}
         self._next_report = Deadline(0)
         threading.Thread(target=self._listen, name="kafkalite-worker-listens", daemon=True).start()
 
     def _listen(self) -> None:
-        """Receive the supervisor's responses. Stop the worker when it sends None, or the pipe closes."""
+        """Receive the supervisor's messages until the pipe closes."""
         try:
             while True:
-                if (response := self._connection.recv()) is None:
-                    self._interrupt()
-                else:
-                    self._responses.put(response)
+                self._handle_message(self._connection.recv())
         except (EOFError, OSError):
             interrupts.reraise()
+            self.abort()
             self._responses.put(None)
-            self._interrupt()
+            self._interrupt_startup()
 
-    def _interrupt(self) -> None:
+    def _handle_message(self, message: object) -> None:
+        match message:
+            case Stop():
+                self.stop()
+                self._interrupt_startup()
+                self.on_stop_message()
+            case Retire():
+                self._retire()
+                self.on_stop_message()
+            case HangRequest(seat_index=seat_index):
+                self.on_hang_request(seat_index)
+            case _:
+                self._responses.put(message)
+
+    # Stopping
+
+    def stop(self) -> None:
+        """Stop the worker cleanly."""
+        self._is_stop_requested = True
+        self.is_stopping = True
+        self.stop_group()
+
+    def _retire(self) -> None:
+        self.is_retired = True
+        self.is_stopping = True
+        self.stop_group()
+
+    def abort(self) -> None:
+        """Stop the worker after its running attempts."""
+        self.is_aborted = True
         self.stop()
-        if self._is_interruptible:
-            signals.terminate_main_thread()
+
+    def may_start(self) -> bool:
+        """Return whether to start an attempt whose records were just taken."""
+        # If a handler has held the GIL, the listening thread may not have noticed the supervisor's exit yet.
+        if signals.parent_id() != self._parent_id:
+            self.abort()
+        return not self._is_stop_requested
 
     @contextmanager
     def interruptible(self) -> Iterator[None]:
@@ -82,38 +138,40 @@ class SupervisorLink:
         finally:
             self._is_interruptible = False
 
+    def _interrupt_startup(self) -> None:
+        if self._is_interruptible:
+            signals.terminate_main_thread()
+
     def terminate(self, *_: object) -> None:
         """Handle SIGTERM."""
         self.stop()
         if self._is_interruptible:
-            self._is_interruptible = False  # a second SIGTERM must not interrupt the cleanup
+            self._is_interruptible = False  # A second SIGTERM must not interrupt the cleanup.
             raise SystemExit(0)
 
-    def stop(self) -> None:
-        """Stop the worker after its in-flight records."""
-        self.is_stopping = True
-        if self.stop_group is not None:
-            self.stop_group()
-
-    def may_start(self) -> bool:
-        """Return whether to start another record. If a handler held the GIL, `_listen` may not have run yet."""
-        if signals.parent_id() != self._parent_id:
-            self.stop()
-        return not self.is_stopping
+    # Messages
 
     def send(self, message: object) -> None:
         """Send a message, unless the supervisor has exited: the in-flight records must still finish."""
-        with interrupts.suppress(BrokenPipeError, ConnectionResetError):
+        with self._send_lock, interrupts.suppress(BrokenPipeError, ConnectionResetError):
             self._connection.send(message)
+
+    def ask(self, request: Request) -> Any:
+        """Return the supervisor's response to a request. If it has exited, that is None, and the worker is aborted."""
+        self.send(request)
+        response = self._responses.get()
+        if response is None:
+            self._responses.put(None)  # for the next request
+        return response
 
     def log(self, level: int, text: str) -> None:
         """Have the supervisor write a line to the log."""
         self.send(LogMessage(level, text))
 
-    def fail(self, text: str, place: RecordPosition | None = None, lines: str = "") -> None:
+    def fail(self, text: str, position: RecordPosition | None = None, lines: str = "") -> None:
         """Stop the whole pool with a `WorkerError`."""
-        self.send(Failed(text, place, lines))
-        self.stop()
+        self.send(Failed(text, position, lines))
+        self.abort()
 
     def identify(self, member_id: str) -> None:
         """Report the member's id if it has changed."""
@@ -121,21 +179,26 @@ class SupervisorLink:
             self._member_id = member_id
             self.send(Joined(member_id))
 
-    def log_id(self, topic: str, partition: int, incarnation: bytes = b"") -> int:
-        """Return the id under which the supervisor knows a partition. It is the same in every worker."""
-        key = topic, partition, incarnation
+    def log_id(self, topic: str, partition: int, topic_id: bytes = b"") -> int:
+        """Return the id under which the supervisor knows a partition."""
+        key = (topic, partition, topic_id)
         if key not in self._log_ids:
             self._log_ids[key] = log_id_of(*key)
             self.send(Reads(topic, partition, self._log_ids[key]))
         return self._log_ids[key]
 
-    def record_handled(self, record: Record[Any, Any]) -> None:
-        """Add a record to the next `Handled` message."""
-        runs = self._handled.setdefault(TopicPartition(record.topic, record.partition), [])
-        if runs and runs[-1][1] == record.offset:
-            runs[-1][1] += 1
-        else:
-            runs.append([record.offset, record.offset + 1])
+    # With until="end", a pool runs another *lap* if compaction has replaced unread records with later ones.
+
+    def record_handled(self, topic: str, partition: int, offsets: Iterable[int]) -> None:
+        """Add records to the next `Handled` message."""
+        runs = self._handled.setdefault(TopicPartition(topic, partition), [])
+        for offset in offsets:
+            extends_last_run = bool(runs) and runs[-1][1] == offset
+            if extends_last_run:
+                runs[-1][1] = offset + 1
+            else:
+                runs.append([offset, offset + 1])
+
         if self._next_report.passed():
             self.report_handled()
 
@@ -148,13 +211,9 @@ class SupervisorLink:
 
     def next_ends(self, reached: dict[TopicPartition, int] | None) -> dict[TopicPartition, int] | None:
         """Return the ends of the next lap, or None if the group is finished."""
-        ends = self.ask(EndsRequest(reached)) if reached else None
-        return None if ends == reached else ends
-
-    def ask(self, request: HistoryRequest | TurnRequest | EndsRequest) -> Any:
-        """Return the supervisor's response to a request, or None if it has exited."""
-        self.send(request)
-        response = self._responses.get()
-        if response is None:
-            self._responses.put(None)
-        return response
+        if not reached:
+            return None
+        ends: dict[TopicPartition, int] | None = self.ask(EndsRequest(reached))
+        if ends == reached:
+            return None
+        return ends

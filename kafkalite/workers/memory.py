@@ -1,6 +1,9 @@
-"""The memory that a supervisor shares with its workers. `messages` describes its words.
+"""The memory that a worker shares with its supervisor: counters, and a *seat* for each attempt that may be in flight.
 
-On Linux it is a file without a name, so it needs no /dev/shm, and nothing remains after a kill. Elsewhere,
+The supervisor can read it while a handler holds the GIL, and after the worker has died. The fields are written one at a
+time, so after SIGKILL each has either its old or its new value. Times are in milliseconds of the awake clock.
+
+On Linux the memory is a file without a name, so it needs no /dev/shm, and nothing remains after a kill. Elsewhere,
 `multiprocessing` chooses where it is.
 """
 
@@ -11,28 +14,85 @@ from typing import Any, Final
 
 from kafkalite.system import descriptors, disk
 
-WORD_BYTES: Final = 8
+MAX_NAME_BYTES: Final = 250
+MAX_FINISHED: Final = 8192
+"""There is room for the finished records of one acquisition, and of all seats."""
 
 
-class PoolMemory:
-    """The words of all workers, initially zero. It can be passed to a new process, as an argument of its target."""
+class Header(ctypes.Structure):
+    """The fields that concern the whole worker."""
 
-    def __init__(self, workers: int, words_per_worker: int) -> None:
-        self._words_per_worker = words_per_worker
-        size = workers * words_per_worker * WORD_BYTES
+    _fields_ = (
+        ("started", ctypes.c_int64),  # attempts
+        ("handled", ctypes.c_int64),  # records
+        ("retried", ctypes.c_int64),
+        ("letters", ctypes.c_int64),
+        ("running_at_checkpoint", ctypes.c_int64),  # attempts, when a stopping worker last stored its progress
+        # `recall` describes the other fields.
+        ("fetch_ms", ctypes.c_int64),
+        ("recalls", ctypes.c_int64),
+        ("finished_count", ctypes.c_int64),
+        ("finished_log_ids", ctypes.c_int64 * MAX_FINISHED),
+        ("finished_offsets", ctypes.c_int64 * MAX_FINISHED),
+    )
 
-        # An arena is the map beneath `multiprocessing.RawArray`. Its constructor differs by platform.
-        create_arena: Any = heap.Arena
-        descriptors.fill_standard()
-        fd = disk.memory_file()
-        if fd is None:
-            self._arena = create_arena(size)
-        else:
-            weakref.finalize(self, disk.close, fd)
-            disk.truncate(fd, size)
-            self._arena = create_arena(size, fd)
 
-    def words_of(self, number: int) -> Any:
-        """Return the array of a worker. Workers are numbered from 1."""
-        array_type = ctypes.c_int64 * self._words_per_worker
-        return array_type.from_buffer(self._arena.buffer, (number - 1) * ctypes.sizeof(array_type))
+class Seat(ctypes.Structure):
+    """An attempt's current call of the handler."""
+
+    _fields_ = (
+        ("is_held", ctypes.c_int64),  # from when the attempt is handed to a thread or a task, until it ends
+        ("is_claimed", ctypes.c_int64),  # from the call of the handler, until the outcome is applied
+        ("log_id", ctypes.c_int64),
+        ("offset", ctypes.c_int64),  # of the call's first record
+        ("record_count", ctypes.c_int64),  # more than 1 only for a handler of batches
+        ("attempt", ctypes.c_int64),  # counted from 1
+        ("began_ms", ctypes.c_int64),
+        ("limit_end_ms", ctypes.c_int64),  # when the earliest `time_limit` ends, or 0
+        ("limit_ms", ctypes.c_int64),  # the length of that limit
+        ("thread_id", ctypes.c_uint64),  # of the thread that runs the user's code
+        ("name", ctypes.c_char * MAX_NAME_BYTES),  # of the job, in UTF-8; empty without `name_of`
+    )
+
+    def deadline_ms(self, max_call_seconds: float) -> float:
+        """Return when the call is overdue, by the pool's limit or by its own."""
+        pool_deadline_ms: float = self.began_ms + 1000 * max_call_seconds
+        own_deadline_ms: int = self.limit_end_ms
+        if own_deadline_ms:
+            return min(own_deadline_ms, pool_deadline_ms)
+        return pool_deadline_ms
+
+
+class WorkerMemory:
+    """A header and seats, initially zero. It can be passed to a new process, as an argument of its target."""
+
+    def __init__(self, seat_count: int, arena: Any = None) -> None:
+        seats_start = ctypes.sizeof(Header)
+        seats_type = Seat * seat_count
+        if arena is None:
+            arena = _new_arena(seats_start + ctypes.sizeof(seats_type))
+
+        self._arena = arena
+        self.header = Header.from_buffer(arena.buffer)
+        self.seats: list[Seat] = list(seats_type.from_buffer(arena.buffer, seats_start))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return WorkerMemory, (len(self.seats), self._arena)
+
+
+def _new_arena(size: int) -> Any:
+    """Create an arena, which is the map beneath `multiprocessing.RawArray`."""
+    create_arena: Any = heap.Arena  # Its constructor differs by platform.
+    descriptors.fill_standard()
+    fd = disk.memory_file()
+    if fd is None:
+        return create_arena(size)
+
+    try:
+        disk.truncate(fd, size)
+        arena = create_arena(size, fd)
+    except BaseException:
+        disk.close(fd)
+        raise
+    weakref.finalize(arena, disk.close, fd)
+    return arena

@@ -1,54 +1,58 @@
 """Recalling the records that a worker of a share group has acquired and cannot start, because a job holds the GIL.
 
 The supervisor asks the group which records the worker has locked, and returns those that it has not started. That
-counts no delivery. The two processes agree through shared memory, without a lock:
+counts no delivery. The two processes agree through the header of their shared memory, without a lock:
 
-    FETCH_MS    when the worker's last acquisition began, or 0 if it could not leave a record waiting
-    FINISHED    the log ids and offsets of `FINISHED_COUNT` records whose acknowledgements may not be written yet
-    RECALLS     incremented before and after a recall. The worker acquires nothing while it is odd
+    fetch_ms      when the worker's last acquisition began, or 0 if it could not leave a record waiting
+    finished_*    the records whose acknowledgements may not be written yet
+    recalls       incremented before and after a recall. The worker acquires nothing while it is odd
 
-The worker sets `CLAIMED` in a seat, and then starts the record only if `RECALLS` has not changed since before it was
-acquired. The supervisor increments `RECALLS`, and then reads the seats. Each calls `memory_barrier` in between, so at
-least one of them sees the other.
+The worker claims a seat, and then starts the record only if `recalls` has not changed since before it was acquired. The
+supervisor increments `recalls`, and then reads the seats. Each calls `memory_barrier` in between, so at least one of
+them sees the other.
 """
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
 
 from kafkalite.system.barrier import memory_barrier
-from kafkalite.workers.messages import CLAIMED, FINISHED, FINISHED_COUNT, LOG, OFFSET, RECALLS
+from kafkalite.workers.memory import Header, Seat, WorkerMemory
+from kafkalite.workers.messages import RecordId
 
 
-def claim(words: Any, seat: int, recalls: int) -> bool:
-    """Return whether the worker may start the record in a seat."""
-    words[seat + CLAIMED] = 1
+def claim(header: Header, seat: Seat, recalls: int) -> bool:
+    """Return whether the worker may start the record in a seat, which it acquired after this many `recalls`."""
+    seat.is_claimed = True
     memory_barrier()
-    return bool(words[RECALLS] == recalls)
+    return bool(header.recalls == recalls)
 
 
-def add_finished(words: Any, log_id: int, offset: int) -> None:
+def add_finished(header: Header, log_id: int, offset: int) -> None:
     """Publish an acknowledged record, before its seat's claim ends."""
-    at = FINISHED + 2 * words[FINISHED_COUNT]
-    words[at], words[at + 1] = log_id, offset
-    words[FINISHED_COUNT] += 1
+    index = header.finished_count
+    header.finished_log_ids[index] = log_id
+    header.finished_offsets[index] = offset
+    header.finished_count = index + 1
     memory_barrier()
 
 
-def started(words: Any, seats: range) -> set[tuple[int, int]]:
-    """Return the log ids and offsets of the records that must not be recalled."""
-    claimed = {(words[at + LOG], words[at + OFFSET]) for at in seats if words[at + CLAIMED]}
+def started(memory: WorkerMemory) -> set[RecordId]:
+    """Return the records that must not be recalled."""
+    claimed = {(seat.log_id, seat.offset) for seat in memory.seats if seat.is_claimed}
     memory_barrier()  # A record whose claim has ended must be among the finished ones.
-    finished = words[FINISHED : FINISHED + 2 * words[FINISHED_COUNT]]
-    return claimed.union(zip(finished[::2], finished[1::2], strict=True))
+
+    header = memory.header
+    count = header.finished_count
+    finished = zip(header.finished_log_ids[:count], header.finished_offsets[:count], strict=True)
+    return claimed.union(finished)
 
 
 @contextmanager
-def recalling(words: Any) -> Iterator[None]:
+def recalling(header: Header) -> Iterator[None]:
     """Keep the worker from starting the records that it has acquired, and in this block from acquiring more."""
-    words[RECALLS] += 1
+    header.recalls += 1
     try:
         memory_barrier()
         yield
     finally:
-        words[RECALLS] += 1
+        header.recalls += 1

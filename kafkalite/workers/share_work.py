@@ -1,40 +1,51 @@
 """A worker's side of a share group: which record is next, and how its outcome is acknowledged.
 
 A record that fails is released with a delay, and any worker may receive it later. The group counts deliveries,
-including those that killed a worker, and archives a record at `max_delivery_count`.
+including those that ended in a crash, and archives a record at `max_delivery_count`. With concurrency, the crash in a
+record's last attempt may be another record's fault. So the group then allows one *spare delivery*, which runs alone.
 
 A member cannot outlive one of its topics. If one is deleted, the worker exits, and its successor finds them by name.
 """
 
 import logging
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
 from kafkalite.api.retries import MIN_DEFERRAL
 from kafkalite.api.share_group import ShareGroup
+from kafkalite.api.store import Store
 from kafkalite.backend import AcknowledgeType, Backend, ShareConfig
 from kafkalite.common.backoff import Backoff
-from kafkalite.errors import InvalidRecordStateError, UnknownTopicError
+from kafkalite.errors import ConfigError, InvalidRecordStateError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
 from kafkalite.model import Record, ShareRecord, TopicPartition
+from kafkalite.noop import always
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.workers import recall
-from kafkalite.workers.attempt import NO_EXCEPTION, Attempt, AttemptFailure, Worker
+from kafkalite.workers.attempt import Attempt
+from kafkalite.workers.failures import NO_EXCEPTION, AttemptFailure
 from kafkalite.workers.link import SupervisorLink
-from kafkalite.workers.messages import FETCH_MS, FINISHED_COUNT, LETTERS, RECALLS, Job, TurnRequest, position_text
+from kafkalite.workers.messages import Job, Turn, TurnEnded, TurnRequest, position_text
+from kafkalite.workers.work import RunningAttempts, retry_or_discard
 
 HEAD_START: Final = Backoff(initial=0.03, jitter=0.9)
 """How long an idle local worker that defers records leaves a due one to the others, which may be able to run it. It
 would always be faster than a remote one."""
 TOPIC_SECONDS: Final = 0.5
 """How often to look for a topic that does not exist yet, or for the end of an open transaction."""
+RECALL_POLL_SECONDS: Final = 0.001
 
 
 def with_current_topics(config: ShareConfig, backend: Backend) -> ShareConfig:
     """Return a configuration with the topics that have its names now. Raises `UnknownTopicError`."""
-    find = backend.topics.get
-    sources = [one._replace(topic=find(one.topic.name)) for one in config.sources]
-    return config._replace(sources=sources, dead_letter=config.dead_letter and find(config.dead_letter.name))
+    find_topic = backend.topics.get
+    sources = [source._replace(topic=find_topic(source.topic.name)) for source in config.sources]
+    config = config._replace(sources=sources)
+    if config.dead_letter is not None:
+        config = config._replace(dead_letter=find_topic(config.dead_letter.name))
+    return config
 
 
 def _wait_for_topics(config: ShareConfig, backend: Backend, link: SupervisorLink, *, may_wait: bool) -> ShareConfig:
@@ -44,167 +55,250 @@ def _wait_for_topics(config: ShareConfig, backend: Backend, link: SupervisorLink
         try:
             return with_current_topics(config, backend)
         except UnknownTopicError as error:
-            if not may_wait or (config.dead_letter and config.dead_letter.name not in backend.topics.names()):
+            lacks_dead_letter = config.dead_letter is not None and config.dead_letter.name not in backend.topics.names()
+            if lacks_dead_letter or not may_wait:
                 link.fail(f"a worker cannot join its group: {error}")
             elif not is_logged:
                 link.log(logging.WARNING, f"waiting until a deleted topic is created again: {error}")
-            is_logged = True
+
+        is_logged = True
         clock.sleep(TOPIC_SECONDS)
     raise SystemExit(0)
 
 
 class ShareWork:
-    """The records of a share group. The methods are those of `ConsumerWork`."""
+    """The `Work` of a share group. Each attempt has one record."""
 
-    def __init__(self, store: Worker, job: Job, link: SupervisorLink) -> None:
+    def __init__(self, store: Store, running: RunningAttempts, job: Job, link: SupervisorLink) -> None:
+        self._store = store
+        self._running = running
         self._job = job
         self._link = link
-        self._worker = store
+        self._is_local = not store._backend.is_remote
+
+        self._ends = job.ends
         self._recalls = 0
-        self._is_local = not store._handle.backend.is_remote
+        """The value of `Header.recalls` before the last acquisition."""
         self._has_deferred = False
-        self._ends: dict[TopicPartition, int] = {}
-        config = job.subscription
-        assert isinstance(config, ShareConfig)
-        config = _wait_for_topics(config, store._handle.backend, link, may_wait=not job.handling.is_finite)
-        self.group: ShareGroup[Any, Any] = ShareGroup(store, config, is_worker=True)
-        self._acquisitions = self.group._acquisitions
-        self.sends = self._acquisitions.sends
-        self.has_dead_letter = config.dead_letter is not None
-        self._letters_before: int = link.words[LETTERS]
+        self._last_end_offsets: dict[TopicPartition, int] = {}
 
-    def maintain(self) -> None:
-        """Publish how many records this member archived, including those that killed other workers."""
-        if self.has_dead_letter:
-            self._link.words[LETTERS] = self._letters_before + self.group.archived_count
-
-    def close(self) -> None:
-        """Publish the last counts, and report the last handled records."""
-        self.maintain()
-        self._link.report_handled()
-
-    def take(self, free: int, *, may_wait: bool) -> Attempt | None:
-        """Return the next record. With concurrency, acquire only as many as there are `free` seats."""
-        acquisitions = self._acquisitions
-        while not self._link.is_stopping:
-            self.maintain()
-            item = acquisitions.take()
-            if item is None:
-                count = free if self._job.handling.concurrency > 1 else acquisitions.next_count()
-                try:
-                    if not self._fetch(count, may_wait=may_wait):
-                        if not may_wait or self._link.is_stopping:
-                            break
-                        if not self._is_finished():
-                            clock.sleep(TOPIC_SECONDS)
-                        elif not self._begin_lap():
-                            break
-                except UnknownTopicError as error:
-                    self._link.log(logging.WARNING, f"leaving the group: {error}")
-                    self._link.stop()
-            elif item.error is None:
-                if attempt := self._attempt(item.record):
-                    return attempt
-            else:
-                self._reject(item.record, position_text(item.record[:3]), undecodable(item.error))
-        return None
-
-    def _fetch(self, count: int, *, may_wait: bool) -> bool:
-        """Write the acknowledgements and acquire records, as `recall` requires."""
-        self._link.report_handled()
-        words = self._link.words
-        with self._worker.between_tasks():
-            self._recalls = words[RECALLS]
-            if self._recalls % 2:
-                clock.sleep(0.001)
-                return True
-            words[FETCH_MS] = clock.awake_ms() if count > 1 or not may_wait else 0
-            found = self._acquisitions.fetch(count, self._job.ends, Deadline(None if may_wait else 0))
-            words[FINISHED_COUNT] = 0
-            self._acquisitions.names.clear()
-        if self._has_deferred and may_wait and not self._acquisitions._ready and self._is_local:
-            before, self._ends = self._ends, self._acquisitions.member.end_offsets()
-            if before == self._ends:  # no new record has ended the wait
-                clock.sleep(HEAD_START.delay(1))
-        return found
-
-    def _begin_lap(self) -> bool:
-        """Continue to later ends if compaction has overtaken the group. Return whether it has."""
-        ends = self._link.next_ends(self._job.ends)
-        if ends is None:
-            return False
-        self._job = self._job._replace(ends=ends)
-        return True
-
-    def _is_finished(self) -> bool:
-        """Return whether no record is left before the ends. An iteration ends at a Kafka client's open transaction."""
-        member, ends = self._acquisitions.member, self._job.ends or {}
-        # A topic may have been replaced by a shorter one.
-        left = {name: min(end, ends.get(name, 0)) for name, end in member.end_offsets().items()}
-        return all(
-            one["start offset"] >= left.get(TopicPartition(one["topic"], one["partition"]), 0)
-            for one in member.describe()
+        assert isinstance(job.subscription, ShareConfig)
+        self._create_group(
+            _wait_for_topics(job.subscription, store._backend, link, may_wait=not job.handling.is_finite)
         )
 
-    def _attempt(self, record: ShareRecord[Any, Any]) -> Attempt | None:
-        """Return the attempt at a record, or else defer it: it is a suspect, and must wait."""
+    def _create_group(self, config: ShareConfig) -> None:
+        self._config = config
+        self._group: ShareGroup[Any, Any] = ShareGroup(self._store, config, is_worker=True)
+        self._acquisitions = self._group._acquisitions
+        self.sends = self._acquisitions.sends
+        self.has_dead_letter = config.dead_letter is not None
+
+    @contextmanager
+    def joined(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(self._group)
+            except ConfigError:
+                if self._config.max_delivery_count == self._job.max_attempts:
+                    raise
+                # An administrator has set the group's limit, which leaves no spare delivery.
+                self._create_group(self._config._replace(max_delivery_count=self._job.max_attempts))
+                stack.enter_context(self._group)
+
+            self._link.stop_group = self._group.stop
+            yield
+        self.maintain()
+
+    def maintain(self) -> None:
+        """Publish how many records this member has archived, including those that killed other workers."""
+        if self.has_dead_letter:
+            self._link.header.letters = self._group.archived_count
+
+    def checkpoint(self) -> None:
+        """Write the acknowledgements, and return the records that have not started."""
+        with suppress(KafkaliteError):  # They stay pending.
+            self._acquisitions.return_ready()
+        self.maintain()
+
+    # Taking records
+
+    def take(self, free_seats: int, *, may_wait: bool) -> Attempt | None:
+        while not self._link.is_stopping:
+            self.maintain()
+            acquired = self._acquisitions.take()
+
+            if acquired is None:
+                if not self._refill(free_seats, may_wait=may_wait):
+                    return None
+            elif acquired.error is not None:
+                self._reject(acquired.record, position_text(acquired.record[:3]), undecodable(acquired.error))
+            elif attempt := self._new_attempt(acquired.record):
+                return attempt
+        return None
+
+    def take_remaining(self) -> Attempt | None:
+        return None
+
+    def _refill(self, free_seats: int, *, may_wait: bool) -> bool:
+        """Acquire records, or wait for some. Return False if `take` has none to return."""
+        # With concurrency, a record that has no seat could wait for a long time, while other workers are idle.
+        count = free_seats if self._job.handling.concurrency > 1 else self._acquisitions.next_count()
+        try:
+            if self._fetch(count, may_wait=may_wait):
+                return True
+            if not may_wait or self._link.is_stopping:
+                return False
+            return not self._is_burst_over()
+        except UnknownTopicError as error:
+            self._link.log(logging.WARNING, f"leaving the group: {error}")
+            self._link.stop()
+            return False
+
+    def _fetch(self, count: int, *, may_wait: bool) -> bool:
+        """Write the acknowledgements and acquire records, as `recall` requires. Return whether there may be some."""
+        self._link.report_handled()
+        header = self._link.header
+        with self._running.paused():
+            if self._link.is_stopping:
+                return False
+            self._recalls = header.recalls
+            is_being_recalled = self._recalls % 2 == 1
+            if is_being_recalled:
+                clock.sleep(RECALL_POLL_SECONDS)
+                return True
+
+            starts_at_once = count == 1 and may_wait
+            header.fetch_ms = 0 if starts_at_once else clock.awake_ms()
+            may_have_records = self._acquisitions.fetch(count, self._ends, Deadline(None if may_wait else 0))
+            header.finished_count = 0
+            self._acquisitions.names.clear()
+
+        if self._has_deferred and may_wait and not self._acquisitions._ready and self._is_local:
+            self._give_head_start()
+        return may_have_records
+
+    def _give_head_start(self) -> None:
+        """Sleep briefly if a wait was ended by a deferred record, and not by a new one."""
+        end_offsets = self._acquisitions.member.end_offsets()
+        if end_offsets == self._last_end_offsets:
+            clock.sleep(HEAD_START.delay(1))
+        self._last_end_offsets = end_offsets
+
+    def _is_burst_over(self) -> bool:
+        """Return whether a worker that finds no more records before the ends may exit."""
+        if not self._has_finished_lap():
+            # A Kafka client's open transaction hides the other records.
+            clock.sleep(TOPIC_SECONDS)
+            return False
+
+        # Compaction may have replaced unread records with later ones.
+        next_ends = self._link.next_ends(self._ends)
+        if next_ends is None:
+            return True
+        self._ends = next_ends
+        return False
+
+    def _has_finished_lap(self) -> bool:
+        member = self._acquisitions.member
+        pool_ends = self._ends or {}
+        # A topic may have been replaced by a shorter one.
+        ends = {name: min(end, pool_ends.get(name, 0)) for name, end in member.end_offsets().items()}
+        return all(
+            state["start offset"] >= ends.get(TopicPartition(state["topic"], state["partition"]), 0)
+            for state in member.describe()
+        )
+
+    def _new_attempt(self, record: ShareRecord[Any, Any]) -> Attempt | None:
+        """Return an attempt at a record. Otherwise it is a suspect, which was deferred or rejected."""
         link = self._link
         link.identify(self._acquisitions.member.member_id)
         log_id = link.log_id(record.topic, record.partition)
-        number, turn = record.delivery_count, None
-        if number > 1:
-            turn = link.ask(TurnRequest(log_id, record.offset, number >= self._job.max_attempts))
-        if turn and turn.delay:
-            self._acknowledge(record, AcknowledgeType.RETURN, turn.delay)
+
+        turn = None
+        if record.delivery_count > 1:
+            last_delivery = self._job.max_crashes or self._config.max_delivery_count
+            turn = link.ask(TurnRequest(log_id, record.offset, is_last=record.delivery_count >= last_delivery))
+        if turn is not None and not self._wait_for_turn(record, log_id, turn):
             return None
-        if turn and turn.is_alone:  # it must not be recalled while it waits for the other tasks
-            recall.add_finished(link.words, log_id, record.offset)
+
         if self._is_local:
             self._acquisitions.wait_for_write()
-        return Attempt(record, log_id, number, turn, self.group._config.retention_ms(record.topic), self._recalls)
+        number = min(record.delivery_count, self._job.max_attempts)  # The spare delivery repeats the last attempt.
+        retention_ms = self._config.retention_ms(record.topic)
+        attempt = Attempt((record,), record, log_id, number, turn, retention_ms, self._recalls)
+        if self._job.handling.concurrency > 1:
+            attempt.size_bytes = self._acquisitions._record_bytes[TopicPartition(record.topic, record.partition)]
+        return attempt
+
+    def _wait_for_turn(self, record: ShareRecord[Any, Any], log_id: int, turn: Turn) -> bool:
+        """Return True when a record may run, or else acknowledge it."""
+        if turn.delay:
+            self._acknowledge(record, AcknowledgeType.RETURN, turn.delay)
+            return False
+
+        limit = self._job.max_attempts
+        if record.delivery_count > limit and turn.has_crashed_alone:
+            reason = f"failed at delivery {limit} of {limit}, because its worker died"
+            self._reject(record, self._job.handling.name(record), reason)
+            self._link.send(TurnEnded(log_id, record.offset))
+            return False
+
+        if turn.is_alone:
+            # The record must not be recalled while it waits for the other attempts.
+            recall.add_finished(self._link.header, log_id, record.offset)
+            self._running.wait_for(always)
+            self.checkpoint()  # Otherwise its crash would repeat them.
+        return True
+
+    # Outcomes
 
     def accept(self, attempt: Attempt) -> None:
-        """Accept a record."""
-        if attempt.record.topic in self._job.compacted_topics:
-            self._link.record_handled(attempt.record)
-        self._acknowledge(attempt.record, AcknowledgeType.ACCEPT)
+        record = attempt.first_record
+        if record.topic in self._job.compacted_topics:
+            self._link.record_handled(record.topic, record.partition, [record.offset])
+        self._acknowledge(record, AcknowledgeType.ACCEPT)
+        self._link.header.handled += 1
+
+    def fail(self, attempt: Attempt, failure: AttemptFailure) -> None:
+        retry_or_discard(self, attempt, failure, self._job, self._link)
 
     def put_back(self, attempt: Attempt) -> None:
-        """Return a record to the group, without counting the delivery."""
-        self._acknowledge(attempt.record, AcknowledgeType.RETURN)
+        self._acknowledge(attempt.first_record, AcknowledgeType.RETURN)
 
     def retry(self, attempt: Attempt, seconds: float, *, is_counted: bool) -> None:
-        """Release a record with a delay."""
         if is_counted:
-            self._acknowledge(attempt.record, AcknowledgeType.RELEASE, seconds)
+            self._acknowledge(attempt.first_record, AcknowledgeType.RELEASE, seconds)
         else:
             self._has_deferred = True
-            self._acknowledge(attempt.record, AcknowledgeType.RETURN, max(seconds, MIN_DEFERRAL))
+            self._acknowledge(attempt.first_record, AcknowledgeType.RETURN, max(seconds, MIN_DEFERRAL))
 
     def discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
-        """Reject a record that has failed permanently."""
-        why = f"failed at delivery {attempt.number} of {self._job.max_attempts} with {failure.text}"
-        self._reject(attempt.record, self._job.handling.name(attempt.record), why, failure)
+        reason = f"failed at delivery {attempt.number} of {self._job.max_attempts} with {failure.text}"
+        self._reject(attempt.first_record, self._job.handling.name(attempt.first_record), reason, failure)
 
     def abandon(self, attempt: Attempt, cause: AttemptFailure) -> None:
-        """Reject a record in its last delivery before the worker exits, which would only release it."""
+        """Reject a record in its last attempt, so that its dead letter has the cause. The exit would release it."""
         if attempt.number >= self._job.max_attempts:
             self.discard(attempt, cause)
 
-    def _reject(self, record: Record[Any, Any], name: str, why: str, failure: AttemptFailure = NO_EXCEPTION) -> None:
-        if self._acknowledge(record, AcknowledgeType.REJECT, message=with_traceback(why, failure.traceback)):
+    def _reject(self, record: Record[Any, Any], name: str, reason: str, failure: AttemptFailure = NO_EXCEPTION) -> None:
+        if self._acknowledge(record, AcknowledgeType.REJECT, message=with_traceback(reason, failure.traceback)):
             where = "sent to the dead letter topic" if self.has_dead_letter else "there is no dead letter topic"
-            self._link.log(logging.ERROR, f"{name} {why}; archived, {where}{failure.lines}")
+            self._link.log(logging.ERROR, f"{name} {reason}; archived, {where}{failure.lines}")
 
     def _acknowledge(
         self, record: Record[Any, Any], kind: AcknowledgeType, delay: float = 0.0, message: str | None = None
     ) -> bool:
-        recall.add_finished(self._link.words, self._link.log_id(record.topic, record.partition), record.offset)
-        if self._job.handling.name_of is not None:
-            self._acquisitions.names[record[:3]] = self._job.handling.name(record)
+        """Queue an acknowledgement. Return False if the record has lost its lock."""
+        handling = self._job.handling
+        recall.add_finished(self._link.header, self._link.log_id(record.topic, record.partition), record.offset)
+        if handling.name_of is not None:
+            self._acquisitions.names[record[:3]] = handling.name(record)
+
         try:
             self._acquisitions.acknowledge(record, kind, delay, message)
         except InvalidRecordStateError:
-            self._link.log(logging.WARNING, f"{self._job.handling.name(record)} lost its lock, and was delivered again")
+            self._link.log(logging.WARNING, f"{handling.name(record)} lost its lock, and was delivered again")
             return False
         return True

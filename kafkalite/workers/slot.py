@@ -1,47 +1,28 @@
-"""The supervisor's view of one worker: its process, its in-flight jobs, and their time limits."""
+"""One of a pool's `workers`, which a series of processes fill, and the status that the pool reports."""
 
-import math
-import threading
-from collections.abc import Callable
-from typing import Any, Final, Literal, NamedTuple
+from collections import Counter
+from typing import Final, Literal, NamedTuple
 
-from kafkalite.log import log
+from kafkalite.common.backoff import Backoff
 from kafkalite.system import clock
-from kafkalite.workers.link import Pipe
-from kafkalite.workers.messages import (
-    ATTEMPT,
-    BEGAN,
-    CLAIMED,
-    DEADLINE,
-    HANDLED,
-    HOLDS,
-    LETTERS,
-    LIMIT,
-    LOG,
-    NAME,
-    NAME_FORMAT,
-    OFFSET,
-    RETRIED,
-    Handling,
-    RecordPosition,
-    position_text,
-    seats,
-)
+from kafkalite.workers.messages import RecordPosition
+from kafkalite.workers.process import WorkerProcess
 
-_log: Final = log("kafkalite.workers")
-SLOW_JOB_MS: Final = 300_000
-"""A job that is still running is logged this often."""
-CANCEL_SECONDS: Final = 5.0
-"""How long an async handler may take to end after `job_timeout` has canceled it."""
-ON_TIMEOUT_SECONDS: Final = 2.0
-"""How long `on_timeout` may delay the kill."""
+RESTART_BACKOFF: Final = Backoff(initial=0.1, factor=2, maximum=10, jitter=0)
+STABLE_SECONDS: Final = 10.0
+"""A worker that has run this long is restarted after the shortest delay."""
+MAX_JOIN_SECONDS: Final = 30.0
+REBALANCE_SECONDS: Final = 2.5
+"""How long after a remote worker has joined the others know of it: a heartbeat, and a poll."""
+
+WorkerState = Literal["starting", "running", "waiting", "ended"]
 
 
 class WorkerStatus(NamedTuple):
     """One worker. "waiting" means waiting for a restart. The counts include all of its previous processes."""
 
     number: int
-    state: Literal["starting", "running", "waiting", "ended"]
+    state: WorkerState
     pid: int | None
     handled: int
     retried: int
@@ -62,125 +43,113 @@ class PoolStatus(NamedTuple):
     @property
     def handled(self) -> int:
         """The number of records that were processed."""
-        return sum(one.handled for one in self.workers)
+        return sum(worker.handled for worker in self.workers)
 
     @property
     def retried(self) -> int:
         """The number of failures that were followed by a retry."""
-        return sum(one.retried for one in self.workers)
+        return sum(worker.retried for worker in self.workers)
 
     @property
     def letters(self) -> int:
         """The number of records that were sent to the dead letter topic."""
-        return sum(one.letters for one in self.workers)
+        return sum(worker.letters for worker in self.workers)
 
     @property
     def restarts(self) -> int:
-        """The number of times that a worker crashed and was restarted."""
-        return sum(one.restarts for one in self.workers)
-
-
-class Held(NamedTuple):
-    """A record that a worker's memory shows as in flight."""
-
-    began_ms: int
-    log_id: int
-    offset: int
-    attempt: int
-    seat: int
+        """The number of times that a worker crashed, or was killed for a timeout, and was restarted."""
+        return sum(worker.restarts for worker in self.workers)
 
 
 class Slot:
-    """One worker's slot in the pool. Several processes may fill it, one after another."""
+    """A worker's current process, and its *old* ones: those that were replaced, and are finishing their records."""
 
-    def __init__(self, number: int, handling: Handling, words: Any) -> None:
+    def __init__(self, number: int) -> None:
         self.number = number
-        self.seats = seats(handling.concurrency)
-        self.words = words
-        self.partitions: dict[int, tuple[str, int]] = {}
-        """By log id. A seat may have one before its message arrives."""
-        self._timeout = handling.timeout or math.inf
-        self.max_seconds = self._timeout + (CANCEL_SECONDS if handling.is_async else 0)
-        """How long a record may be in flight before its worker is killed."""
-        self.process: Any = None
-        self.connection: Pipe | None = None
-        self.due = 0.0
-        """When to start a process, by the monotonic clock."""
-        self.began = 0.0
-        self.is_ready = False
-        self.joined = math.inf
-        """When a process first joined the group since the last crash."""
-        self.is_retired = False
+        self.current: WorkerProcess | None = None
+        self.old: list[WorkerProcess] = []
+        self.generation = 0
+        """How many processes were replaced before they had exited."""
         self.has_ended = False
-        self.crashes = 0
-        """Consecutive crashes."""
+        """Whether no more processes are started."""
+
+        self.start_at = 0.0
+        """When to start the next process, by the monotonic clock."""
+        self.assigned_at = clock.monotonic() + MAX_JOIN_SECONDS
+        """When a new process is expected to have its partitions."""
         self.failed_starts = 0
         self.restarts = 0
-        self.letters = 0
-        """The dead letters that the supervisor wrote for it."""
-        self.member_id: str | None = None
-        self.timed_out: Held | None = None
-        """The record for which the supervisor has killed the process."""
-        self.limit = ""
-        """The limit that it has exceeded, for messages."""
-        self.notified: dict[Held, tuple[threading.Thread, clock.Deadline]] = {}
-        """The calls of `on_timeout` for the jobs that are over their limits."""
-        self.reported_ms = 0
-        """When a slow job was last logged."""
+        self._quick_crashes = 0
+        self._earlier_counts: Counter[str] = Counter()
 
-    def held(self) -> list[Held]:
-        """Return the in-flight records, oldest first. Those whose tasks have not begun count only if none has."""
-        words = self.words
-        found = [at for at in self.seats if words[at + HOLDS]]
-        found = [at for at in found if words[at + CLAIMED]] or found
-        held = (Held(words[at + BEGAN], words[at + LOG], words[at + OFFSET], words[at + ATTEMPT], at) for at in found)
-        return sorted(one for one in held if one.log_id in self.partitions)
+    def processes(self) -> list[WorkerProcess]:
+        """Return all processes that have not been removed."""
+        if self.current is None:
+            return list(self.old)
+        return [*self.old, self.current]
 
-    def holds(self, log_id: int, offset: int) -> bool:
-        """Return whether the handler has this record."""
-        words = self.words
-        found = (at for at in self.seats if words[at + HOLDS] and words[at + CLAIMED])
-        return any(words[at + OFFSET] == offset and words[at + LOG] == log_id for at in found)
+    def record_ready(self) -> None:
+        """Note that the current process has joined the group."""
+        self.failed_starts = 0
+        self.assigned_at = min(self.assigned_at, clock.monotonic() + REBALANCE_SECONDS)
 
-    def position(self, held: Held) -> RecordPosition:
-        """Return where a record is."""
-        return *self.partitions[held.log_id], held.offset
+    def make_room(self) -> None:
+        """Let a new process start, although the current one has not exited."""
+        assert self.current is not None
+        self.old.append(self.current)
+        self.current = None
+        self.generation += 1
 
-    def name(self, held: Held) -> str:
-        """Return what the log calls a job."""
-        name: bytes = NAME_FORMAT.unpack_from(self.words, 8 * (held.seat + NAME))[0]
-        return name.decode(errors="ignore") or position_text(self.position(held))
+    def remove(self, process: WorkerProcess) -> None:
+        """Forget a process that has exited, except for its counts."""
+        self._earlier_counts += _counts_of(process)
+        if process is self.current:
+            self.current = None
+        else:
+            self.old.remove(process)
+
+    def schedule_restart(self, crashed: WorkerProcess) -> float:
+        """Set when to start the successor of a crashed process, and return the seconds until then."""
+        now = clock.monotonic()
+        # If a record may have caused the crash, a delay would only hold up the others.
+        if crashed.calls() or now - crashed.began > STABLE_SECONDS:
+            self._quick_crashes = 0
+        self._quick_crashes += 1
+
+        seconds = RESTART_BACKOFF.delay(self._quick_crashes)
+        self.start_at = now + seconds
+        if crashed.is_ready:
+            self.assigned_at = now + MAX_JOIN_SECONDS
+        return seconds
 
     def status(self) -> WorkerStatus:
         """Return the worker's current state."""
-        words, held, pid = self.words, self.held(), self.process and self.process.pid
+        processes = self.processes()
+        counts = sum(map(_counts_of, processes), self._earlier_counts)
+        oldest_call = min((call for process in processes for call in process.calls()), default=None)
+
         return WorkerStatus(
-            self.number,
-            "ended" if self.has_ended else "waiting" if not pid else "running" if self.is_ready else "starting",
-            pid, words[HANDLED], words[RETRIED], words[LETTERS] + self.letters, self.restarts,
-            self.position(held[0]) if held else None, self.name(held[0]) if held else None,
-        )  # fmt: skip
+            number=self.number,
+            state=self._state(),
+            pid=None if self.current is None else self.current.pid,
+            handled=counts["handled"],
+            retried=counts["retried"],
+            letters=counts["letters"],
+            restarts=self.restarts,
+            in_flight=None if oldest_call is None else oldest_call.position,
+            job_name=None if oldest_call is None else oldest_call.name,
+        )
 
-    def deadline(self, held: Held) -> tuple[float, str]:
-        """Return when the worker must be killed for a job, in ms of the awake clock, and the name of that limit."""
-        deadline_ms = held.began_ms + 1000 * self.max_seconds
-        if 0 < (own_ms := self.words[held.seat + DEADLINE]) < deadline_ms:
-            return own_ms, f"its time limit of {self.words[held.seat + LIMIT] / 1000:g} s"
-        return deadline_ms, f"job_timeout={self._timeout:g} s"
+    def _state(self) -> WorkerState:
+        if self.has_ended:
+            return "ended"
+        if self.current is None:
+            return "waiting"
+        if self.current.is_ready:
+            return "running"
+        return "starting"
 
-    def overdue(self, on_timeout: Callable[[str, int], object] | None) -> Held | None:
-        """Return the job for which to kill the worker now, once `on_timeout` has had its time. Log a slow job."""
-        now_ms, held = clock.awake_ms(), [] if self.timed_out else self.held()
-        if held and now_ms - max(held[0].began_ms, self.reported_ms) > SLOW_JOB_MS:
-            self.reported_ms, seconds = now_ms, (now_ms - held[0].began_ms) // 1000
-            _log.warning("worker %d has been handling %s for %d s", self.number, self.name(held[0]), seconds)
-        late = [one for one in held if now_ms > self.deadline(one)[0]]
-        self.notified = {one: self.notified.get(one) or self._notify(on_timeout, one) for one in late if on_timeout}
-        calls = self.notified.values()
-        is_waiting = any(thread.is_alive() for thread, _ in calls) and not any(end.passed() for _, end in calls)
-        return late[0] if late and not is_waiting else None
 
-    def _notify(self, on_timeout: Callable[[str, int], object], held: Held) -> tuple[threading.Thread, clock.Deadline]:
-        thread = threading.Thread(target=on_timeout, args=(self.name(held), self.process.pid), daemon=True)
-        thread.start()
-        return thread, clock.Deadline(ON_TIMEOUT_SECONDS)
+def _counts_of(process: WorkerProcess) -> Counter[str]:
+    header = process.memory.header
+    return Counter(handled=header.handled, retried=header.retried, letters=header.letters + process.supervisor_letters)

@@ -187,7 +187,8 @@ def _is_machinery(frame: FrameSummary) -> bool:
 
 def _format(frames: Iterable[FrameSummary]) -> str:
     """Format frames, outermost first, omitting those that lead to the handler and those that exceed `MAX_BYTES`."""
-    entries = traceback.format_list(list(itertools.dropwhile(_is_machinery, frames)))
+    handler_frames = list(itertools.dropwhile(_is_machinery, frames))
+    entries = traceback.format_list(handler_frames)
     if not entries:
         return ""
 

@@ -1,137 +1,119 @@
-"""Suspects: records that were in flight when a worker or a whole pool died. A suspect waits, and the others continue.
+"""Finding the record that crashes a worker, without failing the others that were in flight.
 
-A death counts against all records in flight. So that it does not count against the same ones again, a worker asks the
-supervisor for a *turn* before it repeats a record. A record that gets none is deferred, which uses no attempt.
+1. A crash counts against each record in flight, unless it has a known cause: a timeout, or a kill after SIGTERM.
+2. After two crashes a record is a *suspect*, and its next run begins with a *trial* that lasts twice as long as it had
+   run before the crash. A worker has one trial at a time, beside its other records, and a crash during the trial counts
+   only against the suspect. If whole pools have died, the pool has one trial at a time, for the whole attempt.
+3. After three crashes, or if one more would fail it, a record runs alone in its worker.
+4. Only a crash while it runs alone fails a record.
 
-- A suspect never runs in a worker with a record that is in its last attempt, nor with another suspect until it has run
-  for `PROBATION_SECONDS`. After two deaths of a pool, both hold for the whole pool and the whole attempt. All other
-  records run beside it.
-- If the handler allows a job more than `ALONE_KILLS` deaths, a first-time suspect waits for others like it for only
-  `PROBATION_SECONDS` in all. Otherwise fifty long jobs would take minutes to restart. It may cost each one more death.
-- After two deaths, it first waits for `BACKOFF`, and then up to `IDLE_SECONDS` for its worker, or its pool, to be idle.
-- If it was in flight when a worker died, its last attempt runs alone in its worker: otherwise a series of other records
-  could use up all its attempts. It waits up to `ALONE_SECONDS` for an idle worker, and only then is one drained for it.
-- In a remote consumer group, it waits as long for the dead worker's successor to get its partitions. There, revoking a
-  partition with a record in flight stops all partitions of the worker.
-
-When a whole pool dies, no supervisor is left to count that.
-A share group counts deliveries itself. In a consumer group, a worker commits a `Mark` as the metadata of a record's
-offset before it starts the record. Any later commit removes the mark, so one that a partition's next owner finds means
-that its writer died. Normally only one record in `WINDOW` is marked, starting with a worker's first one. The killer is
-then somewhere in that window, so the next owner marks each of its records.
+So a worker asks the supervisor for a *turn* before it repeats a record. A record that gets none is deferred, which uses
+no attempt.
 """
 
-import re
+import math
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kafkalite.common.backoff import Backoff
 from kafkalite.system import clock
-from kafkalite.workers.messages import Turn, TurnRequest
-from kafkalite.workers.slot import Slot
+from kafkalite.workers.history import PartitionHistory
+from kafkalite.workers.in_flight import Call
+from kafkalite.workers.messages import RecordId, Turn, TurnRequest
 
-WINDOW: Final = 1000
-BACKOFF: Final = Backoff(initial=0.1, factor=2, maximum=10, jitter=0)
-PROBATION_SECONDS: Final = 3.0
-IDLE_SECONDS: Final = 5.0
-ALONE_SECONDS: Final = 30.0
-REBALANCE_SECONDS: Final = 2.5
-"""How long after a remote worker has joined the others know of it: a heartbeat, and a poll."""
-YIELD_SECONDS: Final = 600.0
-"""How long a suspect waits for the last attempts of other records, which may follow each other without a gap."""
-ALONE_KILLS: Final = 4
-"""After this many, each attempt may be the last one: the handler may have a limit of its own."""
+SUSPECT_CRASHES: Final = 2
+MAX_CRASHES: Final = 3
+MIN_TRIAL_SECONDS: Final = 0.25
+MIN_DELAY_SECONDS: Final = 0.2
 SPACING_SECONDS: Final = 0.05
 """The interval at which deferred records become due, however many there are."""
-MAX_SUSPECTS: Final = 10_000
 
 
-class Mark(NamedTuple):
-    """How many times the record at the committed offset was started and did not end, and where its window ends."""
-
-    kills: int = 0
-    end: int = 0
-
-    def __str__(self) -> str:
-        return f"kafkalite worker: start {self.kills}, window ends at {self.end}"
-
-    def covers(self, offset: int) -> bool:
-        """Return whether an offset is in its window."""
-        return self.end - WINDOW <= offset < self.end
-
-    @classmethod
-    def parse(cls, metadata: str) -> "Mark":
-        """Return the mark in an offset's metadata, or else an empty one."""
-        found = re.match(r"kafkalite worker: start (\d+), window ends at (\d+)", metadata)
-        return cls(*map(int, found.groups())) if found else cls()
-
-
-class _Runner(NamedTuple):
-    """A suspect, or a record in its last attempt."""
-
-    slot: Slot
-    kills: int
-    may_kill_pool: bool
-    is_last: bool
+class _Trial(NamedTuple):
+    record: RecordId
     began: float
-
-    @property
-    def is_first_time_suspect(self) -> bool:
-        return self.kills == 1 and not (self.is_last or self.may_kill_pool)
-
-    def endangers(self, other: "_Runner") -> bool:
-        may_share = abs(self.began - other.began) > PROBATION_SECONDS and not (self.is_last or other.is_last)
-        is_beside = self.kills > 0 and self.slot is other.slot and not may_share
-        return is_beside or (self.may_kill_pool and (other.may_kill_pool or other.is_last))
+    end: float
+    is_alone: bool
+    may_kill_pool: bool
 
 
 class Suspects:
-    """The supervisor's decisions. Records are known by log id and offset."""
+    """The supervisor's decisions. `histories` has an entry for any log id."""
 
-    def __init__(
-        self, slots: list[Slot], interrupted: set[tuple[int, int]], *, is_remote: bool = False, max_crashes: int = 0
-    ) -> None:
-        self._has_spare_attempts = max_crashes > ALONE_KILLS
-        self._slots = slots
-        self._is_remote = is_remote
-        self._interrupted = interrupted
-        self._kills: dict[tuple[int, int], int] = {}
-        self._waiting_since: dict[tuple[int, int], float] = {}
-        self._running: dict[tuple[int, int], _Runner] = {}
-        self._due = 0.0
+    def __init__(self, histories: Mapping[int, PartitionHistory]) -> None:
+        self._histories = histories
+        self._trials: dict[Hashable, _Trial] = {}
+        """The latest trial of each worker, while its record is in flight."""
+        self._last_due = 0.0
 
-    def count_kill(self, key: tuple[int, int]) -> None:
-        """Count a worker's death against a record."""
-        self._kills[key] = self._kills.pop(key, 0) + 1
-        for known in (self._kills, self._waiting_since):
-            while len(known) > MAX_SUSPECTS:
-                del known[next(iter(known))]
+    def count_crash(self, worker: Hashable, calls: Sequence[Call]) -> None:
+        """Count a worker's death against its in-flight records."""
+        trial = self._current_trial(worker)
+        calls_on_trial = [call for call in calls if trial is not None and call.record == trial.record]
+        blamed_calls = calls_on_trial or calls
 
-    def end_turn(self, slot: Slot, key: tuple[int, int] | None = None) -> None:
-        """End a record's turn, or all turns of a worker."""
-        self._running = {at: one for at, one in self._running.items() if one.slot is not slot or key not in (at, None)}
+        for call in calls:
+            history = self._histories[call.log_id]
+            if call.record_count > 1:
+                history.halve_batch(call.offset, call.record_count)
+                continue
 
-    def turn(self, slot: Slot, request: TurnRequest) -> Turn:
+            history.update(call.offset, has_crashed_alone=len(calls) == 1)
+            if call in blamed_calls:
+                seconds = (clock.awake_ms() - call.began_ms) / 1000
+                history.update(call.offset, crashes=history.of(call.offset).crashes + 1, seconds_to_crash=seconds)
+
+    def inherit(self, record: RecordId, crashes: int, *, was_alone: bool) -> None:
+        """Take over the crashes of a record that was in flight when other pools died."""
+        log_id, offset = record
+        history = self._histories[log_id]
+        if crashes > history.of(offset).crashes:
+            history.update(offset, crashes=crashes, has_crashed_alone=was_alone, seconds_to_crash=math.inf)
+
+    def turn(self, worker: Hashable, request: TurnRequest, *, may_run_alone: bool) -> Turn:
         """Decide whether a worker may start a record now."""
-        key, now = request[:2], clock.monotonic()
-        kills = self._kills.get(key, 0)
-        new = _Runner(slot, kills, key in self._interrupted or request.kills > max(1, kills), request.is_last, now)
-        is_suspect, is_alone = kills > 0 or new.may_kill_pool, kills >= (1 if new.is_last else ALONE_KILLS)
-        if not (is_suspect or new.is_last):
+        history = self._histories[request.log_id].of(request.offset)
+        is_suspect = history.crashes >= SUSPECT_CRASHES
+        is_alone = history.crashes >= MAX_CRASHES or request.is_last
+        if not is_suspect and not is_alone:
             return Turn()
-        waited = now - self._waiting_since.setdefault(key, now)
-        others = (one for one in self._running.values() if one.kills or one.may_kill_pool or waited < YIELD_SECONDS)
-        if self._has_spare_attempts and new.is_first_time_suspect and waited > PROBATION_SECONDS:
-            others = (one for one in others if not one.is_first_time_suspect)
-        must_wait = any(new.endangers(one) or one.endangers(new) for one in others)
-        if kills > 1 or new.may_kill_pool or is_alone:
-            is_busy = any(map(Slot.held, self._slots if new.may_kill_pool else [slot]))
-            patience = ALONE_SECONDS if is_alone and slot.held() else IDLE_SECONDS
-            must_wait = must_wait or waited < BACKOFF.delay(max(1, kills)) or (is_busy and waited < patience)
-        if self._is_remote and request.kills and waited < ALONE_SECONDS:
-            must_wait |= any(now < one.joined + REBALANCE_SECONDS for one in self._slots if one is not slot)
-        if must_wait:
-            self._due = max(self._due + SPACING_SECONDS, now + min(1, 0.2 + waited / 2))
-            return Turn(self._due - now)
-        del self._waiting_since[key]
-        self._running[key] = new
-        return Turn(0, is_suspect, is_alone)
+
+        may_kill_pool = is_suspect and history.seconds_to_crash == math.inf
+        if may_kill_pool and any(trial.may_kill_pool for trial in self._trials.values()):
+            return self.defer()
+        if self._current_trial(worker) is not None or (is_alone and not may_run_alone):
+            return self.defer()
+
+        now = clock.monotonic()
+        seconds = math.inf if is_alone else MIN_TRIAL_SECONDS + 2 * history.seconds_to_crash
+        record = (request.log_id, request.offset)
+        self._trials[worker] = _Trial(record, now, now + seconds, is_alone, may_kill_pool)
+        return Turn(is_alone=is_alone, has_crashed_alone=history.has_crashed_alone)
+
+    def defer(self) -> Turn:
+        """Return the response that has a worker ask again later."""
+        now = clock.monotonic()
+        self._last_due = max(self._last_due + SPACING_SECONDS, now + MIN_DELAY_SECONDS)
+        return Turn(delay=self._last_due - now)
+
+    def _current_trial(self, worker: Hashable) -> _Trial | None:
+        trial = self._trials.get(worker)
+        if trial is None or trial.end <= clock.monotonic():
+            return None
+        return trial
+
+    def seconds_reserved(self, worker: Hashable) -> float:
+        """Return for how long a worker has taken no records, because one must run alone."""
+        trial = self._trials.get(worker)
+        if trial is None or not trial.is_alone:
+            return 0.0
+        return clock.monotonic() - trial.began
+
+    def end_turn(self, worker: Hashable, record: RecordId) -> None:
+        """Note that a record is no longer in flight."""
+        trial = self._trials.get(worker)
+        if trial is not None and trial.record == record:
+            del self._trials[worker]
+
+    def forget(self, worker: Hashable) -> None:
+        """Note that a worker has exited."""
+        self._trials.pop(worker, None)

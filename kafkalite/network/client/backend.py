@@ -97,6 +97,7 @@ class RemoteBackend:
         self.topics: Topics = KafkaTopics(cluster, connection) if server is None else ServerTopics(server)
         kafka_admin = KafkaAdmin(cluster, self.topics, connection)
         self.admin: Admin = kafka_admin if server is None else ServerAdmin(server, kafka_admin)
+        self.keeps_transactions_open = server is None
         self._server = server
         self._opener = opener
         self._transactional: Recent[str, TransactionalClients] = Recent(MAX_UNUSED_CLAIMS)

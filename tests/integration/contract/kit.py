@@ -13,9 +13,9 @@ from tests.unit.contract.kit import only
 
 
 @contextmanager
-def running(group: Any, handler: Any, **options: Any) -> Iterator[None]:
+def running(group: Any, handler: Any, *, method: str = "run", **options: Any) -> Iterator[None]:
     """Run the group's worker pool in a thread for the duration of the block."""
-    thread = threading.Thread(target=group.run, args=(handler,), kwargs=options)
+    thread = threading.Thread(target=getattr(group, method), args=(handler,), kwargs=options)
     thread.start()
     try:
         yield

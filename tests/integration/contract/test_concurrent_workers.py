@@ -19,7 +19,7 @@ import pytest
 
 import kafkalite
 from kafkalite.workers import PoolStatus, pool
-from kafkalite.workers.messages import MAX_KILLS
+from kafkalite.workers.suspects import MAX_CRASHES
 from tests.integration.contract.kit import running
 from tests.integration.workers import scripted_handlers as handlers
 from tests.integration.workers.kit import both_kinds, letters, run
@@ -222,7 +222,7 @@ def test_kills_under_concurrency_lose_nothing(store: kafkalite.Store, is_queue: 
     rng = random.Random(seed)
     killed_pids: set[int] = set()
     # All kills may hit the same record, which must not become a dead letter.
-    max_kills = 4 if is_queue else MAX_KILLS - 1
+    max_kills = 4 if is_queue else MAX_CRASHES - 1
 
     def watch(status: PoolStatus) -> None:
         """Kill a busy worker after every 150 records."""

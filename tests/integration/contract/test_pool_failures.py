@@ -33,8 +33,9 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.system import clock
-from kafkalite.workers import PoolStatus, groups, pool
-from kafkalite.workers.suspects import WINDOW
+from kafkalite.workers import PoolStatus, groups
+from kafkalite.workers.marks import RANGE_RECORDS
+from kafkalite.workers.supervisor import Supervisor
 from tests.integration.contract.kit import both_handlers, everywhere, numbers, pid_of
 from tests.integration.workers import fatal_handlers as handlers
 from tests.integration.workers.kit import _event_directory, both_kinds, letters, run
@@ -141,8 +142,8 @@ def test_job_timeout_holds_in_an_orphan(store: kafkalite.Store, target: str) -> 
     fill(store, [b"gil"])
     code = f"""if True:
         import kafkalite, {handlers.__name__} as handlers
-        from kafkalite.workers import pool
-        pool.ORPHAN_SECONDS = 600
+        from kafkalite.workers import supervisor
+        supervisor.ORPHAN_SECONDS = 600
         kafkalite.connect({target!r}).consumer_group("g", "jobs").run(handlers.blocking, job_timeout=2)"""
 
     with Child([sys.executable, "-c", code]) as supervisor:
@@ -191,12 +192,12 @@ def test_only_the_record_that_kills_the_pool_becomes_a_dead_letter(
 @everywhere
 @needs_signals
 def test_the_killer_is_found_far_from_the_start(store: kafkalite.Store, work: Work) -> None:
-    fill(store, [*numbers(2 * WINDOW + 50), b"killer", b"y"])
+    fill(store, [*numbers(2 * RANGE_RECORDS + 50), b"killer", b"y"])
     start = partial(work, "blocking", False, "--burst", "--on-error", "skip")
 
     restart(start, limit=6).succeed()
 
-    assert len(set(values("handled"))) == 2 * WINDOW + 51  # all records except the killer
+    assert len(set(values("handled"))) == 2 * RANGE_RECORDS + 51  # all records except the killer
 
 
 @pytest.mark.full
@@ -232,12 +233,12 @@ def test_kills_at_different_records_do_not_add_up(store: kafkalite.Store, work: 
 
 @only("file")
 def test_marks_do_not_cost_a_commit_for_each_record(store: kafkalite.Store) -> None:
-    fill(store, numbers(WINDOW))
+    fill(store, numbers(RANGE_RECORDS))
 
     run(store, handlers.blocking, is_queue=False, dead_letter=None)
 
     offset_record_count = engine_of(store).read(lambda snapshot: snapshot.log_end_offset(OFFSETS_LOG))
-    assert offset_record_count < WINDOW / 10
+    assert offset_record_count < RANGE_RECORDS / 10
 
 
 # Bursts
@@ -357,7 +358,7 @@ def test_a_burst_waits_for_records_after_an_open_transaction(
 @only("file")
 def test_a_burst_does_not_wait_for_the_records_of_a_replaced_topic(store: kafkalite.Store) -> None:
     fill(store, [b"old"] * 3)
-    start = pool._Pool._start
+    start = Supervisor._start
 
     def replace_topic_and_start(self: Any, slot: Any) -> None:
         store.delete_topic("jobs")
@@ -370,7 +371,7 @@ def test_a_burst_does_not_wait_for_the_records_of_a_replaced_topic(store: kafkal
         assert not deadline.passed(), "the pool waits for offsets that the new topic does not have"
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(pool._Pool, "_start", replace_topic_and_start)
+        patch.setattr(Supervisor, "_start", replace_topic_and_start)
         run(store, handlers.blocking, is_queue=True, dead_letter=None, watch=watch)
 
     assert values("handled") == ["a"]

@@ -21,7 +21,7 @@ from kafkalite.formats.records.dead_letter import MAX_TRACEBACK_BYTES
 from tests.integration.contract.kit import both_handlers, everywhere, numbers, pid_of, running
 from tests.integration.workers import obstructing_handlers as handlers
 from tests.integration.workers.kit import _event_directory, both_kinds, letters, run
-from tests.integration.workers.worker_handlers import values
+from tests.integration.workers.worker_handlers import events, values
 from tests.kit.manual_clock import until
 from tests.kit.procs import KILL, Child
 from tests.unit.contract.kit import blocking_only, only
@@ -105,21 +105,22 @@ def test_other_jobs_run_beside_one_that_was_interrupted_twice(
 def test_a_suspect_does_not_reduce_a_worker_to_one_job(
     store: kafkalite.Store, target: str, tmp_path: Path, is_queue: bool
 ) -> None:
-    """A suspect is a record that was in flight when its worker died. Here both long jobs become suspects."""
+    """A suspect is a record that was in flight when its worker died twice. Here both long jobs become suspects."""
     jobs = fill(store, [b"long-1"], [b"long-2"], [])
 
     with work(target, "concurrent", is_queue):
         until(lambda: len(values("began")) == 2)
         os.kill(pid_of("long-1"), KILL)
-        until(lambda: len(values("began")) >= 3)
+        until(lambda: len(values("began")) == 4)
+        _, _, second_pid = events()[-1]
+        os.kill(int(second_pid), KILL)
+        until(lambda: len(values("began")) >= 5)
 
         jobs.append_many(numbers(20), partition=2)
         until(lambda: "19" in values("began"))
-        long_calls = [value for value in values("began") if value.startswith("long")]
-        assert len(long_calls) == 3  # two before the kill, and then only one suspect at a time
-
+        # The second suspect starts when the trial of the first is over, although that job is still running.
+        until(lambda: len(values("began")) == 26)
         (tmp_path / "release").touch()
-        until(lambda: len(values("began")) == 24)  # the 20 short jobs, and each long job twice
 
 
 @only("file")

@@ -14,7 +14,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import WorkerError
-from kafkalite.workers.pool import _Pool
+from kafkalite.workers.supervisor import Supervisor
 from tests.integration.workers import worker_handlers as handlers
 from tests.integration.workers.kit import headers
 from tests.integration.workers.worker_handlers import events, values
@@ -127,16 +127,16 @@ def test_an_overtaken_pool_handles_all_keys(
     keys = [b"%02d" % number for number in range(40)]
     topic = store.topic("prices", partitions=2, cleanup_policy="compact")
     topic.append_many(keys, keys=keys)
-    run = _Pool.run
+    run = Supervisor.run
 
-    def run_overtaken(pool: _Pool) -> object:
+    def run_overtaken(pool: Supervisor) -> object:
         """Replace most records after the pool has looked up its end, and before it reads them."""
         topic.append_many(keys[10:], keys=keys[10:])
         topic.append(b"later", key=b"later")
         store.compact()
         return run(pool)
 
-    monkeypatch.setattr(_Pool, "run", run_overtaken)
+    monkeypatch.setattr(Supervisor, "run", run_overtaken)
     getattr(store, kind)(name, topic).run(handlers.handle, workers=2, until="end")
 
     assert handled() == keys

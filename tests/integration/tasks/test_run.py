@@ -1,6 +1,7 @@
 """`kafkalite tasks run`, with real workers."""
 
 import contextlib
+import os
 import runpy
 import signal
 import sys
@@ -18,7 +19,7 @@ from tests.kit.forks import until
 from tests.unit.tasks.kit import declare, errors_of
 
 SHOP = """
-import asyncio, ctypes, os
+import asyncio, ctypes, os, time
 from kafkalite.tasks import Tasks
 app = Tasks({target!r}, max_lost_workers=3)
 together = asyncio.Barrier(5)
@@ -36,6 +37,19 @@ def hang():
 @app.task
 def crash():
     os._exit(3)
+
+@app.task(takes_context=True)
+def wait_for_release(context):
+    with open("calls", "a") as calls:
+        print(context.id, file=calls)
+    while not os.path.exists("release"):
+        time.sleep(0.01)
+
+@app.task(takes_context=True, timeout=0.5)
+def return_late(context):
+    context.transaction.send("out", b"too late")
+    time.sleep(2)
+    open("returned", "w").close()
 
 @app.task
 async def meet() -> int:
@@ -84,6 +98,42 @@ def test_a_burst_finishes_what_it_can_and_reports_the_rest(shop: Any, tmp_path: 
     assert f"task job {unknown.id} is still READY" in log
     assert f"task shop.hang {hung.id} timed out" in log
     assert "offset" not in log
+
+
+def call_count(directory: Path) -> int:
+    calls = directory / "calls"
+    return len(calls.read_text().split()) if calls.exists() else 0
+
+
+def test_a_timeout_stores_nothing_and_repeats_no_other_task(shop: Any, tmp_path: Path) -> None:
+    output = shop.app.store.topic("out")
+    healthy_tasks = [shop.wait_for_release.enqueue() for _ in range(5)]
+    late = shop.return_late.enqueue()
+
+    with pool(tmp_path, "--burst", "--concurrency", "10") as command:
+        until((tmp_path / "returned").exists)
+        assert shop.chain.enqueue(0).get(procs.PATIENCE_S) == 0  # The replacement has run it.
+        (tmp_path / "release").touch()
+        command.succeed()
+
+    assert {task.status for task in healthy_tasks} == {"SUCCESSFUL"}
+    assert call_count(tmp_path) == 5
+    assert errors_of(late) == ["TaskTimeoutError"]
+    assert "time.sleep(2)" in late.state.errors[0].traceback
+    assert list(output.read()) == []
+
+
+def test_deploys_that_end_with_a_kill_count_against_no_task(shop: Any, tmp_path: Path) -> None:
+    long_tasks = [shop.wait_for_release.enqueue() for _ in range(2)]
+
+    for deploy in (1, 2, 3):
+        with pool(tmp_path, "--workers", "2") as command:
+            until(lambda deploy=deploy: call_count(tmp_path) == 2 * deploy)
+            command.signal(signal.SIGTERM)
+            until(lambda command=command: any("stopping" in line for line in command.complaints))
+            os.killpg(command.pid, procs.KILL)
+
+    assert [task.state.lost_workers for task in long_tasks] == [0, 0]
 
 
 def test_async_tasks_share_a_loop_and_a_pool_runs_only_its_queues(shop: Any, tmp_path: Path) -> None:

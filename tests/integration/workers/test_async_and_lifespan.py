@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import WorkerError
-from kafkalite.workers import groups, slot
+from kafkalite.workers import groups, time_limits
 from tests.integration.workers import scripted_handlers as handlers
 from tests.integration.workers.kit import _event_directory, both_kinds, letters, run
 from tests.integration.workers.worker_handlers import events, values
@@ -23,7 +23,7 @@ __all__ = ["_event_directory", "store"]  # fixtures
 def test_only_the_record_that_kills_workers_becomes_a_dead_letter(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, is_queue: bool, poison: bytes
 ) -> None:
-    monkeypatch.setattr(slot, "CANCEL_SECONDS", 0.2)
+    monkeypatch.setattr(time_limits, "CANCEL_SECONDS", 0.2)
     fill(store, [b"bystander-1"], [poison], [b"bystander-2"])
     timeout = 1 if poison == b"block" else None
     status = run(store, handlers.concurrent, is_queue=is_queue, concurrency=3, job_timeout=timeout)

@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.system.clock import Deadline
-from kafkalite.workers import pool, slot
+from kafkalite.workers import pool, time_limits
 from tests.integration.workers import scripted_handlers as handlers
 from tests.integration.workers.kit import _event_directory, run
 from tests.integration.workers.worker_handlers import PATIENCE_S, values
@@ -62,11 +62,12 @@ def test_a_dead_letter_names_the_exception_that_ended_its_worker(store: kafkalit
     }
 
 
-def test_a_timeout_beside_other_jobs_names_them(
+def test_a_job_that_blocks_the_event_loop_fails_no_other(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(slot, "CANCEL_SECONDS", 0.2)
+    monkeypatch.setattr(time_limits, "CANCEL_SECONDS", 0.2)
     fill(store, [b"block", b"bystander-1"])
     run(store, handlers.concurrent, is_queue=True, attempts=1, concurrency=2, job_timeout=1)
     assert "offset 0 timed out after job_timeout=1 s, attempt 1 of 1" in caplog.text
-    assert "2 records in flight: 'jobs', partition 0, offset 0; 'jobs', partition 0, offset 1" in caplog.text
+    assert "offset 1 timed out" not in caplog.text
+    assert values("handled") == ["bystander-1"]

@@ -38,7 +38,8 @@ def test_a_time_limit_is_reported_by_name_before_the_kill(
     fill(store, [b"a", b"slow"])
     reported, names = [], set()
 
-    def on_timeout(name: str, pid: int) -> None:
+    def on_timeout(name: str, pid: int, stack: str) -> None:
+        assert "in limited" in stack
         assert is_running(pid)
         reported.append(name)
 

@@ -2,18 +2,16 @@
 
 import asyncio
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 import kafkalite
 from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.system import clock
-from kafkalite.workers import attempt
-from kafkalite.workers.arguments import checked_handling
-from kafkalite.workers.memory import PoolMemory
-from kafkalite.workers.messages import seats
-from kafkalite.workers.slot import Held, Slot
+from kafkalite.workers.in_flight import read_calls
+from kafkalite.workers.memory import Seat
+from kafkalite.workers.time_limits import await_within
+from kafkalite.workers.timeouts import overdue_calls
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
 
@@ -87,12 +85,11 @@ def test_due_times_follow_the_calendar(store: kafkalite.Store, manual_clock: Man
 
 
 def test_a_pool_kills_a_job_only_for_its_running_time(manual_clock: ManualClock) -> None:
-    slot = Slot(1, checked_handling(print, job_timeout=60), PoolMemory(1, seats(1).stop).words_of(1))
-    vars(slot)["held"] = Mock(return_value=[Held(clock.awake_ms(), 1, 0, 1, slot.seats[0])])
-    slot.partitions[1] = "jobs", 0
+    seat = Seat(is_held=True, log_id=1, began_ms=clock.awake_ms())
+    calls = read_calls([seat], {1: kafkalite.TopicPartition("jobs", 0)}, max_call_seconds=60)
     for pass_time, is_killed in ((manual_clock.suspend, False), (manual_clock.jump, True)):
         pass_time(HOUR)
-        assert bool(slot.overdue(None)) is is_killed
+        assert bool(overdue_calls(calls)) is is_killed
 
 
 def test_an_async_job_survives_a_jump_of_the_loops_clock(manual_clock: ManualClock) -> None:
@@ -103,5 +100,5 @@ def test_an_async_job_survives_a_jump_of_the_loops_clock(manual_clock: ManualClo
 
     with asyncio.Runner() as runner:
         vars(runner.get_loop())["time"] = lambda: clock.boot_ms() / 1000  # as on Windows
-        assert runner.run(attempt.call_async(60, job, manual_clock.suspend)) is attempt.Outcome.HANDLED
-        assert "job_timeout" in str(runner.run(attempt.call_async(60, job, manual_clock.jump)))
+        assert not runner.run(await_within(60, lambda: job(manual_clock.suspend))).is_timed_out
+        assert runner.run(await_within(60, lambda: job(manual_clock.jump))).is_timed_out

@@ -70,14 +70,15 @@ def test_a_start_whose_response_was_lost_counts_for_nothing(app: Tasks) -> None:
     assert (result.get(), errors_of(result), len(result.state.worker_ids)) == (1, [], 1)
 
 
-def test_a_timeout_uses_up_an_attempt(app: Tasks) -> None:
+def test_a_timeout_uses_up_an_attempt(app: Tasks, manual_clock: ManualClock) -> None:
     async def wait() -> None:
+        manual_clock.jump(1)
         await asyncio.Event().wait()
 
     killed = declare(app, lambda: 1, timeout=1, retries=1, backoff=0).enqueue()
     for pid in (os.getpid(), os.getpid() + 1, os.getpid()):
         lose_worker(app, killed)
-        pool._mark_timed_out(app.task_store, f"task job {killed.id}", pid)
+        pool._mark_timed_out(app.task_store, f"task job {killed.id}", pid, "the stack")
         deliver(app, killed)
     assert (killed.status, errors_of(killed)) == ("FAILED", ["TaskTimeoutError", "WorkerLostError", "TaskTimeoutError"])
     deliver(app, canceled := declare(app, wait, "wait", timeout=0.001).enqueue())
@@ -195,11 +196,17 @@ def test_many_unknown_tasks_leave_a_worker_time_for_the_others(app: Tasks, manua
     assert ends[1] == ends[2]
 
 
-def test_a_timeout_in_an_outage_uses_no_attempt(app: Tasks, monkeypatch: pytest.MonkeyPatch) -> None:
-    killed, canceled = map(declare(app, lambda _: asyncio.Event().wait(), timeout=0.001).enqueue, range(2))
+def test_a_timeout_in_an_outage_uses_no_attempt(
+    app: Tasks, monkeypatch: pytest.MonkeyPatch, manual_clock: ManualClock
+) -> None:
+    async def wait() -> None:
+        manual_clock.jump(1)
+        await asyncio.Event().wait()
+
+    killed, canceled = map(declare(app, lambda _: wait(), timeout=0.001).enqueue, range(2))
     monkeypatch.setattr("kafkalite.tasks.task_store.RESPONSE_SECONDS", 0)
     lose_worker(app, killed)
-    pool._mark_timed_out(app.task_store, killed.id, os.getpid())
+    pool._mark_timed_out(app.task_store, killed.id, os.getpid(), "the stack")
     for result in (killed, canceled):
         deliver(app, result)
         assert (result.status, result.state.failures) == ("READY", 0)
@@ -244,7 +251,7 @@ def test_the_kill_for_a_timeout_does_not_count_against_other_tasks(app: Tasks, m
     found = app.task_store.unfinished(other.id)
     assert found
     lose_worker(app, late)._start(found)
-    pool._mark_timed_out(app.task_store, late.id, os.getpid())
+    pool._mark_timed_out(app.task_store, late.id, os.getpid(), "the stack")
     for result in (late, other, other):
         deliver(app, result)
     assert (errors_of(late), errors_of(other), other.status) == (["TaskTimeoutError"], [], "SUCCESSFUL")

@@ -3,26 +3,26 @@
 import pytest
 
 from kafkalite.workers import recall
-from kafkalite.workers.messages import CLAIMED, RECALLS, seats
+from kafkalite.workers.memory import Header, Seat
 
 
 def test_a_worker_sees_a_recall_that_precedes_its_barrier(monkeypatch: pytest.MonkeyPatch) -> None:
-    words = [0] * seats(1).stop
-    (seat,) = seats(1)
+    header = Header()
+    seat = Seat()
 
     def barrier() -> None:
-        assert words[seat + CLAIMED]
-        words[RECALLS] += 1
+        assert seat.is_claimed
+        header.recalls += 1
 
     monkeypatch.setattr(recall, "memory_barrier", barrier)
 
-    assert not recall.claim(words, seat, recalls=0)
+    assert not recall.claim(header, seat, recalls=0)
 
 
 def test_a_recall_is_announced_before_its_barrier(monkeypatch: pytest.MonkeyPatch) -> None:
-    words = [0] * seats(1).stop
+    header = Header()
     announced = []
-    monkeypatch.setattr(recall, "memory_barrier", lambda: announced.append(words[RECALLS]))
+    monkeypatch.setattr(recall, "memory_barrier", lambda: announced.append(header.recalls))
 
-    with recall.recalling(words):
+    with recall.recalling(header):
         assert announced == [1]

@@ -1,5 +1,6 @@
 """When a suspect gets its turn, and what the dead letter of a job says if no worker could explain it."""
 
+from collections import defaultdict
 from typing import Any
 from unittest.mock import Mock
 
@@ -8,10 +9,10 @@ import pytest
 import kafkalite
 from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.system import clock
-from kafkalite.workers.memory import PoolMemory
-from kafkalite.workers.messages import Turn, TurnRequest, seats
-from kafkalite.workers.slot import Slot
-from kafkalite.workers.suspects import ALONE_SECONDS, IDLE_SECONDS, REBALANCE_SECONDS, Suspects
+from kafkalite.workers.history import BatchLimit, PartitionHistory
+from kafkalite.workers.in_flight import Call
+from kafkalite.workers.messages import Turn, TurnRequest
+from kafkalite.workers.suspects import Suspects
 from tests.kit.manual_clock import ManualClock
 from tests.unit.workers.kit import fill, store
 
@@ -19,31 +20,96 @@ __all__ = ["store"]
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def busy(monkeypatch: pytest.MonkeyPatch) -> list[Slot]:
-    monkeypatch.setattr(Slot, "held", lambda _: [Mock()])
-    memory = PoolMemory(2, seats(2).stop)
-    return [Slot(number, Mock(concurrency=2, timeout=None), memory.words_of(number)) for number in (1, 2)]
+LOG_ID = 1
 
 
-def test_a_last_attempt_waits_for_an_idle_worker_but_not_forever(busy: list[Slot], manual_clock: ManualClock) -> None:
-    suspects, request = Suspects(busy, set()), TurnRequest(1, 0, is_last=True)
-    suspects.count_kill((1, 0))
-    for _ in range(2):
-        assert suspects.turn(busy[0], request).delay
-        manual_clock.advance(ALONE_SECONDS * 0.6)
-    assert suspects.turn(busy[0], request) == Turn(0, is_suspect=True, is_alone=True)
+class Pool:
+    """The suspects of one partition, in workers that have names."""
+
+    def __init__(self) -> None:
+        histories = defaultdict[int, PartitionHistory](PartitionHistory)
+        self.history = histories[LOG_ID]
+        self.suspects = Suspects(histories)
+
+    def crash(self, *offsets: int, record_count: int = 1) -> None:
+        """Crash the worker "first", ten seconds after these records began."""
+        began_ms = clock.awake_ms() - 10_000
+        partition = kafkalite.TopicPartition("jobs", 0)
+        calls = [Call(began_ms, LOG_ID, offset, record_count, 1, 0, partition, 0, 0, b"") for offset in offsets]
+        self.suspects.count_crash("first", calls)
+        self.suspects.forget("first")
+
+    def turn(self, offset: int, worker: str = "first", *, is_last: bool = False, has_room: bool = True) -> Turn:
+        return self.suspects.turn(worker, TurnRequest(LOG_ID, offset, is_last), may_run_alone=has_room)
 
 
-def test_only_suspects_and_last_attempts_wait_for_a_suspect(busy: list[Slot], manual_clock: ManualClock) -> None:
-    suspects = Suspects(busy, {(1, 0), (1, 1)})
-    first, second, last, other = (TurnRequest(1, offset, is_last=offset == 2) for offset in range(4))
-    assert all(suspects.turn(busy[0], one).delay for one in (first, second))
-    manual_clock.advance(IDLE_SECONDS + 1)
-    assert suspects.turn(busy[0], first) == Turn(0, is_suspect=True)
-    assert [suspects.turn(busy[1], one).delay > 0 for one in (second, last, other)] == [True, True, False]
-    suspects.end_turn(busy[0])
-    assert not suspects.turn(busy[1], second).delay
+def test_records_restart_together_after_one_crash() -> None:
+    pool = Pool()
+
+    pool.crash(0, 1)
+
+    assert pool.turn(0) == Turn()
+    assert pool.turn(1) == Turn()
+
+
+def test_a_worker_has_one_trial_at_a_time_for_twice_the_time_to_the_crash(manual_clock: ManualClock) -> None:
+    pool = Pool()
+    pool.crash(0, 1, 2)
+    pool.crash(0, 1, 2)
+
+    assert pool.turn(0) == Turn()
+    assert pool.turn(2, "second") == Turn()
+    assert pool.turn(99) == Turn()
+
+    manual_clock.advance(19)
+    assert pool.turn(1).delay
+
+    manual_clock.advance(2)
+    assert pool.turn(1) == Turn()
+
+
+def test_a_crash_during_a_trial_counts_only_against_the_suspect() -> None:
+    pool = Pool()
+    pool.crash(0, 1)
+    pool.crash(0, 1)
+
+    pool.turn(1)
+    pool.crash(0, 1)
+
+    assert pool.turn(0, "second") == Turn()
+    assert pool.turn(1) == Turn(is_alone=True)
+
+    pool.crash(1)
+
+    assert pool.turn(1) == Turn(is_alone=True, has_crashed_alone=True)
+
+
+def test_a_last_run_is_alone_and_waits_until_its_worker_could_be_replaced() -> None:
+    pool = Pool()
+
+    assert pool.turn(0, is_last=True, has_room=False).delay
+    assert pool.turn(0, is_last=True) == Turn(is_alone=True)
+
+
+def test_the_suspects_of_dead_pools_run_one_at_a_time_in_the_whole_pool(manual_clock: ManualClock) -> None:
+    pool = Pool()
+    for offset in (0, 1):
+        pool.suspects.inherit((LOG_ID, offset), 2, was_alone=False)
+
+    pool.turn(0)
+    manual_clock.advance(60)
+    assert pool.turn(1, "second").delay
+
+    pool.suspects.end_turn("first", (LOG_ID, 0))
+    assert pool.turn(1, "second") == Turn()
+
+
+def test_a_crash_halves_a_batch_and_counts_against_none_of_its_records() -> None:
+    pool = Pool()
+
+    pool.crash(10, record_count=5)
+
+    assert pool.history == PartitionHistory(batch_limit=BatchLimit(size=3, end=15))
 
 
 @pytest.mark.parametrize("cause", ["lock expired", "worker died"])
@@ -75,38 +141,3 @@ def test_a_late_acknowledgement_is_logged_by_name(
         group._acquisitions.names[group.poll(timeout=0)[0][:3]] = "task resize"
         manual_clock.advance(31)
     assert "could not release task resize: the lock" in caplog.text
-
-
-def test_a_remote_suspect_waits_for_the_rebalance_after_its_crash(busy: list[Slot], manual_clock: ManualClock) -> None:
-    suspects, request = Suspects(busy, set(), is_remote=True), TurnRequest(1, 0, is_last=False, kills=1)
-    suspects.count_kill((1, 0))
-    assert suspects.turn(busy[0], request).delay
-    busy[1].joined = clock.monotonic()
-    assert suspects.turn(busy[0], request).delay
-    manual_clock.advance(REBALANCE_SECONDS + 1)
-    assert not suspects.turn(busy[0], request).delay
-
-
-@pytest.mark.parametrize("is_last", [False, True])
-def test_a_long_suspect_excludes_only_last_attempts(busy: list[Slot], manual_clock: ManualClock, is_last: bool) -> None:
-    suspects = Suspects(busy, set())
-    long, second, third = (TurnRequest(1, offset, is_last and offset > 0) for offset in range(3))
-    for one in (long, second, third):
-        suspects.count_kill(one[:2])
-    assert [suspects.turn(busy[0], one).delay > 0 for one in (long, second)] == [False, True]
-    manual_clock.advance(ALONE_SECONDS + 1)
-    assert [suspects.turn(busy[0], one).delay > 0 for one in (second, third)] == [is_last, True]
-
-
-@pytest.mark.parametrize(("max_crashes", "kills", "started"), [(5, 1, 50), (4, 1, 2), (0, 1, 2), (5, 2, 1)])
-def test_long_jobs_with_attempts_to_spare_restart_together_after_one_crash(
-    busy: list[Slot], manual_clock: ManualClock, max_crashes: int, kills: int, started: int
-) -> None:
-    suspects = Suspects(busy, set(), max_crashes=max_crashes)
-    waiting = [TurnRequest(1, offset, is_last=False) for offset in range(50)]
-    for one in waiting * kills:
-        suspects.count_kill(one[:2])
-    for _ in range(2):
-        waiting = [one for one in waiting if suspects.turn(busy[0], one).delay]
-        manual_clock.advance(IDLE_SECONDS + 1)
-    assert 50 - len(waiting) == started

@@ -1,0 +1,251 @@
+"""A worker's loop, which runs in the member's thread. It is the same for all groups and handlers.
+
+take an attempt from the `Work` -> publish it in a seat -> have the `Executor` run it -> apply its outcome
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from queue import Empty
+from typing import Final
+
+from kafkalite.api.store import Store
+from kafkalite.config import MIB
+from kafkalite.errors import DeliveryError
+from kafkalite.noop import always
+from kafkalite.system import background, clock, lifecycle
+from kafkalite.workers.attempt import Attempt, Outcome
+from kafkalite.workers.executors import Executor
+from kafkalite.workers.failures import AttemptFailure, failure_of
+from kafkalite.workers.handler import Handler
+from kafkalite.workers.link import SupervisorLink
+from kafkalite.workers.messages import Ended, Job, Ready, Retired, TurnEnded
+from kafkalite.workers.time_limits import describe_hang
+from kafkalite.workers.work import POLL_SECONDS, Work
+
+MAX_RUNNING_BYTES: Final = 32 * MIB
+"""While the in-flight records are this large, no more attempts start, whatever the concurrency."""
+
+
+class Dispatcher:
+    """The attempts of one worker. `work.RunningAttempts` documents the methods that its `Work` calls."""
+
+    _handler: Handler
+    _executor: Executor
+
+    def __init__(self, store: Store, job: Job, link: SupervisorLink) -> None:
+        self._job = job
+        self._link = link
+        self._free_seats = list(link.seats)
+        self._running: set[Attempt] = set()
+        self._running_bytes = 0
+        self._needs_checkpoint = True
+        """Whether attempts have started or ended since the last checkpoint."""
+        self._exit_error: BaseException | None = None
+        """The exception with which a handler has asked the worker to exit."""
+        self._forks = lifecycle.forks
+        self.work: Work = job.make_work(store, self, job, link)
+        link.on_hang_request = self._report_hang
+
+    def run(self, handler: Handler, executor: Executor) -> None:
+        """Process records until the worker is stopped, or reaches `max_jobs` or the end."""
+        self._handler = handler
+        self._executor = executor
+        link = self._link
+        if not link.may_start():
+            return
+
+        try:
+            with self.work.joined():
+                if self._job.handling.stores_own_sends:
+                    self.work.sends.disable()
+                link.send(Ready())
+                self._process()
+        except DeliveryError as error:
+            # A new worker would fail in the same way, and use up the attempts of its records.
+            link.fail(str(error))
+            raise
+
+        link.report_handled()
+        if link.is_stopping:
+            return
+        if handler.has_reached_max_jobs():
+            link.send(Retired())
+        else:
+            link.send(Ended())
+
+    def _process(self) -> None:
+        link = self._link
+        try:
+            has_work = True
+            while has_work and not link.is_stopping and not self._handler.has_reached_max_jobs():
+                has_work = self._step()
+
+            # The replacement of a retired worker gets partitions only if this one takes part in the rebalance.
+            while link.is_retired and self._running:
+                self._apply_outcomes(POLL_SECONDS)
+                self.work.maintain()
+            self.drain(always, self.work.take_remaining)
+        except BaseException:
+            # A child that the handler has forked also exits through here, and must not touch the parent's records.
+            if self._forks == lifecycle.forks:
+                self._abandon_all()
+            raise
+
+        self._executor.close()
+        if self._exit_error is not None:
+            raise self._exit_error
+
+    def _step(self) -> bool:
+        """Start one attempt, or wait briefly for the running ones. Return False if there is nothing left to do."""
+        is_idle = not self._running
+        attempt = None
+        if self._has_room():
+            attempt = self.work.take(len(self._free_seats), may_wait=is_idle)
+        else:
+            self.work.maintain()
+
+        if attempt is None:
+            self._apply_outcomes(POLL_SECONDS)
+            return not is_idle
+        if not self._link.may_start():
+            self.work.put_back(attempt)
+            return False
+
+        self._start(attempt)
+        self._apply_outcomes(0)
+        return True
+
+    def _has_room(self) -> bool:
+        if len(self._running) == 1:
+            (only_attempt,) = self._running
+            if only_attempt.is_alone:
+                return False
+        return bool(self._free_seats) and self._running_bytes < MAX_RUNNING_BYTES
+
+    def _start(self, attempt: Attempt) -> None:
+        seat = self._free_seats.pop()
+        attempt.seat = seat
+        attempt.max_call_seconds = self._job.max_call_seconds
+
+        takes_batches = self._job.handling.batch_size is not None
+        seat.record_count = len(attempt.records) if takes_batches else 1
+        seat.log_id = attempt.log_id
+        seat.attempt = attempt.number
+        seat.limit_end_ms = 0
+        self._handler.publish_call(attempt, attempt.first_record, clock.awake_ms())
+        seat.is_held = True  # This comes last, because the supervisor reads the other fields from now on.
+
+        self._link.header.started += 1
+        self._running.add(attempt)
+        self._running_bytes += attempt.size_bytes
+        self._needs_checkpoint = True
+        try:
+            self._executor.start(attempt)
+        except Exception:
+            # The process cannot start another thread, for example. `_abandon_all` must not wait for this attempt.
+            self._handler.end(attempt, Outcome.ABANDONED)
+            raise
+
+    # Waiting for attempts
+
+    def wait_for(self, is_awaited: Callable[[Attempt], bool]) -> None:
+        while any(map(is_awaited, self._running)):
+            self._apply_outcomes(POLL_SECONDS)
+
+    def drain(self, is_awaited: Callable[[Attempt], bool], take_remaining: Callable[[], Attempt | None]) -> None:
+        while True:
+            may_continue = not self._link.is_aborted and not self._link.is_retired
+            has_room = self._has_room()
+            if may_continue and has_room:
+                attempt = take_remaining()
+                if attempt is not None:
+                    self._start(attempt)
+                    continue
+
+            # Without room, it is not known yet whether records remain.
+            needs_room = may_continue and not has_room and bool(self._running)
+            if not needs_room and not any(map(is_awaited, self._running)):
+                return
+            self._apply_outcomes(POLL_SECONDS)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        if not self._running:
+            yield
+            return
+
+        with self._executor.paused(lambda: self._apply_outcomes(0)):
+            # A record that the supervisor has recalled must be put back before it can be acquired again.
+            self.wait_for(self._may_be_recalled)
+            yield
+
+    def _may_be_recalled(self, attempt: Attempt) -> bool:
+        if attempt.seat.is_claimed:
+            return attempt.outcome is Outcome.RECALLED
+        return bool(attempt.recalls != self._link.header.recalls)
+
+    # Outcomes
+
+    def _apply_outcomes(self, seconds: float) -> None:
+        """Apply the outcomes of the attempts that have ended. Wait at most this long for the first."""
+        ended = self._handler.ended
+        if self._running and seconds:
+            with suppress(Empty):
+                self._apply_outcome(background.get_within(ended, seconds))
+        while not ended.empty():
+            self._apply_outcome(ended.get())
+
+        if self._link.is_stopping and self._running and self._needs_checkpoint:
+            self._needs_checkpoint = False
+            self.work.checkpoint()
+            self._link.header.running_at_checkpoint = len(self._running)
+
+    def _apply_outcome(self, attempt: Attempt) -> None:
+        self._running.remove(attempt)
+        self._running_bytes -= attempt.size_bytes
+        self._needs_checkpoint = True
+        outcome = attempt.outcome
+        if outcome is Outcome.ABANDONED:
+            self._abandon(attempt)
+            return
+
+        if outcome is Outcome.HANDLED:
+            self.work.accept(attempt)
+        elif isinstance(outcome, AttemptFailure):
+            self.work.fail(attempt, outcome)
+        else:
+            self.work.put_back(attempt)
+
+        if outcome is Outcome.NOT_AWAITED:
+            self._link.fail(
+                f"the handler returned an awaitable for {self._job.handling.name(attempt.first_record)}, so its work "
+                "was not done: define the handler, and any decorator's wrapper, with `async def`, and await the call "
+                "there"
+            )
+
+        attempt.seat.is_claimed = False
+        self._free_seats.append(attempt.seat)
+        if attempt.turn is not None:
+            self._link.send(TurnEnded(attempt.log_id, attempt.first_record.offset))
+
+    def _abandon(self, attempt: Attempt) -> None:
+        self._link.abort()
+        if attempt.exit_error is not None:
+            self._exit_error = attempt.exit_error
+            self.work.abandon(attempt, failure_of(attempt.exit_error))
+
+    def _abandon_all(self) -> None:
+        """End the running attempts after an error, before the worker leaves and others get their records."""
+        self._link.abort()
+        self._executor.close()
+        while self._running:
+            attempt = self._handler.ended.get()
+            self._running.remove(attempt)
+            self._abandon(attempt)
+
+    def _report_hang(self, seat_index: int) -> None:
+        """Respond to a `HangRequest`, in the listening thread."""
+        seat = self._link.seats[seat_index]
+        for attempt in self._running.copy():
+            if attempt.seat is seat:
+                self._link.send(describe_hang(attempt, seat_index))

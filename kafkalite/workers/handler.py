@@ -1,0 +1,191 @@
+"""Calls the user's handler for the records of an attempt, and turns its result into the attempt's outcome.
+
+Each call runs in a copy of the context that the lifespan has left, so no call sees the context variables of another.
+"""
+
+import asyncio
+import contextvars
+import inspect
+import threading
+from collections.abc import Iterator
+from functools import partial
+from queue import SimpleQueue
+from typing import Any, Final
+
+from kafkalite.model import Record
+from kafkalite.system import clock
+from kafkalite.workers import recall
+from kafkalite.workers.attempt import Attempt, Outcome
+from kafkalite.workers.failures import AttemptFailure, failure_of, failure_with_stack
+from kafkalite.workers.link import SupervisorLink
+from kafkalite.workers.messages import Handling
+from kafkalite.workers.time_limits import Overdue, await_within, current_attempt
+
+TRANSACTION_MS: Final = 100
+"""After this long, a transaction takes no more records, so that slow ones delay neither readers nor rebalances."""
+_ENDED_TRANSACTION: Final = AttemptFailure(
+    "a call of tx.commit() or tx.abort(): return from the handler to commit, and raise an exception to abort",
+    is_final=True,
+)
+
+
+class Handler:
+    """The user's function, with the lifespan's value and context. Create it right after the lifespan's startup."""
+
+    def __init__(self, handling: Handling, state: tuple[object, ...], link: SupervisorLink) -> None:
+        self.ended: SimpleQueue[Attempt] = SimpleQueue()
+        """The attempts that have an outcome, for the member's thread."""
+        self.is_abandoning = False
+        """Whether the worker has canceled its tasks, whose failures then say nothing about their records."""
+        self._handling = handling
+        self._state = state
+        """The handler's arguments after the record."""
+        self._link = link
+        self._lifespan_context = contextvars.copy_context()
+        self._call_count = 0
+
+    def has_reached_max_jobs(self) -> bool:
+        """Return whether the worker is due for its replacement."""
+        max_jobs = self._handling.max_jobs
+        return max_jobs is not None and self._call_count >= max_jobs
+
+    def publish_call(self, attempt: Attempt, record: Record[Any, Any], now_ms: int) -> None:
+        """Count an attempt's next call, and show it to the supervisor."""
+        self._call_count += 1
+        seat = attempt.seat
+        seat.began_ms = now_ms
+        seat.offset = record.offset
+        if self._handling.name_of is not None:
+            seat.name = self._handling.name(record).encode()
+
+    def new_context(self, attempt: Attempt) -> contextvars.Context:
+        """Return the context in which an attempt starts."""
+        context = self._lifespan_context.copy()
+        context.run(current_attempt.set, attempt)
+        return context
+
+    def run(self, attempt: Attempt) -> None:
+        """Run an attempt with a blocking handler."""
+        if not self._claim(attempt):
+            return
+        function = self._function(attempt)
+        context = self.new_context(attempt)
+
+        outcome: Outcome | AttemptFailure = Outcome.HANDLED
+        try:
+            for argument in self._arguments(attempt):
+                result = context.copy().run(function, argument, *self._state)
+                if result is not None and inspect.isawaitable(result):
+                    outcome = _not_awaited(result)
+                    break
+        except (Exception, Overdue) as error:  # noqa: BLE001  (a handler may raise anything)
+            outcome = failure_of(error)
+        except BaseException as error:
+            attempt.exit_error = error
+            self.end(attempt, Outcome.ABANDONED)
+            raise
+        self.end(attempt, outcome)
+
+    async def run_async(self, attempt: Attempt) -> None:
+        """Run an attempt with an `async def` handler, in a task whose context is from `new_context`."""
+        if not self._claim(attempt):
+            return
+        function = self._function(attempt)
+
+        outcome: Outcome | AttemptFailure = Outcome.HANDLED
+        for argument in self._arguments(attempt):
+            call = self._call_async(attempt, partial(function, argument, *self._state))
+            if attempt.transaction is None:
+                outcome = await call
+            else:
+                # There may be several calls, and a coroutine gets a context of its own only as a task.
+                outcome = await asyncio.create_task(call)
+            if outcome is not Outcome.HANDLED:
+                break
+
+        if self.is_abandoning and isinstance(outcome, AttemptFailure):
+            outcome = Outcome.ABANDONED
+        self.end(attempt, outcome)
+
+    async def _call_async(self, attempt: Attempt, start: Any) -> Outcome | AttemptFailure:
+        timeout = self._handling.timeout
+        result, error, is_timed_out = await await_within(timeout, start)
+        if not isinstance(error, Exception | asyncio.CancelledError | Overdue | None):
+            attempt.exit_error = error
+            raise error
+
+        if is_timed_out:
+            text = f"a timeout after job_timeout={timeout:g} s"
+            if error is None:
+                return failure_with_stack(text, attempt.stack_at_timeout)
+            return failure_of(error)._replace(text=text, is_deferred=False)
+        if error is not None:
+            return failure_of(error)
+        if inspect.iscoroutine(result):
+            return _not_awaited(result)
+        return Outcome.HANDLED
+
+    def _claim(self, attempt: Attempt) -> bool:
+        """Return whether to call the handler. Otherwise the attempt has ended."""
+        attempt.seat.thread_id = threading.get_ident()
+        if recall.claim(self._link.header, attempt.seat, attempt.recalls):
+            return True
+        self.end(attempt, Outcome.RECALLED)
+        return False
+
+    def _function(self, attempt: Attempt) -> Any:
+        if attempt.transaction is None:
+            return self._handling.handler
+        return partial(self._handling.handler, tx=attempt.transaction.for_handler)
+
+    def _arguments(self, attempt: Attempt) -> Iterator[object]:
+        """Yield the first argument of each call. Asking for the next one means that the previous call has succeeded."""
+        if self._handling.batch_size is not None:
+            yield attempt.records
+            attempt.handled_count = len(attempt.records)
+            return
+
+        yield attempt.first_record
+        attempt.handled_count = 1
+        transaction = attempt.transaction
+        if transaction is None:
+            return
+
+        commit_ms = attempt.seat.began_ms + TRANSACTION_MS
+        later_records = iter(attempt.records)
+        next(later_records)
+        for record in later_records:
+            now_ms = clock.awake_ms()
+            if now_ms >= commit_ms or not transaction.has_room():
+                return
+            if self._link.is_stopping or self.has_reached_max_jobs() or attempt.is_overdue():
+                return
+            self.publish_call(attempt, record, now_ms)
+            yield record
+            attempt.handled_count += 1
+
+    def end(self, attempt: Attempt, outcome: Outcome | AttemptFailure) -> None:
+        """Pass an attempt's outcome to the member's thread, unless it is overdue or has ended already."""
+        if attempt.outcome is not None:
+            return
+        if outcome is not Outcome.RECALLED and attempt.is_overdue():
+            return
+
+        if outcome is Outcome.HANDLED and attempt.transaction is not None and not attempt.transaction.is_open():
+            # The last call has ended the transaction, so its records are not handled.
+            attempt.handled_count -= attempt.seat.record_count
+            outcome = _ENDED_TRANSACTION
+
+        attempt.outcome = outcome
+        attempt.task = None  # The task's context refers to the attempt, and the cycle would keep its records in memory.
+        # An abandoned attempt keeps its seat, so that the supervisor counts a crash. Any other leaves it at once,
+        # because the next attempt may kill the process.
+        if outcome is not Outcome.ABANDONED:
+            attempt.seat.is_held = False
+        self.ended.put(attempt)
+
+
+def _not_awaited(result: object) -> Outcome:
+    if inspect.iscoroutine(result):
+        result.close()  # Otherwise Python would add a warning to the pool's error.
+    return Outcome.NOT_AWAITED

@@ -1,0 +1,338 @@
+"""Order by key: the records of different keys run concurrently, and those of each key in order.
+
+The worker reads a *window* of each partition into memory. It starts at the committed offset, so a crash repeats at most
+one window. A record is *runnable* once the earlier records of its key are finished. The oldest runnable record starts
+first, so that a frequent key, which limits how fast the window moves, never waits for the others.
+
+    offset   10   11   12   13   14
+    key       a    b    a    c    b        While 10 runs or waits for its retry, 12 waits. 11 and 13 run, and then 14.
+
+The member's own position is the end of the window. So its automatic commits must be off.
+"""
+
+import heapq
+import itertools
+from collections import deque
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from kafkalite.backend import Fetched, Member
+from kafkalite.config import MIB
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+from kafkalite.workers.order import Ends, MaxRecords, Taken
+
+WINDOW_RECORDS: Final = 500
+MAX_BYTES: Final = 16 * MIB
+"""With this much in all windows, only an empty one gets another record. The last read may add a batch to it."""
+RECORD_OVERHEAD_BYTES: Final = 1000
+"""The approximate size of the objects that hold a record."""
+COMMIT_SECONDS: Final = 0.2
+COMMITS_PER_WINDOW: Final = 5
+"""A window that moves quickly is committed this often, because that makes room in it."""
+
+
+@dataclass(slots=True, eq=False)
+class _Entry:
+    """A record in a window."""
+
+    sequence: int
+    """Its number among all records that the worker has read."""
+    window: "_Window"
+    offset: int
+    size_bytes: int
+    taken: Taken | None
+    """None once the record is finished, which frees its memory."""
+
+
+@dataclass(slots=True, eq=False)
+class _Window:
+    """The records of one partition, from the first unfinished one."""
+
+    partition: Hashable
+    topic_id: bytes
+    max_records: int = WINDOW_RECORDS
+    entries: deque[_Entry] = field(default_factory=deque)
+    unfinished_by_key: dict[bytes, deque[_Entry]] = field(default_factory=dict)
+    uncommitted_count: int = 0
+    """The number of finished records between the committed offset and the first entry."""
+    last_started: int = -1
+    """The highest sequence number of a record that has started."""
+
+    def room(self) -> int:
+        return self.max_records - len(self.entries) - self.uncommitted_count
+
+
+class KeyOrder:
+    """An `Order` that takes single records."""
+
+    def __init__(self, member: Callable[[], Member[Any]], max_records: MaxRecords) -> None:
+        self._member = member
+        self._max_records = max_records
+        self._windows: dict[Hashable, _Window] = {}
+        self._sequences = itertools.count()
+        self._size_bytes = 0
+        """The size of all unfinished records."""
+        self._next_commit = Deadline(None)
+
+        self._runnable: list[tuple[int, _Entry]] = []
+        """A heap by sequence number."""
+        self._delayed: list[tuple[int, int, _Entry]] = []
+        """A heap by due time and sequence number."""
+        self._running: dict[Taken, _Entry] = {}
+
+    # Taking records
+
+    def take(self, ends: Ends) -> Taken | None:
+        while not self._runnable:
+            if not self._read(ends):
+                return None
+        _, entry = heapq.heappop(self._runnable)
+        return self._start(entry)
+
+    def take_remaining(self, partitions: Collection[Hashable]) -> Taken | None:
+        limits = {window: window.last_started for window in self._windows.values() if window.partition in partitions}
+        # No commit can pass a record that waits for its retry, so running later ones would gain nothing.
+        for _, sequence, entry in self._delayed:
+            if entry.window in limits:
+                limits[entry.window] = min(limits[entry.window], sequence)
+
+        self._runnable.sort()  # A sorted list is a heap, and remains one when an item is removed.
+        for index, (sequence, entry) in enumerate(self._runnable):
+            if sequence < limits.get(entry.window, -1):
+                del self._runnable[index]
+                return self._start(entry)
+        return None
+
+    def _start(self, entry: _Entry) -> Taken:
+        assert entry.taken is not None
+        entry.window.last_started = max(entry.window.last_started, entry.sequence)
+        self._running[entry.taken] = entry
+        return entry.taken
+
+    def _read(self, ends: Ends) -> bool:
+        """Extend the window of the next partition that has records. Return False if there is none."""
+        member = self._member()
+        partition = member.ready(ends)
+        if partition is None:
+            return False
+
+        max_records = self._max_records(partition)
+        if not max_records:
+            return False
+
+        window = self._window_of(partition)
+        window.max_records = max_records
+        room = self._room(window)
+        if room > 0:
+            fetched = member.take_batch(partition, room, ends)
+            if fetched is None:
+                return False
+            member.confirm_up_to(partition, fetched.columns.offsets[-1] + 1, is_consumed=True)
+            self._extend(window, fetched)
+
+        self._pause_if_full(window)
+        return True
+
+    def _window_of(self, partition: Hashable) -> _Window:
+        topic, _ = self._member().owned[partition]
+        window = self._windows.get(partition)
+        if window is not None and window.topic_id == topic.topic_id:
+            return window
+
+        if window is not None:
+            self._drop(window)
+        window = self._windows[partition] = _Window(partition, topic.topic_id)
+        return window
+
+    def _room(self, window: _Window) -> int:
+        """Return how many records a window can take now."""
+        if self._size_bytes < MAX_BYTES:
+            return window.room()
+        if window.entries:
+            return 0
+        # The memory may be used up by records that wait for their retries. That must not stop other partitions.
+        return min(1, window.room())
+
+    def _pause_if_full(self, window: _Window) -> None:
+        if self._room(window) > 0:
+            self._member().paused.discard(window.partition)
+        else:
+            self._member().paused.add(window.partition)
+
+    def _extend(self, window: _Window, fetched: Fetched) -> None:
+        columns = fetched.columns
+        for index, (offset, key) in enumerate(zip(columns.offsets, columns.keys, strict=True)):
+            record = fetched.part(index, index + 1)
+            size_bytes = record.size_bytes() + RECORD_OVERHEAD_BYTES
+            entry = _Entry(next(self._sequences), window, offset, size_bytes, Taken(window.partition, record))
+            window.entries.append(entry)
+            self._size_bytes += size_bytes
+
+            if key not in window.unfinished_by_key:
+                self._make_runnable(entry)
+            if key is not None:
+                window.unfinished_by_key.setdefault(key, deque()).append(entry)
+
+    def _make_runnable(self, entry: _Entry) -> None:
+        heapq.heappush(self._runnable, (entry.sequence, entry))
+
+    # Outcomes
+
+    def is_current(self, taken: Taken) -> bool:
+        return self._is_live(self._running[taken].window)
+
+    def _is_live(self, window: _Window) -> bool:
+        """Return False if the window was dropped, its partition was lost, or its topic was replaced."""
+        member = self._member()
+        if self._windows.get(window.partition) is not window or window.partition not in member.positions:
+            return False
+        topic, _ = member.owned[window.partition]
+        return topic.topic_id == window.topic_id
+
+    def position_after(self, taken: Taken, count: int) -> int:
+        entries = self._running[taken].window.entries
+        for entry in entries:
+            is_finished = entry.taken is None or (entry.taken is taken and count > 0)
+            if not is_finished:
+                return entry.offset
+        return entries[-1].offset + 1
+
+    def _end_attempt(self, taken: Taken) -> _Entry | None:
+        """Return the entry of a record that has run, or None if its window is obsolete."""
+        entry = self._running.pop(taken)
+        if self._is_live(entry.window):
+            return entry
+        self._drop(entry.window)
+        return None
+
+    def finish(self, taken: Taken, count: int) -> None:
+        entry = self._end_attempt(taken)
+        if entry is None:
+            return
+        if not count:
+            self._make_runnable(entry)
+            return
+
+        window = entry.window
+        key = taken.fetched.columns.keys[0]
+        if key is not None:
+            same_key = window.unfinished_by_key[key]
+            same_key.popleft()
+            if same_key:
+                self._make_runnable(same_key[0])
+            else:
+                del window.unfinished_by_key[key]
+
+        entry.taken = None
+        self._advance(window)
+        self._free(entry.size_bytes)
+
+    def _advance(self, window: _Window) -> None:
+        """Move a window's position past its first records, as far as they are finished."""
+        if window.entries[0].taken is not None:
+            return
+        while window.entries and window.entries[0].taken is None:
+            window.entries.popleft()
+            window.uncommitted_count += 1
+        self._pause_if_full(window)
+
+        if window.uncommitted_count * COMMITS_PER_WINDOW >= window.max_records:
+            self._next_commit = Deadline(0)
+        elif self._next_commit.left() > COMMIT_SECONDS:
+            self._next_commit = Deadline(COMMIT_SECONDS)
+
+    def _free(self, size_bytes: int) -> None:
+        was_full = self._size_bytes >= MAX_BYTES
+        self._size_bytes -= size_bytes
+        if was_full and self._size_bytes < MAX_BYTES:
+            for window in filter(self._is_live, self._windows.values()):
+                self._pause_if_full(window)
+
+    def delay(self, taken: Taken, due_ms: int) -> None:
+        entry = self._end_attempt(taken)
+        if entry is not None:
+            heapq.heappush(self._delayed, (due_ms, entry.sequence, entry))
+
+    def resume_due(self, *, is_rebalanced: bool) -> None:
+        while self.seconds_to_wait() == 0:
+            _, _, entry = heapq.heappop(self._delayed)
+            self._make_runnable(entry)
+
+    def seconds_to_wait(self) -> float | None:
+        if not self._delayed:
+            return None
+        due_ms, _, _ = self._delayed[0]
+        return max(0, due_ms - clock.boot_ms()) / 1000
+
+    def is_filling(self) -> bool:
+        return False
+
+    # Positions
+
+    def _unfinished_windows(self) -> list[_Window]:
+        return [window for window in self._windows.values() if window.entries and self._is_live(window)]
+
+    def positions(self) -> Mapping[Any, int]:
+        positions = dict(self._member().positions)
+        for window in self._unfinished_windows():
+            positions[window.partition] = window.entries[0].offset
+        return positions
+
+    def needs_commit(self) -> bool:
+        return self._next_commit.passed()
+
+    def record_commit(self) -> None:
+        self._next_commit = Deadline(None)
+        for window in list(self._windows.values()):
+            window.uncommitted_count = 0
+            if window.entries and self._is_live(window):
+                self._pause_if_full(window)
+            else:
+                self._drop(window)
+
+    def finished_ahead(self) -> dict[Hashable, frozenset[int]]:
+        offsets_by_partition = {}
+        for window in self._unfinished_windows():
+            offsets = frozenset(entry.offset for entry in window.entries if entry.taken is None)
+            if offsets:
+                offsets_by_partition[window.partition] = offsets
+        return offsets_by_partition
+
+    def release(self, partitions: Collection[Hashable]) -> None:
+        for window in filter(None, map(self._windows.get, partitions)):
+            if window.entries and self._is_live(window):
+                self._member().confirm_up_to(window.partition, window.entries[0].offset, is_consumed=False)
+            self._drop(window)
+
+    def _drop(self, window: _Window) -> None:
+        """Forget a window, unless that has happened. The outcomes of its running records will be ignored."""
+        if self._windows.get(window.partition) is not window:
+            return
+        del self._windows[window.partition]
+        self._member().paused.discard(window.partition)
+        if not window.entries:
+            return
+
+        self._runnable = sorted(item for item in self._runnable if item[-1].window is not window)
+        self._delayed = sorted(item for item in self._delayed if item[-1].window is not window)
+        self._free(sum(entry.size_bytes for entry in window.entries if entry.taken is not None))
+
+    @contextmanager
+    def showing_positions(self) -> Iterator[None]:
+        member = self._member()
+        window_ends = {window: member.positions[window.partition] for window in self._unfinished_windows()}
+        # With `is_consumed`, only the position moves, and the member's reader stays at the end of the window.
+        for window in window_ends:
+            member.confirm_up_to(window.partition, window.entries[0].offset, is_consumed=True)
+
+        try:
+            yield
+        finally:
+            for window, end in window_ends.items():
+                if member.positions.get(window.partition) == window.entries[0].offset:
+                    member.confirm_up_to(window.partition, end, is_consumed=True)
+                else:
+                    self._drop(window)  # The callback has called `seek`.

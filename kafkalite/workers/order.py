@@ -1,0 +1,85 @@
+"""The order in which a worker runs the records of a consumer group: `partition_order` or `key_order`.
+
+A partition's *position* is the offset of its first unfinished record. No commit passes it. A partition is identified by
+the member's key for it, and `ends` are the offsets at which reading stops, as in `backend.Member`.
+"""
+
+from collections.abc import Callable, Collection, Hashable, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from kafkalite.backend import Fetched, Member
+
+Ends = Mapping[Any, int] | None
+MaxRecords = Callable[[Hashable], int]
+"""Returns how many records of a partition may be taken at a time. It may lower `ends`, and then returns 0."""
+
+
+@dataclass(slots=True, eq=False)
+class Taken:
+    """The serialized records of an attempt."""
+
+    partition: Hashable
+    fetched: Fetched
+
+    @property
+    def offset(self) -> int:
+        """The offset of the first record."""
+        return self.fetched.columns.offsets[0]
+
+    def is_owned_by(self, member: Member[Any]) -> bool:
+        """Return False if the member has lost the partition, or its topic was deleted and created again."""
+        if self.partition not in member.positions:
+            return False
+        topic, _ = member.owned[self.partition]
+        return topic.topic_id == self.fetched.source.topic.topic_id
+
+
+class Order(Protocol):
+    """Decides which records may run. Each `Taken` is given back with one call of `finish` or `delay`."""
+
+    def take(self, ends: Ends) -> Taken | None:
+        """Return records that may run now, or None. Does not wait."""
+
+    def take_remaining(self, partitions: Collection[Hashable]) -> Taken | None:
+        """Return a record of these partitions that may run now, and precedes one that has started."""
+
+    def is_current(self, taken: Taken) -> bool:
+        """Return whether the records are still the worker's. The partition may have been lost or moved."""
+
+    def position_after(self, taken: Taken, count: int) -> int:
+        """Return the partition's position if the first `count` of these records were finished."""
+
+    def finish(self, taken: Taken, count: int) -> None:
+        """Finish the first `count` records. The others may run again at once."""
+
+    def delay(self, taken: Taken, due_ms: int) -> None:
+        """Have the records run again at a time, in ms since boot."""
+
+    def resume_due(self, *, is_rebalanced: bool) -> None:
+        """Let the delayed records run whose time has come."""
+
+    def seconds_to_wait(self) -> float | None:
+        """Return when `take` may succeed even without new records, or None if it will not."""
+
+    def is_filling(self) -> bool:
+        """Return whether the member has records that wait for their batch to fill."""
+
+    def positions(self) -> Mapping[Any, int]:
+        """Return the position of each partition."""
+
+    def needs_commit(self) -> bool:
+        """Return whether the positions should be committed now, although the worker is busy."""
+
+    def record_commit(self) -> None:
+        """Record that all positions are committed."""
+
+    def finished_ahead(self) -> dict[Hashable, frozenset[int]]:
+        """Return the offsets of the finished records after the position, for each partition that has any."""
+
+    def release(self, partitions: Collection[Hashable]) -> None:
+        """Forget partitions that the member is giving up."""
+
+    def showing_positions(self) -> AbstractContextManager[None]:
+        """Return a block in which the member's own positions are these, so that the user's callbacks may commit."""

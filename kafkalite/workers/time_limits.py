@@ -1,0 +1,179 @@
+"""A worker's side of time limits. `timeouts` has the supervisor's side.
+
+A coroutine is canceled at its limit, and its attempt fails like any other. Blocking code cannot be interrupted, and
+neither can a coroutine that ignores its cancellation, or leaves a thread or a subprocess running. Such a call becomes
+*overdue*. Its attempt never ends, even if the call returns later: it stays in its seat until the supervisor kills the
+worker. Both processes read the deadline from that seat, so they need no message to agree that it has passed.
+"""
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final, NamedTuple
+
+from kafkalite.errors import ConfigError
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+from kafkalite.workers import stacks
+from kafkalite.workers.attempt import Attempt
+from kafkalite.workers.leftovers import Leftovers
+from kafkalite.workers.messages import Hang
+
+CANCEL_SECONDS: Final = 5.0
+"""How long a coroutine may take to end after a timeout has canceled it."""
+LEFTOVER_POLL_SECONDS: Final = 0.02
+MAX_LIMIT_MS: Final = 2**62
+"""A longer limit would not fit into a seat."""
+
+current_attempt: Final[ContextVar[Attempt | None]] = ContextVar("attempt", default=None)
+_limits_lock: Final = threading.Lock()
+
+
+class Overdue(BaseException):
+    """Unwinds a handler that has left a `time_limit` too late, so that it stores no outcome."""
+
+
+@contextmanager
+def time_limit(seconds: float | None) -> Iterator[None]:
+    """Fail the current attempt if a block in a handler takes too long. Outside a worker, this does nothing.
+
+    The pool then replaces the worker, as for `job_timeout`. If the block ends before that, it raises a `BaseException`
+    that must not be caught. Of several limits, including `job_timeout`, the earliest applies.
+
+    It also works in a thread with a copy of the handler's context, as in `asyncio.to_thread`, until the handler ends.
+
+    Args:
+        seconds: How long the block may take. `None` means no limit.
+
+    Raises:
+        ConfigError: `seconds` is not more than 0.
+    """
+    if seconds is not None and not seconds > 0:
+        raise ConfigError(f"seconds={seconds!r} is not valid: pass more than 0, or None for no limit")
+    attempt = current_attempt.get()
+    if seconds is None or attempt is None:
+        yield
+        return
+
+    length_ms = max(1, round(min(1000 * seconds, MAX_LIMIT_MS)))
+    own_limit = (clock.awake_ms() + length_ms, length_ms)
+    with _limits_lock:
+        _publish_limits(attempt, (*attempt.limits, own_limit))
+
+    try:
+        yield
+    finally:
+        if attempt.outcome is None and attempt.is_overdue():
+            # The limit stays in the seat, where the supervisor finds it.
+            raise Overdue
+        with _limits_lock:
+            _publish_limits(attempt, tuple(limit for limit in attempt.limits if limit is not own_limit))
+
+
+def _publish_limits(attempt: Attempt, limits: tuple[tuple[int, int], ...]) -> None:
+    if attempt.outcome is not None:
+        # This thread has outlived the attempt, whose seat may belong to another one by now.
+        return
+
+    attempt.limits = limits
+    seat = attempt.seat
+    seat.limit_end_ms, seat.limit_ms = min(limits, default=(0, 0))
+    seat.thread_id = threading.get_ident()
+
+
+# Coroutines
+
+
+class Awaited(NamedTuple):
+    """How a coroutine has ended."""
+
+    value: object
+    error: BaseException | None
+    is_timed_out: bool
+    """Whether it was canceled for its limit, even if it has suppressed the cancellation."""
+
+
+async def await_within(seconds: float | None, start: Callable[[], Awaitable[object]]) -> Awaited:
+    """Await the result of `start()`, and cancel it after this many seconds. Any exception is returned."""
+    attempt = current_attempt.get()
+    leftovers = None
+    if attempt is not None:
+        attempt.loop = asyncio.get_running_loop()
+        attempt.task = asyncio.current_task()
+        attempt.seat.thread_id = threading.get_ident()
+        if seconds is not None:
+            leftovers = Leftovers.track()
+
+    value = None
+    error = None
+    timer = _CancelTimer(seconds, attempt)
+    try:
+        async with timer.timeout:
+            value = await start()
+    except BaseException as raised:  # noqa: BLE001  (the user's code may raise anything)
+        error = raised
+    timer.close()
+
+    # A retry must not run beside the threads and subprocesses of this call. If they continue, it becomes overdue.
+    is_timed_out = timer.timeout.expired()
+    while is_timed_out and leftovers is not None and leftovers.any_running():  # noqa: ASYNC110  (they have no event)
+        await asyncio.sleep(LEFTOVER_POLL_SECONDS)
+
+    try:
+        return Awaited(value, error, is_timed_out)
+    finally:
+        del error  # Its traceback refers to this frame, and the cycle would keep the handler's objects alive.
+
+
+def await_in_loop(seconds: float | None, awaitable: Awaitable[object], loop: asyncio.AbstractEventLoop) -> Awaited:
+    """Run `await_within` in the event loop of another thread, and wait for it."""
+    attempt = current_attempt.get()
+    if attempt is not None:
+        # `describe_hang` needs the loop even if that is blocked before the coroutine starts.
+        attempt.loop = loop
+    return asyncio.run_coroutine_threadsafe(await_within(seconds, lambda: awaitable), loop).result()
+
+
+class _CancelTimer:
+    """Makes `timeout` expire by the awake clock. On Windows, the loop's own clock also counts suspended time."""
+
+    def __init__(self, seconds: float | None, attempt: Attempt | None) -> None:
+        self.timeout = asyncio.timeout(None)
+        self._deadline = Deadline(seconds)
+        self._attempt = attempt
+        self._handle: asyncio.TimerHandle | None = None
+        if seconds is not None:
+            self._schedule()
+
+    def _schedule(self) -> None:
+        self._handle = asyncio.get_running_loop().call_later(self._deadline.left(), self._expire_if_due)
+
+    def _expire_if_due(self) -> None:
+        if not self._deadline.passed():
+            self._schedule()
+            return
+
+        if self._attempt is not None and self._attempt.task is not None:
+            self._attempt.stack_at_timeout = stacks.of_task(self._attempt.task)
+        self.timeout.reschedule(0)
+
+    def close(self) -> None:
+        if self._handle is not None:
+            self._handle.cancel()
+
+
+def describe_hang(attempt: Attempt, seat_index: int) -> Hang:
+    """Say where an overdue call is. Any thread may call this."""
+    if attempt.stack_at_timeout:
+        return Hang(seat_index, attempt.stack_at_timeout, is_blocked=False)
+
+    stack = stacks.of_thread(attempt.seat.thread_id)
+    if attempt.loop is None:
+        return Hang(seat_index, stack, is_blocked=False)
+
+    # The coroutine was not canceled in time, so the task that is running now has probably blocked the loop.
+    running_task = asyncio.current_task(attempt.loop)
+    is_blocked = running_task is not None and running_task is not attempt.task
+    return Hang(seat_index, stack, is_blocked)

@@ -1,0 +1,111 @@
+"""`ordering="key"`: the keys of one partition run concurrently, and each in order.
+
+`pipeline_handlers` says what the values of the records mean.
+"""
+
+import uuid
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import kafkalite
+from kafkalite.workers.key_order import WINDOW_RECORDS
+from tests.integration.contract.kit import everywhere, numbers, running
+from tests.integration.workers import pipeline_handlers as handlers
+from tests.integration.workers.kit import _event_directory, letters
+from tests.integration.workers.worker_handlers import values
+from tests.kit.manual_clock import until
+from tests.unit.contract.kit import blocking_only, only
+
+__all__ = ["_event_directory"]  # fixtures
+pytestmark = blocking_only("asyncio has no `run`")
+BY_KEY: dict[str, Any] = {"ordering": "key", "concurrency": 4, "dead_letter": "dead"}
+
+
+def group_of(store: kafkalite.Store, keys_by_value: dict[bytes, Any], **options: Any) -> Any:
+    store.topic("dead")
+    store.topic("jobs").append_many(keys_by_value, keys=keys_by_value.values())
+    return store.consumer_group(f"keyed-{uuid.uuid4().hex}", "jobs", **options)
+
+
+def committed(store: kafkalite.Store, group: Any) -> int | None:
+    (info,) = store.admin.groups(group.group_id)
+    return info.partitions[0].committed
+
+
+@pytest.mark.matrix
+@only("file", "served", "replicated", "plain", "kafka")
+@pytest.mark.parametrize("handler", [handlers.act, handlers.act_async])
+def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_path: Path, handler: Any) -> None:
+    others = dict.fromkeys(numbers(WINDOW_RECORDS + 50))
+    group = group_of(store, {b"first": b"a", b"gate": b"a", b"third": b"a", b"bad": b"b", **others})
+
+    with running(group, handler, retries=0, **BY_KEY):
+        # The window starts at "gate", and three of its records are not handled. "first" is before it.
+        until(lambda: len(values("handled")) >= WINDOW_RECORDS - 2 and bool(letters(store)))
+        began = values("began")
+        offset = committed(store, group)
+
+        (tmp_path / "release").touch()
+        until(lambda: committed(store, group) == len(others) + 4)
+
+    assert offset == 1
+    assert "third" not in began
+    assert len(began) == WINDOW_RECORDS
+    assert len(values("began")) == len(others) + 4
+
+
+@pytest.mark.matrix
+@everywhere
+def test_a_stop_finishes_the_records_before_the_last_started_one(store: kafkalite.Store, tmp_path: Path) -> None:
+    group = group_of(store, {b"gate": b"a", b"before": b"a", b"started": b"b", b"after": b"a"})
+
+    def watch(status: Any) -> None:
+        if status.is_stopping:
+            (tmp_path / "release").touch()
+        elif "started" in values("handled"):
+            group.stop()
+
+    kafkalite.workers.run(group, handlers.act, watch=watch, **BY_KEY)
+
+    assert values("handled") == ["started", "gate", "before"]
+    assert committed(store, group) == 3
+
+
+@pytest.mark.matrix
+@everywhere
+def test_a_timeout_repeats_no_finished_record_of_the_window(store: kafkalite.Store) -> None:
+    group = group_of(store, {b"hang": b"a", b"next": b"a", **dict.fromkeys(numbers(20))})
+
+    group.run(handlers.act_with_limit, retries=1, backoff=0, until="end", **BY_KEY)
+
+    assert len(values("handled")) == 21
+    assert values("began").count("hang") == 2
+    assert list(letters(store)) == [b"hang"]
+
+
+@pytest.mark.matrix
+@everywhere
+def test_a_record_that_kills_its_worker_fails_alone(store: kafkalite.Store) -> None:
+    group = group_of(store, {b"slow-1": b"a", b"slow-2": b"b", b"crash": b"c", b"next": b"c"})
+
+    group.run(handlers.act, retries=0, until="end", **BY_KEY)
+
+    assert set(values("handled")) == {"slow-1", "slow-2", "next"}
+    assert list(letters(store)) == [b"crash"]
+
+
+@only("file")
+def test_a_commit_in_a_callback_passes_no_unfinished_record(store: kafkalite.Store, tmp_path: Path) -> None:
+    group = group_of(store, {b"gate": b"a", b"other": b"b"}, on_assigned=handlers.commit_on_rebalance)
+
+    with running(group, handlers.act, **BY_KEY):
+        until(lambda: "other" in values("handled"))
+        store.topic("jobs").alter(partitions=2)
+        until(lambda: len(values("callback")) == 2)
+        offset = committed(store, group)
+        (tmp_path / "release").touch()
+
+    assert offset == 0
+    assert values("handled") == ["other", "gate"]
