@@ -500,7 +500,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         in-flight records, and a second one kills them. Workers that crash are replaced. The pool renews a record's
         lock for as long as its handler runs.
 
-        A record whose handler raises is delivered again, to any worker, after a delay. A record whose worker is killed
+        A record whose handler raises is delivered again, to any worker, after a delay. A record whose worker crashes
         is delivered again too, which also uses up a retry. When it has no retries left, or if it cannot be
         deserialized, a record is logged and archived, and copied to the dead letter topic.
 
@@ -521,7 +521,8 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             backoff: The delays between attempts: a `Backoff`, or seconds for a fixed delay. `None` means `Backoff()`:
                 about 1 s, 5 s, 25 s and 125 s. A handler may raise `RetryAfter`, `Defer` or `DoNotRetry` instead.
             job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed
-                attempt. An async handler is canceled; the worker is killed if it blocks, or has not ended 5 s later.
+                attempt. An async handler is canceled. If that is not possible, or has no effect within 5 s, the worker
+                is replaced, and is killed when its other calls have finished, at the latest after a minute.
             max_jobs: Replace a worker with a new process after this many calls of the handler, failed ones included,
                 which frees memory that the handler leaks. `None` means no limit.
             on_error: With "skip", discard a record that has failed permanently. `None` means "dead_letter".

@@ -138,6 +138,7 @@ class Tasks:
         result_ttl: How long a finished task is kept. Unfinished tasks never expire.
         max_lost_workers: A task fails once this many workers have died while they ran it, 1 to 100.
             With `concurrency`, a crash counts against all tasks of its worker, so allow more than one.
+            A kill for a timeout, or after the pool was told to stop, does not count.
         max_blocked_time: A task fails once workers have been unable to run it for this long, because they do not know
             its name or cannot decode its arguments.
 
@@ -207,7 +208,7 @@ class Tasks:
                 `priority`, -100 to 100, of which only the sign counts. `retries`, how many times to run it again after
                 an exception or a timeout, 0 by default. `backoff`, the delays between attempts, as a `Backoff` or in
                 seconds. `timeout`, the seconds after which an async task is canceled, or a blocking one's worker is
-                killed. `cron`, an expression such as "0 3 * * *", with an optional first field for seconds.
+                replaced. `cron`, an expression such as "0 3 * * *", with an optional first field for seconds.
                 `timezone`, the IANA time zone of `cron`, "UTC" by default.
 
         Returns:

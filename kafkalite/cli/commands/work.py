@@ -165,7 +165,7 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     "--job-timeout",
     type=click.FloatRange(min=0, min_open=True),
     metavar="SECONDS",
-    help="Fail an attempt that takes longer: cancel an async function, or else kill its worker. [default: no limit]",
+    help="Fail an attempt that takes longer: cancel an async function, or else replace its worker. [default: no limit]",
 )
 @click.option(
     "--max-jobs",
