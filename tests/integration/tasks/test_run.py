@@ -111,7 +111,7 @@ def test_a_timeout_stores_nothing_and_repeats_no_other_task(shop: Any, tmp_path:
     late = shop.return_late.enqueue()
 
     with pool(tmp_path, "--burst", "--concurrency", "10") as command:
-        until((tmp_path / "returned").exists)
+        until((tmp_path / "returned").exists, "the late return")
         assert shop.chain.enqueue(0).get(procs.PATIENCE_S) == 0  # The replacement has run it.
         (tmp_path / "release").touch()
         command.succeed()
@@ -128,9 +128,9 @@ def test_deploys_that_end_with_a_kill_count_against_no_task(shop: Any, tmp_path:
 
     for deploy in (1, 2, 3):
         with pool(tmp_path, "--workers", "2") as command:
-            until(lambda deploy=deploy: call_count(tmp_path) == 2 * deploy)
+            until(lambda deploy=deploy: call_count(tmp_path) == 2 * deploy, "both tasks")
             command.signal(signal.SIGTERM)
-            until(lambda command=command: any("stopping" in line for line in command.complaints))
+            until(lambda command=command: any("stopping" in line for line in command.complaints), "the stop")
             os.killpg(command.pid, procs.KILL)
 
     assert [task.state.lost_workers for task in long_tasks] == [0, 0]
