@@ -1001,7 +1001,8 @@ class Engine:
     def before_fork(self) -> None:
         """Wait until this process has no write, read or flush in progress, and prevent new ones. A copy continues."""
         # The child needs this module for `lifecycle.keep_forever`. Importing it here spares every child that time.
-        import ctypes  # noqa: F401, PLC0415
+        with contextlib.suppress(ImportError):
+            import ctypes  # noqa: F401, PLC0415
 
         if not self.is_read_only:
             for lock in (self.locks.flush, self.locks.spare, self.locks.write):

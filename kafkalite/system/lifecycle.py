@@ -27,6 +27,7 @@ Stores that are still open at exit are closed, so that they need no recovery.
 import atexit
 import contextlib
 import functools
+import gc
 import itertools
 import operator
 import sys
@@ -454,9 +455,15 @@ disk.at_fork(before=_prepare_fork, after_in_parent=_release_fork_locks, after_in
 
 def keep_forever(inherited: object) -> None:
     """Never finalize an object, not even at exit: in a child, that could release what its parent still uses."""
-    import ctypes  # noqa: PLC0415  (slow to import)
-
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
+    try:
+        import ctypes  # noqa: PLC0415  (slow to import)
+    except ImportError:
+        # Python was built without libffi. Only the garbage collector could free this cycle, and it ignores frozen ones.
+        cycle = [inherited]
+        cycle.append(cycle)
+        gc.freeze()
+    else:
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
 # Finalizers and exit

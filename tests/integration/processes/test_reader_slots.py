@@ -26,22 +26,27 @@ with index.begin() as finished:
 store.topics()
 slots_before = index.env.readers()
 
-fork = os.fork if sys.argv[2] == "Python" else ctypes.PyDLL(None).fork
+fork = ctypes.PyDLL(None).fork if sys.argv[2] == "C" else os.fork
+if sys.argv[2] == "Python without ctypes":
+    sys.modules["ctypes"] = None
 if not fork():
     exec(sys.argv[3])
     sys.exit()
-os.wait()
+_, status = os.wait()
 
+assert status == 0
 assert index.env.readers() == slots_before
 assert store.topics() == []
 """
 
 
 @pytest.mark.parametrize("child_code", ["pass", "store.close()", "store.topics()"])
-@pytest.mark.parametrize("forked_by", ["Python", "C"])
+@pytest.mark.parametrize("forked_by", ["Python", "Python without ctypes", "C"])
 def test_a_child_leaves_its_parents_slots_alone(place: Path, forked_by: str, child_code: str) -> None:
     with procs.python(FORK_AND_EXIT, place, forked_by, child_code) as parent:
         parent.succeed()
+
+    assert not any("ctypes" in line for line in parent.complaints)
 
 
 def read_twice(path: Path, board: Board) -> None:
