@@ -62,7 +62,7 @@ def run(
                 on_error="skip",  # A failed task keeps its FAILED state, so it needs no dead letter.
                 name_of=_name_of,
                 on_timeout=partial(_mark_timed_out, tasks),
-                on_stop=partial(_excuse_worker, tasks),
+                on_excuse=partial(_excuse_worker, tasks),
                 stores_own_sends=True,
                 **options,
             )

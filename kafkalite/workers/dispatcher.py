@@ -18,7 +18,7 @@ from kafkalite.workers.executors import Executor
 from kafkalite.workers.failures import AttemptFailure, failure_of
 from kafkalite.workers.handler import Handler
 from kafkalite.workers.link import SupervisorLink
-from kafkalite.workers.messages import Ended, Job, Ready, Retired, TurnEnded
+from kafkalite.workers.messages import Ended, Job, MaxJobsReached, Ready, TurnEnded
 from kafkalite.workers.time_limits import describe_hang
 from kafkalite.workers.work import POLL_SECONDS, Work
 
@@ -69,7 +69,7 @@ class Dispatcher:
         if link.is_stopping:
             return
         if handler.has_reached_max_jobs():
-            link.send(Retired())
+            link.send(MaxJobsReached())
         else:
             link.send(Ended())
 
@@ -147,6 +147,9 @@ class Dispatcher:
             raise
 
     # Waiting for attempts
+
+    def is_idle(self) -> bool:
+        return not self._running
 
     def wait_for(self, is_awaited: Callable[[Attempt], bool]) -> None:
         while any(map(is_awaited, self._running)):

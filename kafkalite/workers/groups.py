@@ -54,7 +54,7 @@ CALL_SECONDS: Final = 0.4
 """How long a write for the workers may block the supervisor."""
 RECALL_MS: Final = 1000 * PREFETCH_SECONDS + 100
 """By then, a worker that can run has returned its prefetched records itself."""
-KILL_SECONDS: Final = 0.5
+KILL_SECONDS: Final = 1.0
 """The shortest delay of a record that is released just before its worker is killed."""
 DUE_POLL_SECONDS: Final = 0.1
 

@@ -29,6 +29,11 @@ class History(NamedTuple):
     seconds_to_crash: float = math.inf
     """How long it had run by then. That is unknown, and counts as infinite, if the whole pool died."""
 
+    @property
+    def has_pool_died(self) -> bool:
+        """Whether its last crash was that of a whole pool."""
+        return self.crashes > 0 and self.seconds_to_crash == math.inf
+
 
 NO_HISTORY: Final = History()
 

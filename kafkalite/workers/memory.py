@@ -15,7 +15,7 @@ from typing import Any, Final
 from kafkalite.system import descriptors, disk
 
 MAX_NAME_BYTES: Final = 250
-MAX_FINISHED: Final = 8192
+MAX_EXEMPT: Final = 8192
 """There is room for the finished records of one acquisition, and of all seats."""
 
 
@@ -31,9 +31,9 @@ class Header(ctypes.Structure):
         # `recall` describes the other fields.
         ("fetch_ms", ctypes.c_int64),
         ("recalls", ctypes.c_int64),
-        ("finished_count", ctypes.c_int64),
-        ("finished_log_ids", ctypes.c_int64 * MAX_FINISHED),
-        ("finished_offsets", ctypes.c_int64 * MAX_FINISHED),
+        ("exempt_count", ctypes.c_int64),
+        ("exempt_log_ids", ctypes.c_int64 * MAX_EXEMPT),
+        ("exempt_offsets", ctypes.c_int64 * MAX_EXEMPT),
     )
 
 

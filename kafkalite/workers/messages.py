@@ -190,7 +190,7 @@ class Hang(NamedTuple):
     seat_index: int
     stack: str
     is_blocked: bool
-    """Whether the call may be late only because other code keeps it from running."""
+    """Whether the call is late because another attempt blocks the event loop."""
 
 
 class LogMessage(NamedTuple):
@@ -208,7 +208,7 @@ class Failed(NamedTuple):
     lines: str = ""
 
 
-class Retired(NamedTuple):
+class MaxJobsReached(NamedTuple):
     """The worker has reached `max_jobs` and left the group."""
 
 

@@ -47,7 +47,7 @@ def run(
     watch: Callable[[PoolStatus], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
     on_timeout: Callable[[str, int, str], object] | None = None,
-    on_stop: Callable[[list[str], int], object] | None = None,
+    on_excuse: Callable[[list[str], int], object] | None = None,
     max_crashes: int = 0,
     **options: Unpack[HandlingOptions],
 ) -> PoolStatus:
@@ -65,8 +65,8 @@ def run(
         on_timeout: Called in a thread of this process just before a worker is killed for a job that has exceeded
             `job_timeout` or a `time_limit`. It gets the job's name, the worker's pid, and the stack at which the job
             hung. The kill waits for it for at most 2 s.
-        on_stop: Called in the same way when the pool begins to stop, for each busy worker, with the names of its jobs
-            and its pid. If that worker is killed afterward, its jobs are not at fault.
+        on_excuse: Called in the same way with the names of a worker's jobs and its pid, if a later kill of that worker
+            is not their fault, usually because the pool has begun to stop.
         max_crashes: For a share group's handler that counts crashes and timeouts itself: after how many crashes it
             fails a job. The run that could be the last is then alone in its worker, and a timeout counts no delivery.
         **options: `concurrency`, `lifespan`, `backoff`, `job_timeout`, `max_jobs`, `until`, `transactional` and
@@ -104,7 +104,7 @@ def run(
 
         if not pooled.prepare(workers, until, lifetime.must_stop):
             return PoolStatus((), is_stopping=True)
-        hooks = Hooks(watch, watch_seconds, until, on_timeout, on_stop)
+        hooks = Hooks(watch, watch_seconds, until, on_timeout, on_excuse)
         return Supervisor(pooled, workers, hooks, lifetime).run()
 
 

@@ -2,8 +2,11 @@
 
 import multiprocessing
 import os
+import pickle
 import signal
+import threading
 from collections.abc import Iterator, Mapping
+from queue import SimpleQueue
 from typing import Any, Final
 
 from kafkalite import interrupts
@@ -16,6 +19,8 @@ from kafkalite.workers.memory import WorkerMemory
 from kafkalite.workers.messages import Job, Retire, Stop
 from kafkalite.workers.stacks import StackDumps
 
+SENDER_EXIT_SECONDS: Final = 1.0
+"""The sending thread takes longer only if the pipe is full, and a child of the worker keeps it open."""
 UNKNOWN_STATUS: Final = 255
 """The exit status that asyncio, too, reports for a child that someone else has reaped."""
 _SIGNAL_NAMES: Final[Mapping[int, str]] = {number: number.name for number in signal.Signals}
@@ -43,6 +48,11 @@ class WorkerProcess:
         self._max_call_seconds = job.max_call_seconds
         self.memory = WorkerMemory(job.handling.concurrency)
         self._spawn(job)
+
+        self._has_closed_pipe = False
+        self._outbox: SimpleQueue[bytes | None] = SimpleQueue()
+        self._sender = threading.Thread(target=self._send_all, name="kafkalite-pool-sender", daemon=True)
+        self._sender.start()
 
     def _spawn(self, job: Job) -> None:
         descriptors.fill_standard()
@@ -74,14 +84,14 @@ class WorkerProcess:
 
     def waitables(self) -> list[object]:
         """Return what `multiprocessing.connection.wait` needs to notice a message or the exit."""
-        if self._connection.closed:
+        if self._has_closed_pipe:
             return [self._process.sentinel]
         return [self._process.sentinel, self._connection]
 
     def receive(self) -> Iterator[object]:
         """Yield the messages that have arrived."""
         try:
-            while self._connection.poll():
+            while not self._has_closed_pipe and self._connection.poll():
                 yield self._connection.recv()
         except InterruptedError:
             # This is Ctrl-C on Windows, which the pool's handler has recorded.
@@ -89,12 +99,18 @@ class WorkerProcess:
         except (EOFError, OSError):
             # The pipe is closed, but the process may still be shutting down.
             interrupts.reraise()
-            self._connection.close()
+            self._has_closed_pipe = True
 
     def send(self, message: object) -> None:
         """Send a message, unless the worker has exited."""
-        with interrupts.suppress(OSError):
-            self._connection.send(message)
+        self._outbox.put(pickle.dumps(message))
+
+    def _send_all(self) -> None:
+        """Write to the pipe until `close`. That blocks if it is full, while a handler holds the worker's GIL."""
+        with self._connection:
+            for pickled_message in iter(self._outbox.get, None):
+                with interrupts.suppress(OSError):
+                    self._connection.send_bytes(pickled_message)
 
     # Stopping
 
@@ -139,8 +155,10 @@ class WorkerProcess:
     def close(self) -> None:
         """Release the descriptors of a process that has exited or was killed."""
         self._process.join()
+        _notice_if_reaped(self._process)
         self._process.close()
-        self._connection.close()
+        self._outbox.put(None)
+        self._sender.join(SENDER_EXIT_SECONDS)
         self._stack_dumps.close()
 
 

@@ -4,7 +4,7 @@ The supervisor asks the group which records the worker has locked, and returns t
 counts no delivery. The two processes agree through the header of their shared memory, without a lock:
 
     fetch_ms      when the worker's last acquisition began, or 0 if it could not leave a record waiting
-    finished_*    the records whose acknowledgements may not be written yet
+    exempt_*      the records whose acknowledgements may not be written yet, or that wait to run alone
     recalls       incremented before and after a recall. The worker acquires nothing while it is odd
 
 The worker claims a seat, and then starts the record only if `recalls` has not changed since before it was acquired. The
@@ -27,24 +27,24 @@ def claim(header: Header, seat: Seat, recalls: int) -> bool:
     return bool(header.recalls == recalls)
 
 
-def add_finished(header: Header, log_id: int, offset: int) -> None:
-    """Publish an acknowledged record, before its seat's claim ends."""
-    index = header.finished_count
-    header.finished_log_ids[index] = log_id
-    header.finished_offsets[index] = offset
-    header.finished_count = index + 1
+def exempt(header: Header, log_id: int, offset: int) -> None:
+    """Keep a record from being recalled. For one that has run, call this before its seat's claim ends."""
+    index = header.exempt_count
+    header.exempt_log_ids[index] = log_id
+    header.exempt_offsets[index] = offset
+    header.exempt_count = index + 1
     memory_barrier()
 
 
 def started(memory: WorkerMemory) -> set[RecordId]:
     """Return the records that must not be recalled."""
     claimed = {(seat.log_id, seat.offset) for seat in memory.seats if seat.is_claimed}
-    memory_barrier()  # A record whose claim has ended must be among the finished ones.
+    memory_barrier()  # A record whose claim has ended must be among the exempt ones.
 
     header = memory.header
-    count = header.finished_count
-    finished = zip(header.finished_log_ids[:count], header.finished_offsets[:count], strict=True)
-    return claimed.union(finished)
+    count = header.exempt_count
+    exempted = zip(header.exempt_log_ids[:count], header.exempt_offsets[:count], strict=True)
+    return claimed.union(exempted)
 
 
 @contextmanager

@@ -12,10 +12,11 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
+from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.retries import MIN_DEFERRAL
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.api.store import Store
-from kafkalite.backend import AcknowledgeType, Backend, ShareConfig
+from kafkalite.backend import Acknowledgement, AcknowledgeType, Backend, Exchange, ShareConfig
 from kafkalite.common.backoff import Backoff
 from kafkalite.errors import ConfigError, InvalidRecordStateError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
@@ -171,7 +172,7 @@ class ShareWork:
             starts_at_once = count == 1 and may_wait
             header.fetch_ms = 0 if starts_at_once else clock.awake_ms()
             may_have_records = self._acquisitions.fetch(count, self._ends, Deadline(None if may_wait else 0))
-            header.finished_count = 0
+            header.exempt_count = 0
             self._acquisitions.names.clear()
 
         if self._has_deferred and may_wait and not self._acquisitions._ready and self._is_local:
@@ -217,6 +218,7 @@ class ShareWork:
 
         turn = None
         if record.delivery_count > 1:
+            # A crash in this delivery fails the record. With `max_crashes`, only crashes count as deliveries.
             last_delivery = self._job.max_crashes or self._config.max_delivery_count
             turn = link.ask(TurnRequest(log_id, record.offset, is_last=record.delivery_count >= last_delivery))
         if turn is not None and not self._wait_for_turn(record, log_id, turn):
@@ -238,18 +240,29 @@ class ShareWork:
             return False
 
         limit = self._job.max_attempts
-        if record.delivery_count > limit and turn.has_crashed_alone:
+        is_spare_delivery = record.delivery_count > limit
+        if is_spare_delivery and turn.has_crashed_alone:
             reason = f"failed at delivery {limit} of {limit}, because its worker died"
             self._reject(record, self._job.handling.name(record), reason)
             self._link.send(TurnEnded(log_id, record.offset))
             return False
 
-        if turn.is_alone:
-            # The record must not be recalled while it waits for the other attempts.
-            recall.add_finished(self._link.header, log_id, record.offset)
+        if turn.is_alone and not self._running.is_idle():
+            # While it waits for the other attempts, the record must neither be recalled, nor fail if they crash.
+            recall.exempt(self._link.header, log_id, record.offset)
+            if is_spare_delivery:
+                self._excuse(record)
             self._running.wait_for(always)
-            self.checkpoint()  # Otherwise its crash would repeat them.
+            self.checkpoint()  # Otherwise its own crash would repeat them.
         return True
+
+    def _excuse(self, record: Record[Any, Any]) -> None:
+        """Keep the group from counting this delivery after a crash. The supervisor still counts a crash of its own."""
+        member = self._acquisitions.member
+        excuse = Acknowledgement(record.offset, record.offset, AcknowledgeType.EXCUSE)
+        exchange = Exchange({TopicPartition(record.topic, record.partition): [excuse]})
+        with suppress(KafkaliteError):
+            member.acknowledge_for(member.member_id, exchange, DEFAULT_TIMEOUT)
 
     # Outcomes
 
@@ -292,7 +305,7 @@ class ShareWork:
     ) -> bool:
         """Queue an acknowledgement. Return False if the record has lost its lock."""
         handling = self._job.handling
-        recall.add_finished(self._link.header, self._link.log_id(record.topic, record.partition), record.offset)
+        recall.exempt(self._link.header, self._link.log_id(record.topic, record.partition), record.offset)
         if handling.name_of is not None:
             self._acquisitions.names[record[:3]] = handling.name(record)
 

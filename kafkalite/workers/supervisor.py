@@ -31,7 +31,7 @@ from kafkalite.common.calls import within
 from kafkalite.errors import KafkaliteError, WorkerError, text_of
 from kafkalite.log import RepeatedLog, log, log_text, printable
 from kafkalite.model import TopicPartition
-from kafkalite.system import clock, descriptors, disk, init_process, processes, signals
+from kafkalite.system import clock, descriptors, disk, init_process, process_tree, processes, signals
 from kafkalite.system.clock import Deadline
 from kafkalite.system.reaper import Reaper
 from kafkalite.workers import messages
@@ -43,7 +43,7 @@ from kafkalite.workers.messages import EndsRequest, HistoryRequest, Job, RecordP
 from kafkalite.workers.process import WorkerProcess
 from kafkalite.workers.slot import PoolStatus, Slot
 from kafkalite.workers.suspects import MAX_CRASHES, SUSPECT_CRASHES, Suspects
-from kafkalite.workers.timeouts import OverdueWorker, Timeout, overdue_calls
+from kafkalite.workers.timeouts import OverdueWorker, Timeout, Verdict, overdue_calls
 
 _log: Final = log("kafkalite.workers")
 rarely: Final = RepeatedLog(_log.name)
@@ -62,7 +62,7 @@ ORPHAN_SECONDS: Final = 5.0
 UNTIL_SECONDS: Final = 1.75
 """How often a busy pool calls `until`."""
 HOOK_SECONDS: Final = 2.0
-"""How long `on_timeout` and `on_stop` may block the supervisor."""
+"""How long `on_timeout` and `on_excuse` may block the supervisor."""
 MAX_RESERVED_SECONDS: Final = 1.0
 """How long a record that runs alone may keep its worker from taking others, before that worker is retired."""
 SLOW_JOB_MS: Final = 300_000
@@ -77,7 +77,7 @@ class Hooks(NamedTuple):
     watch_seconds: float
     until: object
     on_timeout: Callable[[str, int, str], object] | None
-    on_stop: Callable[[list[str], int], object] | None
+    on_excuse: Callable[[list[str], int], object] | None
 
 
 class Supervisor:
@@ -97,6 +97,8 @@ class Supervisor:
 
         self._slots = [Slot(number) for number in range(1, workers + 1)]
         self._overdue: dict[WorkerProcess, OverdueWorker] = {}
+        self._verdicts: dict[WorkerProcess, Verdict] = {}
+        """Those of the overdue workers that have been killed."""
         self._requests: list[tuple[WorkerProcess, Request]] = []
         """Those that have not been answered yet."""
 
@@ -197,7 +199,9 @@ class Supervisor:
             return False
 
         seconds = TICK_SECONDS
-        if self._is_idle and all(slot.current is not None for slot in self._slots):
+        if self._requests:
+            seconds = 0
+        elif self._is_idle and all(slot.current is not None for slot in self._slots):
             seconds = max(TICK_SECONDS, min(IDLE_TICK_SECONDS, self._hooks.watch_seconds))
 
         awaited = waitables[: signals.MAX_WAITED]
@@ -306,14 +310,21 @@ class Supervisor:
             process.retire()
 
         overdue = overdue_calls(calls)
-        if overdue and process not in self._overdue:
+        if overdue and process not in self._verdicts:
+            self._check_overdue(process, calls, overdue)
+
+    def _check_overdue(self, process: WorkerProcess, calls: list[Call], overdue: list[Call]) -> None:
+        if process not in self._overdue:
             self._overdue[process] = OverdueWorker(process)
             process.retire()
             if len(overdue) < len(calls):
                 text = f"{overdue[0].name} has exceeded {overdue[0].limit_text(self._job)}"
                 _log.warning("worker %d: %s; finishing its other jobs first", process.number, log_text(text))
-        if overdue and self._overdue[process].is_due(calls):
-            self._kill_overdue(process)
+
+        worker = self._overdue[process]
+        worker.request_hangs(overdue)
+        if worker.is_due(calls, overdue):
+            self._kill_overdue(process, worker.verdict(calls, overdue))
 
     def _replaces_reserved_workers(self) -> bool:
         # A replacement could not take over the partitions of a consumer group's worker.
@@ -323,17 +334,19 @@ class Supervisor:
         with _warning_of("a worker's prefetched records were not returned"):
             self._group.recall(process, is_ending=is_ending)
 
-    def _kill_overdue(self, process: WorkerProcess) -> None:
+    def _kill_overdue(self, process: WorkerProcess, verdict: Verdict) -> None:
         """Record who is at fault, and kill the worker. As soon as it is dead, others may receive its records."""
+        self._verdicts[process] = verdict
         self._recall(process, is_ending=True)
-        timeouts = self._overdue[process].timeouts
-        on_timeout = self._hooks.on_timeout
 
-        if timeouts and on_timeout is not None:
-            _run_hooks([partial(on_timeout, call.name, process.pid, stack) for call, stack in timeouts])
-        if timeouts:
+        on_timeout = self._hooks.on_timeout
+        if on_timeout is not None:
+            _run_hooks([partial(on_timeout, call.name, process.pid, stack) for call, stack in verdict.timeouts])
+        if verdict.timeouts:
             with _warning_of("a timeout was not recorded"):
-                self._group.prepare_kill(process, timeouts)
+                self._group.prepare_kill(process, verdict.timeouts)
+        elif not verdict.is_crash:
+            self._excuse_calls([process])
         process.kill()
 
     # Messages
@@ -361,7 +374,7 @@ class Supervisor:
                 rarely.log(message.level, "worker %d: %s", process.number, message.text)
             case messages.Failed():
                 self._fail(message.text, message.position, message.lines)
-            case messages.Retired():
+            case messages.MaxJobsReached():
                 process.has_reached_max_jobs = True
             case messages.Ended():
                 self._slot_of(process).has_ended = True
@@ -392,14 +405,20 @@ class Supervisor:
                         self._laps.record_range(partition, start, end)
 
     def _answer_requests(self) -> None:
-        while self._requests:
-            process, request = self._requests.pop(0)
-            # The response depends on what the other workers have reported before, and on their deaths.
-            for other in self._processes():
-                if other is not process and _has_requested_records(other, request):
-                    other.join(DEATH_SECONDS)
-                if other is not process:
-                    self._poll(other)
+        """Answer the requests so far. Those that arrive meanwhile are left to the next round."""
+        requests = self._requests
+        if not requests:
+            return
+        self._requests = []
+
+        # A response depends on what the other workers have reported before, and on their deaths.
+        deadline = Deadline(DEATH_SECONDS)
+        for other in self._processes():
+            if any(_has_requested_records(other, request) for process, request in requests if process is not other):
+                other.join(deadline.left())
+            self._poll(other)
+
+        for process, request in requests:
             if process in self._processes():
                 process.send(self._response(process, request))
 
@@ -448,8 +467,12 @@ class Supervisor:
     def _on_exit(self, process: WorkerProcess) -> None:
         """Account for the records of a worker that has exited, and schedule its successor."""
         self._recall(process, is_ending=True)
+        was_overdue = self._overdue.pop(process, None) is not None
+        if was_overdue and process.calls() and process not in self._verdicts:
+            # It has crashed before it was killed, and has left the subprocesses of its overdue calls.
+            process_tree.kill(process.pid)
+
         description = self._account_for_calls(process)
-        is_planned = process.has_reached_max_jobs or (process.is_retired and not process.calls())
         self._suspects.forget(process)
         process.close()
         self._group.remove_dead([process])
@@ -460,9 +483,11 @@ class Supervisor:
         if self._is_stopping and not is_replaced:
             slot.has_ended = True
 
-        if process.has_reached_max_jobs and not slot.has_ended:
+        needs_no_successor = slot.has_ended or self._is_stopping
+        has_drained = process.is_retired and not process.calls()
+        if process.has_reached_max_jobs and not needs_no_successor:
             _log.info("worker %d has reached max_jobs=%d; replacing it", slot.number, self._job.handling.max_jobs)
-        elif slot.has_ended or self._is_stopping or is_planned:
+        elif needs_no_successor or has_drained:
             _log.info("worker %d %s", slot.number, description)
         elif is_replaced:
             slot.restarts += 1
@@ -473,10 +498,9 @@ class Supervisor:
     def _account_for_calls(self, process: WorkerProcess) -> str:
         """Count timeouts or a crash against the calls that a worker had at its exit. Return text for the log."""
         calls = process.calls()
-        overdue_worker = self._overdue.pop(process, None)
-        timeouts = None if overdue_worker is None else overdue_worker.timeouts
-        if timeouts:
-            for timeout in timeouts:
+        verdict = self._verdicts.pop(process, None)
+        if verdict is not None and not verdict.is_crash:
+            for timeout in verdict.timeouts:
                 self._count_timeout(process, timeout)
             return "was killed"
 
@@ -562,19 +586,20 @@ class Supervisor:
                 slot.has_ended = True
         for process in self._processes():
             process.stop()
-        self._excuse_calls()
+        # The whole pool may be killed next, as by `docker stop`.
+        self._excuse_calls(self._processes())
 
-    def _excuse_calls(self) -> None:
-        """Record that the in-flight records are not at fault if the pool is killed now, as by `docker stop`."""
-        names = {process: [call.name for call in process.calls()] for process in self._processes()}
+    def _excuse_calls(self, workers: Sequence[WorkerProcess]) -> None:
+        """Record that the in-flight records of these workers are not at fault if they are killed."""
+        names = {process: [call.name for call in process.calls()] for process in workers}
         busy_processes = [process for process in names if names[process]]
-        with _warning_of("a kill of the pool would count against its in-flight records"):
+        with _warning_of("a kill would count against the in-flight records"):
             for process in busy_processes:
                 self._group.prepare_kill(process, timeouts=())
 
-        on_stop = self._hooks.on_stop
-        if on_stop is not None:
-            _run_hooks([partial(on_stop, names[process], process.pid) for process in busy_processes])
+        on_excuse = self._hooks.on_excuse
+        if on_excuse is not None:
+            _run_hooks([partial(on_excuse, names[process], process.pid) for process in busy_processes])
 
     def _kill_all(self) -> None:
         """Kill the remaining workers, and remove them from the group."""

@@ -77,7 +77,7 @@ class Suspects:
         if not is_suspect and not is_alone:
             return Turn()
 
-        may_kill_pool = is_suspect and history.seconds_to_crash == math.inf
+        may_kill_pool = is_suspect and history.has_pool_died
         if may_kill_pool and any(trial.may_kill_pool for trial in self._trials.values()):
             return self.defer()
         if self._current_trial(worker) is not None or (is_alone and not may_run_alone):

@@ -7,10 +7,11 @@ worker. Both processes read the deadline from that seat, so they need no message
 """
 
 import asyncio
+import gc
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from typing import Final, NamedTuple
 
 from kafkalite.errors import ConfigError
@@ -175,5 +176,15 @@ def describe_hang(attempt: Attempt, seat_index: int) -> Hang:
 
     # The coroutine was not canceled in time, so the task that is running now has probably blocked the loop.
     running_task = asyncio.current_task(attempt.loop)
-    is_blocked = running_task is not None and running_task is not attempt.task
+    blocker = None if running_task is None else _attempt_of(running_task)
+    is_blocked = blocker is not None and blocker is not attempt and blocker.outcome is None
     return Hang(seat_index, stack, is_blocked)
+
+
+def _attempt_of(task: "asyncio.Task[object]") -> Attempt | None:
+    """Return the attempt that a task runs, or that has created it."""
+    # `Task.get_context` needs Python 3.12.
+    for referent in gc.get_referents(task):
+        if isinstance(referent, Context):
+            return referent.get(current_attempt)
+    return None

@@ -4,7 +4,6 @@ The worker is retired at once, and is asked where the call is. It is killed when
 stored their outcomes, or after `GRACE_SECONDS`. Until then it keeps the overdue record, so no retry runs beside it.
 """
 
-from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from kafkalite.system import clock
@@ -18,8 +17,6 @@ RESPONSE_SECONDS: Final = 1.0
 """A worker that has not responded by then cannot run Python code: a handler holds the GIL."""
 CHECKPOINT_SECONDS: Final = 2.0
 """How long the kill waits for the worker to store the outcomes of its other attempts."""
-MAX_OPEN_REQUESTS: Final = 20
-"""More could fill the pipe of a worker that does not read it, which would block the supervisor."""
 
 
 class Timeout(NamedTuple):
@@ -29,46 +26,41 @@ class Timeout(NamedTuple):
     stack: str
 
 
-@dataclass
+class Verdict(NamedTuple):
+    """What the kill of an overdue worker counts as. Without `is_crash`, its other calls are not at fault."""
+
+    timeouts: list[Timeout]
+    is_crash: bool = False
+
+
 class OverdueWorker:
-    """A worker from its first overdue call until its exit."""
+    """A worker from its first overdue call until its exit. `calls` are all its calls, including the `overdue` ones."""
 
-    _process: WorkerProcess
-    timeouts: list[Timeout] | None = None
-    """None until the worker is killed. It is empty if no call is known to be at fault, and then the kill is a crash."""
+    def __init__(self, process: WorkerProcess) -> None:
+        self._process = process
+        self._grace_period = Deadline(GRACE_SECONDS)
+        self._checkpoint_wait: Deadline | None = None
+        self._requests: dict[int, Deadline] = {}
+        """When each open request counts as unanswered, by the index of its seat."""
+        self._hangs: dict[int, Hang] = {}
 
-    _grace_period: Deadline = field(default_factory=lambda: Deadline(GRACE_SECONDS))
-    _checkpoint_wait: Deadline | None = None
-    _requests: dict[int, Deadline] = field(default_factory=dict)
-    """When each open request counts as unanswered, by the index of its seat."""
-    _hangs: dict[int, Hang] = field(default_factory=dict)
+    def request_hangs(self, overdue: list[Call]) -> None:
+        """Ask the worker where these calls are, unless it has been asked."""
+        for call in overdue:
+            if call.seat_index not in self._hangs and call.seat_index not in self._requests:
+                self._requests[call.seat_index] = Deadline(RESPONSE_SECONDS)
+                self._process.send(HangRequest(call.seat_index))
 
     def record_hang(self, hang: Hang) -> None:
         """Take the worker's response about an overdue call."""
         self._requests.pop(hang.seat_index, None)
         self._hangs[hang.seat_index] = hang
 
-    def is_due(self, calls: list[Call]) -> bool:
-        """Return whether to kill the worker now, given all its calls. If so, this sets `timeouts`."""
-        overdue = overdue_calls(calls)
-        if self.timeouts is not None or not overdue:
-            return False
-
-        self._request_hangs(overdue)
+    def is_due(self, calls: list[Call], overdue: list[Call]) -> bool:
+        """Return whether to kill the worker now."""
         if not all(deadline.passed() for deadline in self._requests.values()):
             return False
-        if not self._grace_period.passed() and not self._has_finished_others(calls, overdue):
-            return False
-
-        self.timeouts = [Timeout(call, self._stack_of(call)) for call in self._calls_at_fault(overdue)]
-        return True
-
-    def _request_hangs(self, overdue: list[Call]) -> None:
-        for call in overdue:
-            is_requested = call.seat_index in self._hangs or call.seat_index in self._requests
-            if not is_requested and len(self._requests) < MAX_OPEN_REQUESTS:
-                self._requests[call.seat_index] = Deadline(RESPONSE_SECONDS)
-                self._process.send(HangRequest(call.seat_index))
+        return self._grace_period.passed() or self._has_finished_others(calls, overdue)
 
     def _has_finished_others(self, calls: list[Call], overdue: list[Call]) -> bool:
         if len(calls) > len(overdue):
@@ -81,18 +73,20 @@ class OverdueWorker:
             self._checkpoint_wait = Deadline(CHECKPOINT_SECONDS)
         return self._checkpoint_wait.passed()
 
-    def _calls_at_fault(self, overdue: list[Call]) -> list[Call]:
-        """Return the overdue calls, except those that may be late because another has the event loop or the GIL."""
-        if len(overdue) == 1:
-            return overdue
-        unblocked_seats = {index for index, hang in self._hangs.items() if not hang.is_blocked}
-        return [call for call in overdue if call.seat_index in unblocked_seats]
+    def verdict(self, calls: list[Call], overdue: list[Call]) -> Verdict:
+        """Decide which calls are at fault. One may be late only because another has the event loop or the GIL."""
+        hangs = {call: self._hangs[call.seat_index] for call in overdue if call.seat_index in self._hangs}
+        timeouts = [Timeout(call, hang.stack) for call, hang in hangs.items() if not hang.is_blocked]
+        if timeouts:
+            return Verdict(timeouts)
 
-    def _stack_of(self, call: Call) -> str:
-        hang = self._hangs.get(call.seat_index)
-        if hang is None:
-            return self._process.dump_stack(call)
-        return hang.stack
+        if len(overdue) == 1 and not hangs:
+            # Some call holds the GIL, and no other one has exceeded a limit.
+            return Verdict([Timeout(overdue[0], self._process.dump_stack(overdue[0]))])
+
+        # If only blocked calls are left, the attempt that has blocked them is over. Otherwise `suspects` must find it.
+        are_all_blocked = len(hangs) == len(calls)
+        return Verdict([], is_crash=not are_all_blocked)
 
 
 def overdue_calls(calls: list[Call]) -> list[Call]:

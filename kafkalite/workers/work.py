@@ -19,6 +19,9 @@ POLL_SECONDS: Final = 0.02
 class RunningAttempts(Protocol):
     """What a `Work` needs of the loop."""
 
+    def is_idle(self) -> bool:
+        """Return whether no attempt is running."""
+
     def wait_for(self, is_awaited: Callable[[Attempt], bool]) -> None:
         """Wait for some of the running attempts, and apply the outcomes of all that end meanwhile."""
 

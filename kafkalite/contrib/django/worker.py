@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 from django import conf, db
-from django.core import checks, exceptions, management
+from django.core import cache, checks, exceptions, management
 from django.utils import timezone, translation
 
 from kafkalite.contrib.django import compat, startup
@@ -59,7 +59,8 @@ def run(alias: str = "default", timeout: Any = None, *, queues: Any = (), begin:
     if known and (unknown := set(queues or ()) - set(known)):
         raise ConfigError(f"{name} has no queue {min(unknown)!r}: its QUEUES are {sorted(backend.queues)}")
     db.connections.close_all()  # a system check may have opened one
-    start = partial(_start, alias, connection, timeout, begin or configure_logging)
+    has_threads = options.get("concurrency", 1) != 1
+    start = partial(_start, alias, connection, timeout, begin or configure_logging, has_threads=has_threads)
     set_up, max_crashes = partial(startup.begin, startup.script()), backend._limits.max_lost_workers
     return pool.run(connection.open(), start, queues or known, begin=set_up, max_crashes=max_crashes, **options)
 
@@ -73,12 +74,15 @@ def configure_logging(verbosity: int = 1) -> None:
     logging.basicConfig(level=level, handlers=[handler], format="%(asctime)s %(levelname)s %(name)s: %(message)s")
 
 
-def _start(alias: str, connection: Any, timeout: float | None, begin: Any) -> pool.Handler:
+def _start(alias: str, connection: Any, timeout: float | None, begin: Any, *, has_threads: bool) -> pool.Handler:
     """Prepare a worker. It gets the pool's connection, since the settings on disk may name another store by now."""
     backend = compat.tasks.task_backends[alias]
     stores[backend._key] = connection
     begin()
     checks.run_checks(tags=["urls"])  # as in any command, this imports the views, which may connect receivers
+    if not has_threads:
+        # Django keeps its cache clients in a context variable. One that a task creates would last only for that task.
+        cache.caches.all()
     return partial(handle, backend=backend, runner=backend._runner(timeout))
 
 

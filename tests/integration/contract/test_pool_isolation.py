@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.workers import PoolStatus, time_limits, timeouts
+from kafkalite.workers import PoolStatus, supervisor, time_limits, timeouts
 from tests.integration.contract.kit import everywhere, numbers, pid_of, running
 from tests.integration.workers import pipeline_handlers as handlers
 from tests.integration.workers.kit import _event_directory, both_kinds, letters, run
@@ -147,6 +147,39 @@ def test_a_timeout_in_a_transaction_fails_only_its_record(store: kafkalite.Store
     assert list(letters(store)) == [b"late"]
 
 
+@only("file")
+def test_a_task_of_an_attempt_that_blocks_the_loop_fails_only_that_attempt(
+    store: kafkalite.Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(time_limits, "CANCEL_SECONDS", 0.2)
+    fill(store, [b"gate", b"hang"])
+
+    def watch(_: PoolStatus) -> None:
+        if "hang" in values("began"):
+            (tmp_path / "release").touch()
+
+    run(store, handlers.act_in_loop, is_queue=True, attempts=1, concurrency=2, job_timeout=2, watch=watch)
+
+    assert values("began").count("hang") == 1
+    assert list(letters(store)) == [b"hang"]
+
+
+@only("file")
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, a process cannot be found once its parent has exited")
+def test_a_crash_in_the_grace_period_ends_the_overdue_subprocess(
+    store: kafkalite.Store, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    jobs = fill(store, [b"gate", b"spawn"])
+
+    with running(store.share_group("g", jobs), handlers.act_with_limit, concurrency=2):
+        until(lambda: "finishing its other jobs" in caplog.text and bool(values("spawned")))
+        os.kill(pid_of("spawn"), KILL)
+        (tmp_path / "release").touch()
+        until(lambda: "records in flight" in caplog.text)
+
+        assert not is_running(int(values("spawned")[0]))
+
+
 # Crashes
 
 
@@ -161,6 +194,32 @@ def test_a_crash_fails_no_neighbor_even_without_retries(store: kafkalite.Store, 
 
     assert list(letters(store)) == [b"crash"]
     assert set(values("handled")) == {"late-1", "late-2", "slow"}
+
+
+@only("file")
+def test_a_job_that_waits_to_run_alone_survives_the_crash_of_another(
+    store: kafkalite.Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(supervisor, "MAX_RESERVED_SECONDS", 0.5)
+    jobs = fill(store, [b"waiting"])
+    pids: set[int | None] = set()
+
+    with store.share_group("g", jobs) as other:
+        other.poll(timeout=0)
+        jobs.append(b"gate")
+
+        def watch(status: PoolStatus) -> None:
+            """Use up the first job's only attempt while the worker is busy. Kill that worker once it is replaced."""
+            pids.add(status.workers[0].pid)
+            if values("began"):
+                other.close()
+            if len(pids) == 2 and not (tmp_path / "release").exists():
+                os.kill(pid_of("gate"), KILL)
+                (tmp_path / "release").touch()
+
+        run(store, handlers.act, is_queue=True, attempts=1, concurrency=2, watch=watch)
+
+    assert "waiting" in values("handled")
 
 
 @only("file")

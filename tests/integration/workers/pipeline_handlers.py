@@ -68,6 +68,19 @@ async def act_async(record: Any) -> None:
     await asyncio.to_thread(act, record)
 
 
+async def act_in_loop(record: Any) -> None:
+    """Block the event loop from a task that the handler has created, while a "gate" waits without blocking."""
+
+    async def block() -> None:
+        await asyncio.sleep(0.2)
+        act(record)
+
+    if record.value == b"gate":
+        await act_async(record)
+    else:
+        await asyncio.create_task(block())
+
+
 def act_with_limit(record: Any) -> None:
     """Give only the records that are meant to time out a limit."""
     is_limited = record.value.startswith((b"hang", b"late", b"spawn"))
