@@ -29,7 +29,7 @@ from kafkalite.api.store import Store
 from kafkalite.backend import MemberOffsets, Subscription
 from kafkalite.common.backoff import Backoff
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
-from kafkalite.model import TopicPartition
+from kafkalite.model import Record, TopicPartition
 from kafkalite.noop import always
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -55,12 +55,15 @@ MAX_ERROR_RERUNS: Final = 3
 CONFLICT_BACKOFF: Final = Backoff(initial=0.002, factor=2, maximum=0.25, jitter=1)
 OUTAGE_SECONDS: Final = 0.25
 """The pause after a commit that the store could not accept for now."""
+LETTER_RETRY_SECONDS: Final = 5.0
+MAX_SLEEP_SECONDS: Final = 0.2
+"""The longest wait during which a worker notices neither a stop nor a rebalance."""
 RESOLVE_SECONDS: Final = 15.0
 """The timeout of each request for the outcome of a commit."""
 _OUTAGES: Final = (errors.TransientError, errors.NotLeaderError, errors.KafkaTimeoutError, errors.SequenceError)
 _CONFLICTS: Final = (errors.OffsetConflictError, errors.NotScheduledError)
-_REFUSALS: Final = (errors.UsageError, errors.StorePermissionError)
-"""The errors of a commit that the handler's records have caused."""
+_REFUSED_RECORDS: Final = (errors.RecordTooLargeError, errors.InvalidRecordError, errors.InvalidTimestampError)
+"""The errors of a commit that the output of a single record can cause."""
 
 
 @dataclass(slots=True)
@@ -128,12 +131,12 @@ class ConsumerWork:
         """Return how many records of a partition are normally taken at a time, and the order that takes them."""
         handling = self._job.handling
         if handling.orders_by_key:
-            return max(WINDOW_RECORDS, handling.concurrency), KeyOrder(self._member, self._max_records)
+            return max(WINDOW_RECORDS, handling.concurrency), KeyOrder(self._member, self._prepare_take)
         if handling.batch_size is None and not handling.is_transactional:
-            return 1, PartitionOrder(self._member, self._max_records, None)
+            return 1, PartitionOrder(self._member, self._prepare_take, None)
 
         size = handling.batch_size or self._job.settings["max_poll_records"]
-        return size, PartitionOrder(self._member, self._max_records, BatchTimer(size, handling.max_wait))
+        return size, PartitionOrder(self._member, self._prepare_take, BatchTimer(size, handling.max_wait))
 
     # The membership
 
@@ -172,9 +175,15 @@ class ConsumerWork:
         def is_released(attempt: Attempt) -> bool:
             return self._taken[attempt].partition in partitions
 
-        if self._job.handling.orders_by_key and not is_lost:
-            self._running.drain(is_released, partial(self._take_remaining, partitions))
-        self._running.wait_for(is_released)
+        try:
+            if self._job.handling.orders_by_key and not is_lost:
+                self._running.drain(is_released, partial(self._take_remaining, partitions))
+            self._running.wait_for(is_released)
+        except Exception:
+            # A member on a connection gives up the partitions before it raises this error again.
+            self._running.abandon_all()
+            raise
+
         if not is_lost:
             self._commit_positions()
             self._hand_over(partitions)
@@ -189,19 +198,23 @@ class ConsumerWork:
         if callback is not None:
             with self._order.showing_positions():
                 callback(group, names)
+            # After a `seek`, the partition's next records must not run beside its earlier ones.
+            self._running.wait_for(lambda attempt: not self._order.is_current(self._taken[attempt]))
 
     def checkpoint(self) -> None:
         """Commit the positions, and remove the marks of the in-flight records: a kill would not be their fault."""
         if self._link.is_aborted:
             return
         self._commit_positions()
-        for taken in self._taken.values():
-            self._unmark(taken, 0)
         self._hand_over(self._states)
 
     def _hand_over(self, partitions: Collection[Hashable]) -> None:
-        """Keep the pool's next owner of these partitions from repeating finished records that no commit can pass."""
+        """Tell the next owner of these partitions that there was no crash, and which records it need not repeat."""
         positions = self._order.positions()
+        for partition in partitions:
+            if partition in positions and not self._link.is_aborted:
+                self._marks.withdraw(partition, positions[partition])
+
         for partition, offsets in self._order.finished_ahead().items():
             if partition in partitions and self.sends.try_flush():
                 state = self._states[partition]
@@ -250,7 +263,7 @@ class ConsumerWork:
                 attempt = self._new_attempt(taken)
                 if attempt is not None:
                     return attempt
-            elif not self._order.is_filling() and member.ready(ends) is not None:
+            elif self._may_take_now(ends):
                 continue  # The member has passed offsets without records, or must sync first.
             elif may_wait:
                 if not self._wait(ends):
@@ -262,17 +275,22 @@ class ConsumerWork:
                 return None
         return None
 
+    def _may_take_now(self, ends: Ends) -> bool:
+        """Return whether the member has unread records, other than those that wait for their batch to fill."""
+        return not self._order.is_filling() and self._member().ready(ends) is not None
+
     def _wait(self, ends: Ends) -> bool:
         """Wait until there may be records to run, while none is running. Return False at the end of a burst."""
         member = self._member()
         self._link.identify(member.member_id)
         self._link.report_handled()
 
+        # This is None unless the worker has something to try again: a retry, an incomplete batch, or a commit.
         seconds = self._order.seconds_to_wait()
         if not self._auto_commits:
             if not self._commit_positions():
                 seconds = OUTAGE_SECONDS
-            elif not self._order.is_filling() and member.ready(ends) is not None:
+            elif self._may_take_now(ends):
                 return True  # The commit has made room in a window.
 
         deadline = Deadline(seconds)
@@ -280,7 +298,7 @@ class ConsumerWork:
             return True
         if seconds is not None:
             # The member does not wait if it has records for an incomplete batch, or has read up to its ends.
-            clock.sleep(min(deadline.left(), POLL_SECONDS))
+            clock.sleep(min(deadline.left(), MAX_SLEEP_SECONDS))
             return True
 
         assert self._burst is not None
@@ -298,8 +316,8 @@ class ConsumerWork:
                 return attempt
         return None
 
-    def _max_records(self, partition: Hashable) -> int:
-        """Implement `order.MaxRecords`, and load the partition's state if this is its first record."""
+    def _prepare_take(self, partition: Hashable) -> int:
+        """Load a partition's state if necessary. Return how many of its records to take, or 0 to choose again."""
         member = self._member()
         if member.epoch != self._epoch:
             return 0  # Counting the records of a batch has fetched more, which ran a rebalance.
@@ -334,9 +352,10 @@ class ConsumerWork:
         is_own_mark = self._marks.is_own(mark)
         request = HistoryRequest(log_id, position, earlier_crashes=0 if is_own_mark else mark.crashes)
         history = self._link.ask(request) or PartitionHistory()
-        if not is_own_mark:
+        if history.finished_ahead and not is_own_mark:
             # Another pool may have repeated a key's earlier records, and then its later ones must follow again.
             history.finished_ahead = frozenset()
+            self._link.send(FinishedAhead(log_id, frozenset()))
         return _PartitionState(topic.topic_id, log_id, history)
 
     def _new_attempt(self, taken: Taken) -> Attempt | None:
@@ -476,19 +495,32 @@ class ConsumerWork:
             if not self._resolve_commit(taken.partition, position):
                 self.put_back(attempt)
                 return False
-        except (errors.FencedMemberError, *_OUTAGES) as error:
-            self._link.log(logging.WARNING, f"a transaction was not committed, and its records run again: {error}")
-            self._delay(self._end(attempt), _due_ms(OUTAGE_SECONDS))
-            return False
-        except _CONFLICTS as error:
-            self._handle_conflict(attempt, error)
-            return False
-        except _REFUSALS as error:
-            self._fail_records(attempt, attempt.handled_count, failure_of(error))
+        except errors.KafkaliteError as error:
+            self._handle_refused_commit(attempt, error)
             return False
 
         member.record_commit({taken.partition: position})
         return True
+
+    def _handle_refused_commit(self, attempt: Attempt, error: errors.KafkaliteError) -> None:
+        if isinstance(error, _CONFLICTS):
+            self._handle_conflict(attempt, error)
+        elif isinstance(error, _REFUSED_RECORDS):
+            self._fail_records(attempt, attempt.handled_count, failure_of(error))
+        elif isinstance(error, (errors.FencedMemberError, errors.UnknownTopicError, *_OUTAGES)):
+            self._link.log(logging.WARNING, f"a transaction was not committed, and its records run again: {error}")
+            self._delay(self._end(attempt), _due_ms(OUTAGE_SECONDS))
+        elif isinstance(error, errors.UsageError | errors.StorePermissionError):
+            # Every record would fail in the same way, and must not become a dead letter for that.
+            self._link.fail(f"a transaction cannot be committed: {error}")
+            self.put_back(attempt)
+        elif isinstance(error, errors.ProducerFencedError):
+            # Apache Kafka does this after a transaction's timeout. The worker's successor claims the id again.
+            self._link.log(logging.WARNING, f"leaving the group: {error}")
+            self._link.stop()
+            self.put_back(attempt)
+        else:
+            raise error
 
     def _resolve_commit(self, partition: Hashable, position: int) -> bool:
         """Return whether a commit of this position is stored, once the store can tell. A stop ends the wait."""
@@ -540,10 +572,19 @@ class ConsumerWork:
 
     def _fail_later_record(self, attempt: Attempt, failure: AttemptFailure) -> None:
         """Abort a transaction, and give the failed record a history, so that the next batch ends before it."""
-        offset = attempt.records[attempt.handled_count].offset
-        due_ms = 0 if failure.delay is None else _due_ms(failure.delay)
-        self._record_retry(self._taken[attempt], offset, 0, due_ms)
+        record = attempt.records[attempt.handled_count]
+        seconds = self._requested_delay(attempt, record, failure)
+        due_ms = 0 if seconds is None else _due_ms(seconds)
+        self._record_retry(self._taken[attempt], record.offset, 0, due_ms)
         self.put_back(attempt)
+
+    def _requested_delay(self, attempt: Attempt, record: Record[Any, Any], failure: AttemptFailure) -> float | None:
+        """Return the seconds of a `RetryAfter` or `Defer`, unless the record needs an attempt to get a dead letter."""
+        if failure.delay is None or failure.is_final:
+            return None
+        if self.has_dead_letter and expires_within(failure.delay, record, attempt.retention_ms):
+            return None
+        return failure.delay
 
     def _fail_records(self, attempt: Attempt, count: int, failure: AttemptFailure) -> None:
         """Deal with a failure that any of an attempt's first `count` records may have caused."""
@@ -555,9 +596,8 @@ class ConsumerWork:
 
         record = attempt.first_record
         text = f"a batch of {count} records from {position_text(record[:3])} failed: {failure.text}"
-        seconds = None if failure.is_final else failure.delay
-        # A record that would expire during the delay needs a dead letter, which only a single one can get.
-        if seconds is None or (self.has_dead_letter and expires_within(seconds, record, attempt.retention_ms)):
+        seconds = self._requested_delay(attempt, record, failure)
+        if seconds is None:
             self._link.log(logging.INFO, f"{text}; running its halves")
             state.history.halve_batch(record.offset, count)
             self.put_back(attempt)
@@ -618,6 +658,9 @@ class ConsumerWork:
         except errors.FencedMemberError:
             link.log(logging.WARNING, f"{text}; another worker owns it now")
             self._delay(taken, _due_ms(OUTAGE_SECONDS))
+        except errors.TransientError as error:
+            link.log(logging.WARNING, f"{text}; it runs again, because its dead letter was not stored: {error}")
+            self._delay(taken, _due_ms(LETTER_RETRY_SECONDS))
         except errors.RecordTooLargeError as error:
             link.fail(f"{text}; it does not fit the dead letter topic: {error}", position, failure.lines)
             self._finish(taken, 0)
@@ -653,7 +696,10 @@ class ConsumerWork:
         self._order.finish(taken, count)
 
     def _delay(self, taken: Taken, due_ms: int) -> None:
-        self._unmark(taken, 0)
+        # With order by key, later records run meanwhile, and the mark stands for those too.
+        is_searching = self._marks.is_searching(taken.partition, taken.offset)
+        if is_searching or not self._job.handling.orders_by_key:
+            self._unmark(taken, 0)
         self._order.delay(taken, due_ms)
 
 

@@ -88,7 +88,7 @@ class Dispatcher:
         except BaseException:
             # A child that the handler has forked also exits through here, and must not touch the parent's records.
             if self._forks == lifecycle.forks:
-                self._abandon_all()
+                self.abandon_all()
             raise
 
         self._executor.close()
@@ -142,7 +142,7 @@ class Dispatcher:
         try:
             self._executor.start(attempt)
         except Exception:
-            # The process cannot start another thread, for example. `_abandon_all` must not wait for this attempt.
+            # The process cannot start another thread, for example. `abandon_all` must not wait for this attempt.
             self._handler.end(attempt, Outcome.ABANDONED)
             raise
 
@@ -237,8 +237,7 @@ class Dispatcher:
             self._exit_error = attempt.exit_error
             self.work.abandon(attempt, failure_of(attempt.exit_error))
 
-    def _abandon_all(self) -> None:
-        """End the running attempts after an error, before the worker leaves and others get their records."""
+    def abandon_all(self) -> None:
         self._link.abort()
         self._executor.close()
         while self._running:

@@ -173,7 +173,8 @@ class Handler:
 
         if outcome is Outcome.HANDLED and attempt.transaction is not None and not attempt.transaction.is_open():
             # The last call has ended the transaction, so its records are not handled.
-            attempt.handled_count -= attempt.seat.record_count
+            last_call_size = attempt.seat.record_count
+            attempt.handled_count -= last_call_size
             outcome = _ENDED_TRANSACTION
 
         attempt.outcome = outcome

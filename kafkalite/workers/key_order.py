@@ -22,7 +22,7 @@ from kafkalite.backend import Fetched, Member
 from kafkalite.config import MIB
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
-from kafkalite.workers.order import Ends, MaxRecords, Taken
+from kafkalite.workers.order import Ends, PrepareTake, Taken
 
 WINDOW_RECORDS: Final = 500
 MAX_BYTES: Final = 16 * MIB
@@ -68,9 +68,9 @@ class _Window:
 class KeyOrder:
     """An `Order` that takes single records."""
 
-    def __init__(self, member: Callable[[], Member[Any]], max_records: MaxRecords) -> None:
+    def __init__(self, member: Callable[[], Member[Any]], prepare_take: PrepareTake) -> None:
         self._member = member
-        self._max_records = max_records
+        self._prepare_take = prepare_take
         self._windows: dict[Hashable, _Window] = {}
         self._sequences = itertools.count()
         self._size_bytes = 0
@@ -119,7 +119,7 @@ class KeyOrder:
         if partition is None:
             return False
 
-        max_records = self._max_records(partition)
+        max_records = self._prepare_take(partition)
         if not max_records:
             return False
 
@@ -324,6 +324,7 @@ class KeyOrder:
     def showing_positions(self) -> Iterator[None]:
         member = self._member()
         window_ends = {window: member.positions[window.partition] for window in self._unfinished_windows()}
+        earlier_seeks = dict(member.seek_offsets)
         # With `is_consumed`, only the position moves, and the member's reader stays at the end of the window.
         for window in window_ends:
             member.confirm_up_to(window.partition, window.entries[0].offset, is_consumed=True)
@@ -332,7 +333,9 @@ class KeyOrder:
             yield
         finally:
             for window, end in window_ends.items():
-                if member.positions.get(window.partition) == window.entries[0].offset:
-                    member.confirm_up_to(window.partition, end, is_consumed=True)
+                partition = window.partition
+                has_new_seek = member.seek_offsets.get(partition) not in (None, earlier_seeks.get(partition))
+                if member.positions.get(partition) == window.entries[0].offset and not has_new_seek:
+                    member.confirm_up_to(partition, end, is_consumed=True)
                 else:
                     self._drop(window)  # The callback has called `seek`.

@@ -64,6 +64,7 @@ class Marks:
 
     def load(self, partition: Hashable, mark: Mark) -> None:
         """Take the mark that a partition has when the worker begins it."""
+        self._written.pop(partition, None)
         if mark.crashes:
             self._pending[partition] = mark
         if mark.crashes and not self.is_own(mark):
@@ -109,6 +110,12 @@ class Marks:
         # The first mark of a finished record stays until the next commit, because it stands for its whole range.
         if mark.crashes > 1 or not is_finished:
             self._commit(partition, position, "")
+
+    def withdraw(self, partition: Hashable, position: int) -> None:
+        """Remove the mark of a partition's first unfinished record, unless it tells of the crash of another pool."""
+        mark = self._pending.get(partition, NO_MARK)
+        if self.is_own(mark) and mark.offset >= position:
+            self.remove(partition, position)
 
     def sign(self, partition: Hashable, position: int) -> None:
         """Commit a mark that counts no crash. The next owner sees from it that no other pool has had the partition."""

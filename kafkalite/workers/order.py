@@ -12,8 +12,8 @@ from typing import Any, Protocol
 from kafkalite.backend import Fetched, Member
 
 Ends = Mapping[Any, int] | None
-MaxRecords = Callable[[Hashable], int]
-"""Returns how many records of a partition may be taken at a time. It may lower `ends`, and then returns 0."""
+PrepareTake = Callable[[Hashable], int]
+"""Precedes each read of a partition, and returns how many records to take. 0 means that it may no longer be ready."""
 
 
 @dataclass(slots=True, eq=False)

@@ -12,7 +12,7 @@ from typing import Any, Final
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.backend import Member
 from kafkalite.system import clock
-from kafkalite.workers.order import Ends, MaxRecords, Taken
+from kafkalite.workers.order import Ends, PrepareTake, Taken
 
 REFETCH_MS: Final = 400
 """After a longer wait, a member on a connection discards the records that it has fetched: they may be deleted."""
@@ -23,9 +23,9 @@ RECHECK_MS: Final = 5000
 class PartitionOrder:
     """An `Order`. Without a timer, it takes single records."""
 
-    def __init__(self, member: Callable[[], Member[Any]], max_records: MaxRecords, timer: BatchTimer | None) -> None:
+    def __init__(self, member: Callable[[], Member[Any]], prepare_take: PrepareTake, timer: BatchTimer | None) -> None:
         self._member = member
-        self._max_records = max_records
+        self._prepare_take = prepare_take
         self._timer = timer
         self._is_filling = False
         """Whether the last `take` found only records that wait for their batch to fill."""
@@ -44,7 +44,7 @@ class PartitionOrder:
         if partition is None:
             return None
 
-        max_records = self._max_records(partition)
+        max_records = self._prepare_take(partition)
         if not max_records:
             return None
         take = member.take if max_records == 1 else member.take_batch  # The first is faster.

@@ -28,6 +28,9 @@ class RunningAttempts(Protocol):
     def drain(self, is_awaited: Callable[[Attempt], bool], take_remaining: Callable[[], Attempt | None]) -> None:
         """Like `wait_for`, but also run the attempts that `take_remaining` returns."""
 
+    def abandon_all(self) -> None:
+        """End the running attempts after an error, before the worker leaves and others get their records."""
+
     def paused(self) -> AbstractContextManager[None]:
         """Return the block in which to acquire records."""
 

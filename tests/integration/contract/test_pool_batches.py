@@ -201,3 +201,24 @@ def test_max_jobs_counts_the_calls_in_a_transaction(store: kafkalite.Store) -> N
 
     calls_by_pid = Counter(pid for event, _, pid in events() if event == "began")
     assert list(calls_by_pid.values()) == [3, 2]
+
+
+@only("file")
+def test_a_commit_without_rights_stops_the_pool_and_fails_no_record(store: kafkalite.Store) -> None:
+    group = group_of(store, numbers(3))
+
+    with pytest.raises(WorkerError, match="not authorized to write"):
+        group.run(handlers.copy, transactional=True, lifespan=handlers.refusing_commits, **BURST)
+
+    assert stored(store, "dead") == []
+
+
+@only("file")
+def test_a_later_record_that_would_expire_while_it_is_deferred_gets_a_dead_letter(store: kafkalite.Store) -> None:
+    group = group_of(store, [b"a", b"deferred", b"b"])
+    store.topic("jobs").alter(retention_ms=3_600_000)
+
+    group.run(handlers.misuse, transactional=True, **BURST)
+
+    assert stored(store, "out") == [b"a", b"b"]
+    assert stored(store, "dead") == [b"deferred"]

@@ -282,6 +282,19 @@ def test_a_record_that_kills_the_pool_is_found_in_a_batch(store: kafkalite.Store
     assert len(set(values("handled"))) == 31
 
 
+@only("file")
+@pytest.mark.needs("signals")
+def test_a_record_that_kills_the_pool_is_found_while_an_earlier_one_waits(store: kafkalite.Store, target: str) -> None:
+    fill(store, [b"bad", b"killer"])
+
+    for _ in range(8):
+        with work(target, "act", "--ordering", "key", "--retries", "1", "--backoff", "1", "--burst") as pool:
+            if pool.wait() != -KILL:
+                break
+
+    assert list(letters(store)) == [b"bad", b"killer"]
+
+
 # Context variables
 
 

@@ -129,6 +129,8 @@ def misuse(record: Any, *, tx: Any) -> None:
         tx.commit()
     elif record.value == b"abort":
         tx.abort()
+    elif record.value == b"deferred":
+        raise kafkalite.Defer(20 * 86400)
 
 
 def open_counts(target: str) -> Iterator[Any]:
@@ -160,6 +162,14 @@ def losing_responses() -> Iterator[None]:
             raise kafkalite.errors.OutcomeUnknownError("the response was lost")
 
     kafkalite.Transaction.commit = commit_in_doubt  # type: ignore[method-assign, assignment]
+    yield
+
+
+def refusing_commits() -> Iterator[None]:
+    def refuse(_: kafkalite.Transaction) -> None:
+        raise kafkalite.errors.StorePermissionError("not authorized to write")
+
+    kafkalite.Transaction.commit = refuse  # type: ignore[method-assign, assignment]
     yield
 
 

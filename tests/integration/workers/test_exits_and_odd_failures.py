@@ -32,7 +32,7 @@ def test_several_tasks_exit_at_once(store: kafkalite.Store, caplog: pytest.LogCa
 
 def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
     expected = {
-        b"thread": "a timeout after job_timeout=0.2 s",
+        b"thread": "by exceeding job_timeout=0.2 s",  # Its thread continues, so the worker is replaced.
         b"suppress": "a timeout after job_timeout=0.2 s",
         b"cancel": "CancelledError",
         b"unprintable": "UnprintableError",
@@ -41,7 +41,9 @@ def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest
     }
     fill(store, *([one] for one in expected))
     status = run(store, handlers.fails_oddly, is_queue=False, attempts=2, concurrency=6, job_timeout=0.2)
-    assert {value: text.partition("recently with ")[2] for value, text in letters(store).items()} == expected
+    assert {
+        value: text.partition("recently ")[2].removeprefix("with ") for value, text in letters(store).items()
+    } == expected
     assert (values("began").count("never"), status.restarts) == (1, 0)
     assert "retrying in 0.07 s" in caplog.text
 
