@@ -61,7 +61,7 @@ def _escape_sequence(match: re.Match[str]) -> str:
 
 def log_text(text: str) -> str:
     """Return one printable line. A traceback keeps its lines, with a margin so that none looks like a log line."""
-    is_traceback = "Traceback (most recent call last):" in text
+    is_traceback = "(most recent call last):" in text  # This also matches the stack of a job that has timed out.
     lines = text.split("\n") if is_traceback else [text]
     # A text that has passed through here before must not get a second margin.
     printable_lines = [printable(line.removeprefix(_MARGIN)) for line in lines]

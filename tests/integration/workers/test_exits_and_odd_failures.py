@@ -44,7 +44,9 @@ def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest
     assert {
         value: text.partition("recently ")[2].removeprefix("with ") for value, text in letters(store).items()
     } == expected
-    assert (values("began").count("never"), status.restarts) == (1, 0)
+    assert values("began").count("never") == 1
+    assert status.restarts == 2  # one for each attempt that has left a thread
+    assert "Stack (most recent call last):\n" in caplog.text
     assert "retrying in 0.07 s" in caplog.text
 
 
