@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -124,6 +125,27 @@ def test_paused_partitions_keep_little_and_starve_no_other(
                 offsets[record.partition].append(record.offset)
 
     assert list(offsets.values()) == [list(range(1, count))] * partitions
+
+
+@only("served", *CLUSTERS)
+def test_a_resumed_partition_is_fetched_at_once_after_its_buffered_records(store: Store) -> None:
+    fill(store, 1, [b"before"] * 600)
+
+    with worker_group(store) as group:
+        member: Any = group._checked_member()
+        member.paused.add(next_ready(member))
+        library = member._consumer = Mock(wraps=member._consumer)
+        while not library.pause.called:
+            member.wait(None, Deadline(0.01))
+        fill(store, 1, [b"during the pause"] * 10)
+        library.reset_mock()
+
+        member.paused.clear()
+        offsets = [record.offset for record in group.records(until="end")]
+
+    assert offsets == list(range(610))
+    # Without the seek, the library would sleep for up to a second.
+    assert [name for name, _, _ in library.method_calls if name in {"resume", "seek"}] == ["resume", "seek"]
 
 
 @only("served")

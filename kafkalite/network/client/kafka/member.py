@@ -522,7 +522,15 @@ class KafkaMember:
         Pausing sooner would slow down a brief pause: the library drops what it has fetched, and is slow to resume.
         """
         full = self._suspended | (self.paused & self._applied_pauses)
-        full.update(key for key in self.paused if self._buffer.count(key) >= self._max_poll_records)
+        for key in self.paused - full:
+            if self._buffer.count(key) < self._max_poll_records:
+                continue
+            full.add(key)
+            if self._config.is_worker:
+                # A worker pauses its partitions all the time. The library takes up to a second to notice that one is
+                # resumed, unless a seek follows.
+                self._moving.setdefault(key, self._buffer.end_offset(key))
+
         if self._first_turn is not None and self._first_turn.pause_others.passed() and self._buffer.total_count():
             full |= self.owned.keys() - {self._first_turn.key}
         if full != self._applied_pauses:
@@ -750,7 +758,7 @@ class KafkaMember:
         self._apply_seeks()
 
     def _apply_seeks(self) -> None:
-        for key in self._moving.keys() - self._suspended:
+        for key in self._moving.keys() - self._suspended - self._applied_pauses:
             try:
                 self._consumer.seek(TopicPartition(*key, self._moving[key]))
                 del self._moving[key]
