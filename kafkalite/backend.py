@@ -70,7 +70,7 @@ class Fetched(NamedTuple):
     def part(self, start: int, end: int | None) -> "Fetched":
         """Return the records between two indexes, as a slice does."""
         columns: Any = [column[start:end] for column in self.columns]
-        return self._replace(columns=Columns(*columns))
+        return Fetched(self.source, self.partition, Columns(*columns), self.leader_epoch, self.is_log_append_time)
 
     def size_bytes(self) -> int:
         """Return the uncompressed size of the keys, values and headers."""

@@ -90,7 +90,7 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
             record_indexes = range(*index.indices(len(self)))
             return [self[record_index] for record_index in record_indexes]
 
-        return Record(
+        fields = (
             self.topic,
             self.partition,
             self.offsets[index],
@@ -99,6 +99,7 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
             self.values[index],
             self.headers[index],
         )
+        return _new_tuple(Record, fields)
 
     def __iter__(self) -> Iterator[Record[K, V]]:
         rows = zip(

@@ -329,7 +329,7 @@ class ConsumerWork:
         if state is None or state.topic_id != topic.topic_id:
             state = self._states[partition] = self._load_state(partition)
 
-        if self._marks.is_searching(partition, member.positions[partition]):
+        if self._full_size == 1 or self._marks.is_searching(partition, member.positions[partition]):
             return 1
         if state.history.batch_limit is not None:
             return state.history.batch_limit.size
@@ -369,7 +369,8 @@ class ConsumerWork:
         history = state.history.of(offset)
         if history is not NO_HISTORY and not self._check_history(taken, history):
             return None
-        self._isolate_failed_records(taken, state.history)
+        if state.history.records:
+            self._isolate_failed_records(taken, state.history)
         records = self._decode(taken)
         if records is None:
             return None
@@ -408,7 +409,7 @@ class ConsumerWork:
     def _isolate_failed_records(self, taken: Taken, histories: PartitionHistory) -> None:
         """Shorten a batch so that a record with a history starts an attempt. One that has failed runs by itself."""
         offsets = taken.fetched.columns.offsets
-        if len(offsets) == 1 or not histories.records:
+        if len(offsets) == 1:
             return
 
         first_history = histories.of(offsets[0])
@@ -461,7 +462,8 @@ class ConsumerWork:
         if record.topic in self._job.compacted_topics:
             self._link.record_handled(record.topic, record.partition, taken.fetched.columns.offsets[:count])
 
-        self._resize_batches(taken, count)
+        if self._full_size > 1:
+            self._resize_batches(taken, count)
         self._finish(taken, count)
         if self._job.handling.batch_size is not None and self._auto_commits:
             self._commit_positions()

@@ -6,7 +6,6 @@ the member's key for it, and `ends` are the offsets at which reading stops, as i
 
 from collections.abc import Callable, Collection, Hashable, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from typing import Any, Protocol
 
 from kafkalite.backend import Fetched, Member
@@ -16,17 +15,16 @@ PrepareTake = Callable[[Hashable], int]
 """Precedes each read of a partition, and returns how many records to take. 0 means that it may no longer be ready."""
 
 
-@dataclass(slots=True, eq=False)
 class Taken:
     """The serialized records of an attempt."""
 
-    partition: Hashable
-    fetched: Fetched
+    __slots__ = ("fetched", "offset", "partition")
 
-    @property
-    def offset(self) -> int:
+    def __init__(self, partition: Hashable, fetched: Fetched) -> None:
+        self.partition = partition
+        self.fetched = fetched
+        self.offset = fetched.columns.offsets[0]
         """The offset of the first record."""
-        return self.fetched.columns.offsets[0]
 
     def is_owned_by(self, member: Member[Any]) -> bool:
         """Return False if the member has lost the partition, or its topic was deleted and created again."""

@@ -99,14 +99,19 @@ class Awaited(NamedTuple):
 async def await_within(seconds: float | None, start: Callable[[], Awaitable[object]]) -> Awaited:
     """Await the result of `start()`, and cancel it after this many seconds. Any exception is returned."""
     attempt = current_attempt.get()
-    leftovers = None
     if attempt is not None:
         attempt.loop = asyncio.get_running_loop()
         attempt.task = asyncio.current_task()
         attempt.seat.thread_id = threading.get_ident()
-        if seconds is not None:
-            leftovers = Leftovers.track()
 
+    if seconds is None:
+        # Even a timer that never expires takes longer than a short handler.
+        try:
+            return Awaited(await start(), None, is_timed_out=False)
+        except BaseException as raised:  # noqa: BLE001  (the user's code may raise anything)
+            return Awaited(None, raised, is_timed_out=False)
+
+    leftovers = None if attempt is None else Leftovers.track()
     value = None
     error = None
     timer = _CancelTimer(seconds, attempt)
@@ -140,13 +145,11 @@ def await_in_loop(seconds: float | None, awaitable: Awaitable[object], loop: asy
 class _CancelTimer:
     """Makes `timeout` expire by the awake clock. On Windows, the loop's own clock also counts suspended time."""
 
-    def __init__(self, seconds: float | None, attempt: Attempt | None) -> None:
+    def __init__(self, seconds: float, attempt: Attempt | None) -> None:
         self.timeout = asyncio.timeout(None)
         self._deadline = Deadline(seconds)
         self._attempt = attempt
-        self._handle: asyncio.TimerHandle | None = None
-        if seconds is not None:
-            self._schedule()
+        self._schedule()
 
     def _schedule(self) -> None:
         self._handle = asyncio.get_running_loop().call_later(self._deadline.left(), self._expire_if_due)
@@ -161,8 +164,7 @@ class _CancelTimer:
         self.timeout.reschedule(0)
 
     def close(self) -> None:
-        if self._handle is not None:
-            self._handle.cancel()
+        self._handle.cancel()
 
 
 def describe_hang(attempt: Attempt, seat_index: int) -> Hang:
