@@ -2,13 +2,21 @@
 
 import random
 import sys
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from kafkalite import Store
-from tests.integration.workers.memory_handlers import handle
+from tests.integration.workers.memory_handlers import (
+    copy,
+    copy_async,
+    fail_once,
+    handle,
+    handle_slowly,
+    wait_at_first_record,
+)
 from tests.integration.workers.worker_handlers import DIRECTORY
 from tests.unit.contract.kit import blocking_only, only
 
@@ -16,9 +24,31 @@ pytestmark = [pytest.mark.full, pytest.mark.skipif(sys.platform != "linux", reas
 
 MB = 1_000_000
 RECORDS = 320
-POOLS: dict[str, Callable[[Store], object]] = {
-    "records": lambda store: store.consumer_group("g", "t").run(handle, workers=1, until="end"),
-    "jobs": lambda store: store.share_group("g", "t").run(handle, workers=1, until="end"),
+
+
+def run_records(store: Store, handler: Any, **options: Any) -> None:
+    store.consumer_group("g", "t").run(handler, workers=1, until="end", **options)
+
+
+def run_batches(store: Store, handler: Any) -> None:
+    store.consumer_group("g", "t").run_batches(handler, workers=1, until="end")
+
+
+def run_jobs(store: Store, handler: Any, **options: Any) -> None:
+    store.share_group("g", "t").run(handler, workers=1, until="end", **options)
+
+
+POOLS = {
+    "records": partial(run_records, handler=handle),
+    "batches": partial(run_batches, handler=handle),
+    "transactions": partial(run_records, handler=copy, transactional=True),
+    "transactions-in-threads": partial(run_records, handler=copy, transactional=True, concurrency=32),
+    "transactions-in-tasks": partial(run_records, handler=copy_async, transactional=True, concurrency=32),
+    "keys": partial(run_records, handler=handle, ordering="key", concurrency=32),
+    "keys-first-waits": partial(run_records, handler=wait_at_first_record, ordering="key", concurrency=32),
+    "keys-retried": partial(run_records, handler=fail_once, ordering="key", concurrency=32, backoff=0.01),
+    "jobs": partial(run_jobs, handler=handle),
+    "jobs-in-tasks": partial(run_jobs, handler=handle_slowly, concurrency=500),
 }
 
 
@@ -30,9 +60,10 @@ POOLS: dict[str, Callable[[Store], object]] = {
 def test_a_worker_stays_under_200_mb_with_records_of_1_mb(
     store: Store, pool: str, content: str, partitions: int, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    if pool == "jobs" and request.node.callspec.params["target"] == "kafka":
+    if POOLS[pool].func is run_jobs and request.node.callspec.params["target"] == "kafka":
         pytest.skip("Apache Kafka cannot run the pool of a job queue")
     request.getfixturevalue("monkeypatch").setenv(DIRECTORY, str(tmp_path))
+    store.topic("copies")
     if content == "random":
         topic = store.topic("t", partitions=partitions)
         value = random.randbytes(MB)
