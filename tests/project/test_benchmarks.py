@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 import kafkalite
-from tests.benchmarks import calls, events, growth, replicas, report, server, summary
+from tests.benchmarks import calls, events, growth, pipelines, replicas, report, server, summary
 from tests.benchmarks.__main__ import main
 from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, latencies
 from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
@@ -100,6 +100,22 @@ def test_a_peers_cell_has_its_measurement_and_the_ratio_to_kafkalites(outcome: r
 def test_the_ratio_of_the_server_is_kafkalites_measurement_over_kafkas() -> None:
     assert server.Outcome("", rows={"both": [2, 4]}).table()[1:] == [["both", "2.00", "4.00", "0.50"]]
     assert server.Outcome("", rows={"one": [2]}).table() == [["", "kafkalite"], ["one", "2.00"]]
+
+
+def test_a_pipelines_rate_is_relative_to_the_first_program_of_its_workload() -> None:
+    outcome = pipelines.Outcome("")
+    outcome.add("file", "loop", pipelines.Sample(rate=400, cpu_us=1))
+    outcome.add("file", "pool", pipelines.Sample(rate=300, cpu_us=2))
+
+    assert outcome.table()[1:] == [["file: loop", "400", "1.00", "1.00"], ["… pool", "300", "0.75", "2.00"]]
+
+
+@pytest.mark.parametrize("events", [[0, 0], [0, 1, 0, 1], [1, 1, 0, 0], [0, 0, 1, 1, 1, 1]])
+def test_a_key_whose_calls_are_not_in_sequence_fails_the_benchmark(events: list[int]) -> None:
+    flights = pipelines.flights_by_aircraft(1) * 2
+
+    with pytest.raises(RuntimeError, match="the calls of a key"):
+        pipelines.check_order(events, flights)
 
 
 def test_the_chart_and_the_readme_agree_with_the_page(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.benchmarks import jobs, lone, queues, replicas, report
+from tests.benchmarks import jobs, lone, pipelines, queues, replicas, report
 
 
 @pytest.mark.needs("etcd")
@@ -35,6 +35,20 @@ def test_job_queues_are_measured_and_leave_no_process_behind(tmp_path: Path, dja
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it has exited, or belongs to another user
             assert not (process / "cwd").readlink().is_relative_to(stores)
+
+
+@pytest.mark.parametrize("target", ["file", "server"])
+def test_pipelines_are_measured(target: str, tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_bytes((jobs.PROJECT / "docs" / "benchmarks.md").read_bytes())
+    sizes = ["--rounds", "1", "--records", "500", "--only", target]
+
+    assert pipelines.main([*sizes, "--directory", str(tmp_path), "--markdown", str(page)]) == 0
+
+    section = page.read_text("utf-8").partition(pipelines.MARK)[2].partition(report.END)[0]
+    assert section.count("transactional pool") == 2
+    assert section.count("32 calls") == 4
+    assert list(tmp_path.iterdir()) == [page]
 
 
 def test_lone_jobs_and_transactions_are_measured(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
