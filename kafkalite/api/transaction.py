@@ -306,6 +306,8 @@ class Transaction:
         self._lock = threading.RLock()
 
         self._group_offsets: list[GroupOffsets] = []
+        self._lookup_ms = 0
+        """The time that it took to find and refresh topics, which needs requests on a connection."""
         self._encoders: dict[Any, TopicEncoder[Any, Any]] = {}
         self._batches = _Batches(max(1, settings["batch_size"]))
         self._expectations: list[Expectation] = []
@@ -788,6 +790,7 @@ class Transaction:
             if encoder is not None:
                 return encoder
 
+        began_ms = clock.awake_ms()
         deadline = Deadline(self._max_block)
         handle = topic
         if isinstance(topic, str):
@@ -796,6 +799,7 @@ class Transaction:
 
         # The topic's partitions and settings are refreshed once for each transaction.
         calls.within(deadline, self._backend.topics.recent, encoder.state)
+        self._lookup_ms += clock.awake_ms() - began_ms
         self._encoders[topic] = encoder
         return encoder
 

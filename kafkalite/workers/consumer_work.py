@@ -474,8 +474,9 @@ class ConsumerWork:
         limit = history.batch_limit
         offsets = taken.fetched.columns.offsets
         if handled_count < len(offsets):
-            # The transaction has run out of time or room. Reading more records than fit is a waste.
-            history.batch_limit = BatchLimit(handled_count, end=0)
+            # The transaction has run out of time or room. Reading more records than fit is a waste. But the cause may
+            # be a single slow record, after which many small transactions would be a greater one.
+            history.batch_limit = BatchLimit(max(handled_count, len(offsets) // 2), end=0)
         elif limit is not None and offsets[-1] + 1 >= limit.end:
             size = 2 * limit.size
             history.batch_limit = BatchLimit(size, end=0) if size < self._full_size else None

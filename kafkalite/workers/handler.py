@@ -156,7 +156,8 @@ class Handler:
         next(later_records)
         for record in later_records:
             now_ms = clock.awake_ms()
-            if now_ms >= commit_ms or not transaction.has_room():
+            # If the lookups counted, a slow connection would leave one record in each transaction.
+            if now_ms >= commit_ms + transaction.lookup_ms() or not transaction.has_room():
                 return
             if self._link.is_stopping or self.has_reached_max_jobs() or attempt.is_overdue():
                 return

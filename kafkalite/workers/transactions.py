@@ -40,6 +40,10 @@ class AttemptTransaction:
         """Return whether the handler should get another record in this transaction."""
         return self._transaction._batches.bytes < MAX_BYTES and self.is_open()
 
+    def lookup_ms(self) -> int:
+        """Return how long the handler has waited for the metadata of topics. Each transaction asks for it again."""
+        return self._transaction._lookup_ms
+
     def has_outdated_reads(self) -> bool:
         """Return whether a key that the handler has read is known to have changed. The transaction may have ended."""
         try:
