@@ -27,7 +27,9 @@ from kafkalite.errors import (
     ConfigError,
     GroupNotFoundError,
     KafkaliteError,
+    StorePermissionError,
     UnknownTopicError,
+    UnsupportedError,
     WorkerError,
 )
 from kafkalite.formats.records.dead_letter import with_traceback
@@ -325,6 +327,10 @@ def _wait_for_due_records(backend: Backend, topics: Iterable[TopicState]) -> Non
             elif deadline.passed():
                 raise WorkerError(f"the due records of topic {topic.name!r} are not delivered: see the store's log")
             clock.sleep(DUE_POLL_SECONDS)
+
+    # A delivered record leaves the schedule at its commit, but is in its topic's offsets only after the flush.
+    with suppress(UnsupportedError, StorePermissionError):  # Apache Kafka has no schedule, and a reader may not flush.
+        backend.admin.flush(DEFAULT_TIMEOUT)
 
 
 def wait_for_topics(

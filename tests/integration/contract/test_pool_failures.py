@@ -42,6 +42,7 @@ from tests.integration.workers.kit import _event_directory, both_kinds, letters,
 from tests.integration.workers.worker_handlers import events, values
 from tests.kit.manual_clock import until
 from tests.kit.procs import KILL, Child, is_running
+from tests.kit.stalls import stalled_flushes
 from tests.unit.contract.kit import blocking_only, only
 from tests.unit.workers.kit import fill
 
@@ -304,6 +305,20 @@ def test_a_burst_includes_the_scheduled_records_that_are_due(
     fast_clock = SimpleNamespace(**vars(clock))
     fast_clock.now_ms = lambda: clock.now_ms() + 1000
     monkeypatch.setattr(groups, "clock", fast_clock)
+
+    run(store, handlers.blocking, is_queue=is_queue)
+
+    assert values("handled") == ["due"]
+
+
+@only("file")
+@both_kinds
+def test_a_burst_includes_a_record_whose_flush_is_pending(store: kafkalite.Store, is_queue: bool) -> None:
+    """A scheduled record is in this state just after its delivery."""
+    store.topic("dead")
+    jobs = fill(store, [])
+    with stalled_flushes(), pytest.raises(kafkalite.errors.OutcomeUnknownError):
+        jobs.append_many([b"due"])
 
     run(store, handlers.blocking, is_queue=is_queue)
 
