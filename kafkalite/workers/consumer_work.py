@@ -97,6 +97,7 @@ class ConsumerWork:
         self.has_dead_letter = job.settings["dead_letter"] is not None
 
         self._full_size, self._order = self._new_order()
+        self._has_batches = self._full_size > 1 and not handling.orders_by_key
         commits_rarely = self._auto_commits and handling.batch_size is None
         self._range_size = RANGE_RECORDS if commits_rarely else self._full_size
         self._marks = Marks(job.settings["pool_id"], self._commit_mark, commits_rarely=commits_rarely)
@@ -385,7 +386,9 @@ class ConsumerWork:
 
         retention_ms = taken.fetched.source.topic.retention_ms
         attempt = Attempt(records, records[0], state.log_id, history.attempts + 1, turn, retention_ms)
-        if self._job.handling.concurrency > 1:
+        if taken.size_bytes is not None:
+            attempt.size_bytes = taken.size_bytes
+        elif self._job.handling.concurrency > 1:
             attempt.size_bytes = taken.fetched.size_bytes()
         if self._transactions is not None:
             attempt.transaction = self._transactions.begin()
@@ -462,7 +465,7 @@ class ConsumerWork:
         if record.topic in self._job.compacted_topics:
             self._link.record_handled(record.topic, record.partition, taken.fetched.columns.offsets[:count])
 
-        if self._full_size > 1:
+        if self._has_batches:
             self._resize_batches(taken, count)
         self._finish(taken, count)
         if self._job.handling.batch_size is not None and self._auto_commits:

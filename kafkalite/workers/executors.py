@@ -6,8 +6,8 @@ The *member's thread* is the only one that uses the group. It calls all methods 
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from queue import SimpleQueue
 from typing import Final, Protocol
 
 from kafkalite.common.unstored_sends import unstored_sends
@@ -75,20 +75,31 @@ class InMemberThread:
 
 
 class InThreads:
-    """For a blocking handler with concurrency."""
+    """For a blocking handler with concurrency. A `ThreadPoolExecutor` takes too long for each of many short calls."""
 
-    def __init__(self, handler: Handler, concurrency: int) -> None:
+    def __init__(self, handler: Handler) -> None:
         self._handler = handler
-        self._threads = ThreadPoolExecutor(concurrency, "kafkalite-handler")
+        self._inbox: SimpleQueue[Attempt | None] = SimpleQueue()
+        self._used_seat_ids: set[int] = set()
+        """There is one thread for each of these seats. The dispatcher takes a new seat only if all are in use."""
 
     def start(self, attempt: Attempt) -> None:
-        self._threads.submit(self._handler.run, attempt)
+        if id(attempt.seat) not in self._used_seat_ids:
+            self._used_seat_ids.add(id(attempt.seat))
+            threading.Thread(target=self._run_all, name=f"kafkalite-handler-{len(self._used_seat_ids)}").start()
+        self._inbox.put(attempt)
+
+    def _run_all(self) -> None:
+        while attempt := self._inbox.get():
+            self._handler.run(attempt)
+            del attempt  # An idle thread must not keep its last records in memory.
 
     def paused(self, while_waiting: Callable[[], None]) -> AbstractContextManager[None]:
         return nullcontext()
 
     def close(self) -> None:
-        self._threads.shutdown(wait=False)
+        for _ in self._used_seat_ids:
+            self._inbox.put(None)
 
 
 class InEventLoop:

@@ -20,6 +20,8 @@ from typing import Any, Final
 
 from kafkalite.backend import Fetched, Member
 from kafkalite.config import MIB
+from kafkalite.formats.records.limits import record_size
+from kafkalite.formats.records.native import Columns
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.workers.order import Ends, PrepareTake, Taken
@@ -75,7 +77,8 @@ class KeyOrder:
         self._sequences = itertools.count()
         self._size_bytes = 0
         """The size of all unfinished records."""
-        self._next_commit = Deadline(None)
+        self._next_commit: Deadline | None = None
+        """None while no position has moved."""
 
         self._runnable: list[tuple[int, _Entry]] = []
         """A heap by sequence number."""
@@ -163,11 +166,15 @@ class KeyOrder:
             self._member().paused.add(window.partition)
 
     def _extend(self, window: _Window, fetched: Fetched) -> None:
-        columns = fetched.columns
-        for index, (offset, key) in enumerate(zip(columns.offsets, columns.keys, strict=True)):
-            record = fetched.part(index, index + 1)
-            size_bytes = record.size_bytes() + RECORD_OVERHEAD_BYTES
-            entry = _Entry(next(self._sequences), window, offset, size_bytes, Taken(window.partition, record))
+        source, number, columns, leader_epoch, is_log_append_time = fetched
+        for offset, timestamp_ms, key, value, headers in zip(*columns, strict=True):
+            # This is much faster than `fetched.part` and `size_bytes`.
+            own_columns = Columns([offset], [timestamp_ms], [key], [value], [headers])
+            record = Fetched(source, number, own_columns, leader_epoch, is_log_append_time)
+            size_bytes = record_size(key, value, headers) + RECORD_OVERHEAD_BYTES
+
+            taken = Taken(window.partition, record, size_bytes)
+            entry = _Entry(next(self._sequences), window, offset, size_bytes, taken)
             window.entries.append(entry)
             self._size_bytes += size_bytes
 
@@ -237,11 +244,12 @@ class KeyOrder:
         while window.entries and window.entries[0].taken is None:
             window.entries.popleft()
             window.uncommitted_count += 1
-        self._pause_if_full(window)
+        if not window.entries:
+            self._pause_if_full(window)  # An empty window gets a record even if the memory is used up.
 
         if window.uncommitted_count * COMMITS_PER_WINDOW >= window.max_records:
             self._next_commit = Deadline(0)
-        elif self._next_commit.left() > COMMIT_SECONDS:
+        elif self._next_commit is None:
             self._next_commit = Deadline(COMMIT_SECONDS)
 
     def _free(self, size_bytes: int) -> None:
@@ -257,7 +265,7 @@ class KeyOrder:
             heapq.heappush(self._delayed, (due_ms, entry.sequence, entry))
 
     def resume_due(self, *, is_rebalanced: bool) -> None:
-        while self.seconds_to_wait() == 0:
+        while self._delayed and self.seconds_to_wait() == 0:
             _, _, entry = heapq.heappop(self._delayed)
             self._make_runnable(entry)
 
@@ -282,10 +290,10 @@ class KeyOrder:
         return positions
 
     def needs_commit(self) -> bool:
-        return self._next_commit.passed()
+        return self._next_commit is not None and self._next_commit.passed()
 
     def record_commit(self) -> None:
-        self._next_commit = Deadline(None)
+        self._next_commit = None
         for window in list(self._windows.values()):
             window.uncommitted_count = 0
             if window.entries and self._is_live(window):

@@ -18,13 +18,15 @@ PrepareTake = Callable[[Hashable], int]
 class Taken:
     """The serialized records of an attempt."""
 
-    __slots__ = ("fetched", "offset", "partition")
+    __slots__ = ("fetched", "offset", "partition", "size_bytes")
 
-    def __init__(self, partition: Hashable, fetched: Fetched) -> None:
+    def __init__(self, partition: Hashable, fetched: Fetched, size_bytes: int | None = None) -> None:
         self.partition = partition
         self.fetched = fetched
         self.offset = fetched.columns.offsets[0]
         """The offset of the first record."""
+        self.size_bytes = size_bytes
+        """The size of the records, if the order has measured it."""
 
     def is_owned_by(self, member: Member[Any]) -> bool:
         """Return False if the member has lost the partition, or its topic was deleted and created again."""

@@ -191,7 +191,7 @@ class _Worker:
             if self._handling.runs_in_member_thread:
                 self._dispatcher.run(handler, InMemberThread(handler, self._dispatcher.work, link))
             else:
-                self._dispatcher.run(handler, InThreads(handler, self._handling.concurrency))
+                self._dispatcher.run(handler, InThreads(handler))
         finally:
             with _failing_the_pool(link, "a worker's shutdown failed"):
                 stack.close()
