@@ -83,7 +83,7 @@ from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.log import Outage, rarely
 from kafkalite.model import Record, TopicPartition
-from kafkalite.noop import never
+from kafkalite.noop import do_nothing, never
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -170,6 +170,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._requester: object = None
         """The requester that received the in-flight records."""
         self._stop_requested = False
+        self._wait_for_pool: Callable[[], object] = do_nothing
+        """While `run` is running, this waits briefly until the pool has noticed a `stop`."""
 
         self._transaction_member: Member[Any] | None = None
         """The member whose offsets an open transaction will commit."""
@@ -329,6 +331,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         """
         self._stop_requested = True
         self._wake()
+        self._wait_for_pool()
 
     def _wake(self) -> None:
         """End the current run of records, or the wait for one. Any thread or signal handler may call this."""

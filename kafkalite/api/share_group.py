@@ -41,6 +41,7 @@ from kafkalite.config import MAX_DELAY_MS
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.model import Record, ShareRecord, TopicPartition
+from kafkalite.noop import do_nothing
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -86,6 +87,8 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         self._leave_lock = threading.RLock()
         self._busy = threading.Lock()
         """Held while a thread requests records."""
+        self._wait_for_pool: Callable[[], object] = do_nothing
+        """While `run` is running, this waits briefly until the pool has noticed a `stop`."""
         self._is_entered = False
         self._closed = False
 
@@ -152,6 +155,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         """
         if self._acquisitions.is_usable:
             self._acquisitions.stop()
+            self._wait_for_pool()
 
     @property
     def _stop_requested(self) -> bool:

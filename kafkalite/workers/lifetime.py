@@ -22,6 +22,7 @@ from typing import Final, Self
 
 from kafkalite.errors import ClosedError, ConfigError
 from kafkalite.log import log
+from kafkalite.noop import do_nothing
 from kafkalite.system import clock, lifecycle
 from kafkalite.workers.arguments import WORKER_NAME
 from kafkalite.workers.groups import AnyGroup
@@ -30,6 +31,8 @@ GRACE_SECONDS: Final = 5.0
 """How long in-flight records may delay the end. Docker kills a container 10 s after SIGTERM."""
 KILL_SECONDS: Final = 3.0
 """How much longer to wait for a supervisor, which may be blocked by a store that does not respond."""
+NOTICE_SECONDS: Final = 1.0
+"""How long `stop()` waits for the supervisor. uvicorn kills its own process as soon as its lifespan has ended."""
 EXIT_PRIORITY: Final = 100
 """Above that of all finalizers of `multiprocessing`, because jobs may use its queues and managers."""
 
@@ -48,6 +51,8 @@ class Lifetime:
         self._pid = os.getpid()
         self._thread = threading.current_thread()
         self._finished = threading.Event()
+        self.has_noticed_stop = False
+        """Whether the supervisor has recorded that a kill from now on is not the fault of the in-flight records."""
         self._kill_deadline: clock.Deadline | None = None
         self._interruption: BaseException | None = None
         """What a finite pool raises if it was cut short, since returning would say that it has reached its end."""
@@ -63,6 +68,7 @@ class Lifetime:
         _running.add(self)
         self._finalizer = multiprocessing.util.Finalize(None, _end_all, exitpriority=EXIT_PRIORITY)
         self._group._store._handle.children.add(self)
+        self._group._wait_for_pool = self._wait_until_stop_is_noticed
 
         is_exiting = _exiting.is_set() or multiprocessing.util.is_exiting()
         if is_exiting and self._thread is not threading.main_thread():
@@ -84,6 +90,8 @@ class Lifetime:
         _running.discard(self)
         self._finalizer.cancel()
         self._group._stop_requested = False
+        self._group._wait_for_pool = do_nothing
+        self.has_noticed_stop = True
         self._finished.set()
 
     # In the supervisor's thread
@@ -99,6 +107,14 @@ class Lifetime:
         return self._kill_deadline is not None and self._kill_deadline.passed()
 
     # In any thread
+
+    def _wait_until_stop_is_noticed(self) -> None:
+        """Wait without a lock, because a signal handler may call this."""
+        if self._pid != os.getpid() or self._thread is threading.current_thread():
+            return
+        deadline = clock.Deadline(NOTICE_SECONDS)
+        while not self.has_noticed_stop and not deadline.passed():
+            clock.sleep(NOTICE_SECONDS / 100)
 
     def close(self) -> None:
         """End the pool, and wait for it. The store calls this before it closes the backend, which the pool uses."""

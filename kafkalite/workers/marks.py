@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 
 RANGE_RECORDS: Final = 1000
 """A worker that commits only at intervals also writes a mark after this many records, which limits a search."""
-_FORMAT: Final = re.compile(r"kafkalite worker: start (\d+), window ends at (\d+)(?:, pool (\S+))?")
+_FORMAT: Final = re.compile(r"kafkalite worker: start (\d+), window ends at (\d+)(?:, pool ([^;]*);)?")
+"""It has a terminator, because librdkafka may return metadata with arbitrary bytes after it."""
 
 
 class Mark(NamedTuple):
@@ -28,7 +29,7 @@ class Mark(NamedTuple):
     pool_id: str = ""
 
     def __str__(self) -> str:
-        return f"kafkalite worker: start {self.crashes}, window ends at {self.end}, pool {self.pool_id}"
+        return f"kafkalite worker: start {self.crashes}, window ends at {self.end}, pool {self.pool_id};"
 
     def covers(self, offset: int) -> bool:
         """Return whether an offset is in the range."""

@@ -467,9 +467,9 @@ class Supervisor:
     def _on_exit(self, process: WorkerProcess) -> None:
         """Account for the records of a worker that has exited, and schedule its successor."""
         self._recall(process, is_ending=True)
-        was_overdue = self._overdue.pop(process, None) is not None
-        if was_overdue and process.calls() and process not in self._verdicts:
-            # It has crashed before it was killed, and has left the subprocesses of its overdue calls.
+        self._overdue.pop(process, None)
+        if process.calls() and process not in self._verdicts:
+            # It has crashed, and the subprocesses of its calls would continue beside their next attempts.
             process_tree.kill(process.pid)
 
         description = self._account_for_calls(process)
@@ -588,6 +588,7 @@ class Supervisor:
             process.stop()
         # The whole pool may be killed next, as by `docker stop`.
         self._excuse_calls(self._processes())
+        self._lifetime.has_noticed_stop = True
 
     def _excuse_calls(self, workers: Sequence[WorkerProcess]) -> None:
         """Record that the in-flight records of these workers are not at fault if they are killed."""

@@ -93,7 +93,7 @@ class Awaited(NamedTuple):
     value: object
     error: BaseException | None
     is_timed_out: bool
-    """Whether it was canceled for its limit, even if it has suppressed the cancellation."""
+    """Whether it has exceeded its limit, even if it has suppressed the cancellation."""
 
 
 async def await_within(seconds: float | None, start: Callable[[], Awaitable[object]]) -> Awaited:
@@ -123,7 +123,7 @@ async def await_within(seconds: float | None, start: Callable[[], Awaitable[obje
     timer.close()
 
     # A retry must not run beside the threads and subprocesses of this call. If they continue, it becomes overdue.
-    is_timed_out = timer.timeout.expired()
+    is_timed_out = timer.is_exceeded()
     while is_timed_out and leftovers is not None and leftovers.any_running():  # noqa: ASYNC110  (they have no event)
         await asyncio.sleep(LEFTOVER_POLL_SECONDS)
 
@@ -149,7 +149,14 @@ class _CancelTimer:
         self.timeout = asyncio.timeout(None)
         self._deadline = Deadline(seconds)
         self._attempt = attempt
+        self._has_fired = False
         self._schedule()
+
+    def is_exceeded(self) -> bool:
+        """Return whether a coroutine that has just ended was canceled, or has blocked the loop beyond its limit."""
+        # If another coroutine has blocked the loop instead, the timer has had its turn before this one ended.
+        has_blocked = self._deadline.passed() and not self._has_fired
+        return self.timeout.expired() or has_blocked
 
     def _schedule(self) -> None:
         self._handle = asyncio.get_running_loop().call_later(self._deadline.left(), self._expire_if_due)
@@ -161,6 +168,7 @@ class _CancelTimer:
 
         if self._attempt is not None and self._attempt.task is not None:
             self._attempt.stack_at_timeout = stacks.of_task(self._attempt.task)
+        self._has_fired = True
         self.timeout.reschedule(0)
 
     def close(self) -> None:

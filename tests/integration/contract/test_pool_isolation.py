@@ -180,7 +180,39 @@ def test_a_crash_in_the_grace_period_ends_the_overdue_subprocess(
         assert not is_running(int(values("spawned")[0]))
 
 
+@only("file")
+def test_a_coroutine_that_blocks_beyond_its_limit_and_returns_has_timed_out(store: kafkalite.Store) -> None:
+    fill(store, [b"late"])
+
+    run(store, handlers.act_without_awaiting, is_queue=True, attempts=1, job_timeout=1)
+
+    assert "a timeout after job_timeout=1 s" in letters(store)[b"late"]
+
+
 # Crashes
+
+
+@only("file")
+@pytest.mark.needs("signals")
+def test_a_kill_right_after_stop_does_not_count(store: kafkalite.Store, target: str, tmp_path: Path) -> None:
+    fill(store, [b"gate"])
+    code = f"""if True:
+        import os, threading, time, kafkalite, {handlers.__name__} as handlers
+        from kafkalite.workers import lifetime
+        lifetime.NOTICE_SECONDS = 30
+        group = kafkalite.connect({target!r}).share_group("g", "jobs")
+        threading.Thread(target=group.run, args=[handlers.act]).start()
+        while not handlers.values("began"):
+            time.sleep(0.01)
+        group.stop()
+        os.killpg(0, {KILL:d})"""
+
+    with Child([sys.executable, "-c", code]) as site:
+        site.wait()
+    (tmp_path / "release").touch()
+    run(store, handlers.act, is_queue=True, attempts=1)
+
+    assert values("handled") == ["gate"]
 
 
 @pytest.mark.matrix

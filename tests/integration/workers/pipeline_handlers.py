@@ -68,6 +68,10 @@ async def act_async(record: Any) -> None:
     await asyncio.to_thread(act, record)
 
 
+async def act_without_awaiting(record: Any) -> None:
+    act(record)
+
+
 async def act_in_loop(record: Any) -> None:
     """Block the event loop from a task that the handler has created, while a "gate" waits without blocking."""
 

@@ -855,7 +855,11 @@ class KafkaMember:
 
     def committed_metadata(self, partition: PartitionKey) -> tuple[int, str]:
         (found,) = self._committed_offsets([partition], CALL_SECONDS)
-        return found.offset, found.metadata or ""
+        try:
+            return found.offset, found.metadata or ""
+        except UnicodeDecodeError as error:
+            # The library does not terminate the metadata, so arbitrary bytes may follow it.
+            return found.offset, error.object[: error.start].decode()
 
     def _committed_offsets(self, keys: Iterable[PartitionKey], timeout: float) -> list[TopicPartition]:
         """Look up the group's offsets, which are negative where it has none."""

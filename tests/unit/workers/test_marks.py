@@ -1,0 +1,24 @@
+"""A crash mark survives librdkafka, which may return metadata with arbitrary bytes after it."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from kafkalite.network.client.kafka.member import KafkaMember
+from kafkalite.workers.marks import Mark
+
+
+@pytest.mark.parametrize("suffix", [b"", b"7f", b"a\xc3\xff"])
+def test_bytes_after_a_mark_are_ignored(suffix: bytes) -> None:
+    mark = Mark(offset=5, crashes=2, end=1005, pool_id="0abc")
+
+    class CommittedOffset:
+        offset = mark.offset
+
+        @property
+        def metadata(self) -> str:
+            return (str(mark).encode() + suffix).decode()
+
+    member = Mock(_committed_offsets=Mock(return_value=[CommittedOffset()]))
+
+    assert Mark.parse(*KafkaMember.committed_metadata(member, ("jobs", 0))) == mark
