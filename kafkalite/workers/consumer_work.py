@@ -40,7 +40,15 @@ from kafkalite.workers.history import NO_HISTORY, BatchLimit, History, Partition
 from kafkalite.workers.key_order import WINDOW_RECORDS, KeyOrder
 from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.marks import NO_MARK, RANGE_RECORDS, Mark, Marks
-from kafkalite.workers.messages import FinishedAhead, HistoryRequest, Job, Retrying, TurnRequest, position_text
+from kafkalite.workers.messages import (
+    BatchFailed,
+    FinishedAhead,
+    HistoryRequest,
+    Job,
+    Retrying,
+    TurnRequest,
+    position_text,
+)
 from kafkalite.workers.order import Ends, Order, Taken
 from kafkalite.workers.partition_order import PartitionOrder
 from kafkalite.workers.suspects import MAX_CRASHES
@@ -55,6 +63,8 @@ MAX_ERROR_RERUNS: Final = 3
 CONFLICT_BACKOFF: Final = Backoff(initial=0.002, factor=2, maximum=0.25, jitter=1)
 OUTAGE_SECONDS: Final = 0.25
 """The pause after a commit that the store could not accept for now."""
+OUTAGE_BACKOFF: Final = Backoff(initial=OUTAGE_SECONDS, factor=2, maximum=10, jitter=0)
+"""The same for a transaction, whose handler runs again each time."""
 LETTER_RETRY_SECONDS: Final = 5.0
 MAX_SLEEP_SECONDS: Final = 0.2
 """The longest wait during which a worker notices neither a stop nor a rebalance."""
@@ -75,7 +85,13 @@ class _PartitionState:
     history: PartitionHistory
     conflicts: int = 0
     error_reruns: int = 0
-    """Both are counted since the partition's last progress or failed attempt."""
+    refused_commits: int = 0
+
+    def reset_reruns(self) -> None:
+        """Forget the reruns that have used no attempt, after progress or a failed attempt."""
+        self.conflicts = 0
+        self.error_reruns = 0
+        self.refused_commits = 0
 
 
 class ConsumerWork:
@@ -492,6 +508,13 @@ class ConsumerWork:
             self.put_back(attempt)
             return False
 
+        has_several_calls = self._job.handling.batch_size is None and attempt.handled_count > 1
+        if has_several_calls and attempt.transaction.has_expected_offsets():
+            # The last call's condition must also hold against what the earlier calls have sent, so commit those first.
+            attempt.handled_count -= 1
+            self._fail_later_record(attempt, NO_EXCEPTION)
+            return False
+
         member = self._member()
         position = self._order.position_after(taken, attempt.handled_count)
         try:
@@ -509,13 +532,16 @@ class ConsumerWork:
         return True
 
     def _handle_refused_commit(self, attempt: Attempt, error: errors.KafkaliteError) -> None:
+        may_fit_in_halves = isinstance(error, errors.StoreFullError) and attempt.handled_count > 1
         if isinstance(error, _CONFLICTS):
             self._handle_conflict(attempt, error)
-        elif isinstance(error, _REFUSED_RECORDS):
+        elif isinstance(error, _REFUSED_RECORDS) or may_fit_in_halves:
             self._fail_records(attempt, attempt.handled_count, failure_of(error))
         elif isinstance(error, (errors.FencedMemberError, errors.UnknownTopicError, *_OUTAGES)):
             self._link.log(logging.WARNING, f"a transaction was not committed, and its records run again: {error}")
-            self._delay(self._end(attempt), _due_ms(OUTAGE_SECONDS))
+            state = self._state_of(self._taken[attempt])
+            state.refused_commits += 1
+            self._delay(self._end(attempt), _due_ms(OUTAGE_BACKOFF.delay(state.refused_commits)))
         elif isinstance(error, errors.UsageError | errors.StorePermissionError):
             # Every record would fail in the same way, and must not become a dead letter for that.
             self._link.fail(f"a transaction cannot be committed: {error}")
@@ -596,7 +622,7 @@ class ConsumerWork:
         """Deal with a failure that any of an attempt's first `count` records may have caused."""
         state = self._state_of(self._taken[attempt])
         if count == 1:
-            state.conflicts = state.error_reruns = 0
+            state.reset_reruns()
             retry_or_discard(self, attempt, failure, self._job, self._link)
             return
 
@@ -606,6 +632,7 @@ class ConsumerWork:
         if seconds is None:
             self._link.log(logging.INFO, f"{text}; running its halves")
             state.history.halve_batch(record.offset, count)
+            self._link.send(BatchFailed(state.log_id, record.offset, count))
             self.put_back(attempt)
             return
 
@@ -696,7 +723,7 @@ class ConsumerWork:
         """Finish the first `count` records, and let the others run again."""
         if count:
             state = self._state_of(taken)
-            state.conflicts = state.error_reruns = 0
+            state.reset_reruns()
             state.history.records.pop(taken.offset, None)
         self._unmark(taken, count)
         self._order.finish(taken, count)

@@ -157,7 +157,8 @@ class Handler:
         for record in later_records:
             now_ms = clock.awake_ms()
             # If the lookups counted, a slow connection would leave one record in each transaction.
-            if now_ms >= commit_ms + transaction.lookup_ms() or not transaction.has_room():
+            is_time_up = now_ms >= commit_ms and now_ms - commit_ms >= transaction.lookup_ms()
+            if is_time_up or not transaction.has_room():
                 return
             if self._link.is_stopping or self.has_reached_max_jobs() or attempt.is_overdue():
                 return

@@ -177,6 +177,14 @@ class Retrying(NamedTuple):
     position: int
 
 
+class BatchFailed(NamedTuple):
+    """The batch that starts at this offset runs again in halves, possibly in another worker."""
+
+    log_id: int
+    offset: int
+    record_count: int
+
+
 class FinishedAhead(NamedTuple):
     """With order by key: these records are finished, although the worker cannot commit their offsets."""
 

@@ -394,6 +394,8 @@ class Supervisor:
                 history = self._histories[message.log_id]
                 history.forget_before(message.position)
                 history.update(message.offset, attempts=message.attempts, due_ms=message.due_ms)
+            case messages.BatchFailed():
+                self._histories[message.log_id].halve_batch(message.offset, message.record_count)
             case messages.FinishedAhead():
                 self._histories[message.log_id].finished_ahead = message.offsets
             case messages.Hang():

@@ -38,7 +38,14 @@ class AttemptTransaction:
 
     def has_room(self) -> bool:
         """Return whether the handler should get another record in this transaction."""
-        return self._transaction._batches.bytes < MAX_BYTES and self.is_open()
+        transaction = self._transaction
+        # This runs for each record, so it calls no other method.
+        is_open = transaction._phase is TransactionPhase.OPEN
+        return is_open and transaction._batches.bytes < MAX_BYTES and not transaction._expectations
+
+    def has_expected_offsets(self) -> bool:
+        """Return whether the handler has passed `expected_key_offset`, which ignores the transaction's own records."""
+        return bool(self._transaction._expectations)
 
     def lookup_ms(self) -> int:
         """Return how long the handler has waited for the metadata of topics. Each transaction asks for it again."""

@@ -222,3 +222,35 @@ def test_a_later_record_that_would_expire_while_it_is_deferred_gets_a_dead_lette
 
     assert stored(store, "out") == [b"a", b"b"]
     assert stored(store, "dead") == [b"deferred"]
+
+
+@only("file")
+def test_the_next_worker_continues_to_halve_a_batch(store: kafkalite.Store) -> None:
+    group = group_of(store, [b"bad", *numbers(3)])
+
+    group.run_batches(handlers.load, max_jobs=2, **BURST)
+
+    assert batch_sizes()[:4] == [4, 2, 1, 1]
+
+
+@only("file")
+@pytest.mark.parametrize("first", [b"guest", b"owner"])
+def test_an_expected_key_offset_applies_to_the_earlier_calls_of_a_batch(store: kafkalite.Store, first: bytes) -> None:
+    store.topic("seats", key_index=True)
+
+    group_of(store, [first, b"second"]).run(handlers.reserve_seat, transactional=True, **BURST | {"retries": 0})
+
+    assert stored(store, "seats") == [first]
+    assert stored(store, "dead") == [b"second"]
+
+
+@only("file")
+def test_a_batch_whose_output_exceeds_the_store_is_halved(store: kafkalite.Store) -> None:
+    group = group_of(store, numbers(50))
+    store.alter(max_store_bytes=20_000_000)
+    store.topic("out").alter(retention_bytes=2_000_000)
+
+    group.run_batches(handlers.inflate, transactional=True, retries=0, until="end")
+
+    assert batch_sizes()[:2] == [50, 25]
+    assert store.topic("out").end_offsets() == {0: 50}

@@ -137,6 +137,16 @@ def misuse(record: Any, *, tx: Any) -> None:
         raise kafkalite.Defer(20 * 86400)
 
 
+def reserve_seat(record: Any, *, tx: Any) -> None:
+    expected_offset = None if record.value == b"owner" else -1
+    tx.send("seats", record.value, key=b"seat", expected_key_offset=expected_offset)
+
+
+def inflate(records: Any, *, tx: Any) -> None:
+    _note("batch", len(records))
+    tx.send_many("out", [os.urandom(400_000) for _ in records])
+
+
 def open_counts(target: str) -> Iterator[Any]:
     with kafkalite.connect(target) as store:
         yield store.topic("counts", key=str, value=int)
