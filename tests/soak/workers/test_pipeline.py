@@ -21,7 +21,7 @@ import kafkalite
 from examples.flights.flights import COLUMN, HEADER, MISSING, Flight, read_flights
 from examples.pipeline.stages import CREATE_TABLE, Topics
 from tests.kit.procs import Child
-from tests.soak.pools.kit import FAULTS, PATIENCE_S, Pools, has_open_transaction, kill_worker
+from tests.soak.workers.kit import FAULTS, PATIENCE_S, Pools, has_open_transaction, kill_worker
 
 pytestmark = pytest.mark.needs("signals")
 
@@ -153,7 +153,7 @@ def test_each_flight_is_loaded_once(backend: str, location: str, tmp_path: Path,
     with (
         kafkalite.connect(location) as store,
         closing(sqlite3.connect(database_path, timeout=PATIENCE_S)) as database,
-        Pools("tests.soak.pools.faulty_stages:run", location, database_path, is_stateless) as pools,
+        Pools("tests.soak.workers.faulty_stages:run", location, database_path, is_stateless) as pools,
     ):
         topics = Topics(store)
         database.execute(CREATE_TABLE)

@@ -16,8 +16,8 @@ import pytest
 
 import kafkalite
 from tests.kit.procs import Child, whole_lines
-from tests.soak.pools.keyed_handlers import Event, Step
-from tests.soak.pools.kit import FAULTS, Pools, kill_worker, worker_pids
+from tests.soak.workers.keyed_handlers import Event, Step
+from tests.soak.workers.kit import FAULTS, Pools, kill_worker, worker_pids
 
 pytestmark = [pytest.mark.needs("signals"), pytest.mark.parametrize("api", ["blocking", "async"])]
 
@@ -191,7 +191,7 @@ def deployed(location: str, api: str, directory: Path, seed: int, *, has_faults:
     with kafkalite.connect(location) as store, store.producer() as producer:
         workload = Workload(store, producer, seed, has_faults=has_faults)
         arguments = (location, workload.topic.name, model.path, api, job_timeout)
-        with Pools("tests.soak.pools.keyed_handlers:run", *arguments) as pools:
+        with Pools("tests.soak.workers.keyed_handlers:run", *arguments) as pools:
             yield Deployment(pools, workload, model, seed)
 
 

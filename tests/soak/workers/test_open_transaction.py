@@ -6,7 +6,7 @@ import pytest
 
 import kafkalite
 from tests.kit.apache_kafka import apache_kafka
-from tests.soak.pools.kit import PATIENCE_S, Pools, has_open_transaction, kill_worker
+from tests.soak.workers.kit import PATIENCE_S, Pools, has_open_transaction, kill_worker
 
 pytestmark = pytest.mark.needs("signals", "java", "mvn")
 
@@ -18,7 +18,7 @@ def test_the_replacement_aborts_the_transaction_of_a_killed_worker(tmp_path: Pat
     values = [b"%d" % number for number in range(100)]
     with apache_kafka(tmp_path, 1, NO_TRANSACTION_TIMEOUTS) as broker:
         url = f"kafka://{broker.bootstrap}"
-        with kafkalite.connect(url) as store, Pools("tests.soak.pools.interrupted_copier:run", url) as pools:
+        with kafkalite.connect(url) as store, Pools("tests.soak.workers.interrupted_copier:run", url) as pools:
             store.topic("input").append_many(values)
             output = store.topic("output")
             pool = pools.start(tmp_path / "was-interrupted")
