@@ -134,6 +134,7 @@ def carrier_of(letter: kafkalite.DeadLetter) -> str:
     return json.loads(letter.record.value)["carrier"]
 
 
+@pytest.mark.timeout(3600)  # On a server, `tx.get` makes a request for nearly every flight.
 def test_each_flight_is_loaded_once(backend: str, location: str, tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     database_path = tmp_path / "flights.db"
