@@ -129,7 +129,9 @@ def test_paused_partitions_keep_little_and_starve_no_other(
 
 @only("served", *CLUSTERS)
 def test_a_resumed_partition_is_fetched_at_once_after_its_buffered_records(store: Store) -> None:
-    fill(store, 1, [b"before"] * 600)
+    # On Apache Kafka, the marker of each `append_many` takes an offset, so the values identify the records.
+    values = [b"%d" % number for number in range(610)]
+    fill(store, 1, values[:600])
 
     with worker_group(store) as group:
         member: Any = group._checked_member()
@@ -137,13 +139,13 @@ def test_a_resumed_partition_is_fetched_at_once_after_its_buffered_records(store
         library = member._consumer = Mock(wraps=member._consumer)
         while not library.pause.called:
             member.wait(None, Deadline(0.01))
-        fill(store, 1, [b"during the pause"] * 10)
+        fill(store, 1, values[600:])
         library.reset_mock()
 
         member.paused.clear()
-        offsets = [record.offset for record in group.records(until="end")]
+        received = [record.value for record in group.records(until="end")]
 
-    assert offsets == list(range(610))
+    assert received == values
     # Without the seek, the library would sleep for up to a second.
     assert [name for name, _, _ in library.method_calls if name in {"resume", "seek"}] == ["resume", "seek"]
 
