@@ -432,7 +432,10 @@ class Transaction:
         self._batches.refuse_forked()
         with self._lock:
             self._check_open()
-            return any(view.is_outdated() for view in self._views.values())
+            return self._is_any_view_outdated()
+
+    def _is_any_view_outdated(self) -> bool:
+        return any(view.is_outdated() for view in self._views.values())
 
     def _has_read(self, topic: Any, key: Any, partition: int | None) -> bool:
         """Return whether `get` can return this key from memory. `aio.Transaction` then calls it without a thread."""

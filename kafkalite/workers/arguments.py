@@ -20,7 +20,7 @@ from kafkalite.workers.messages import Handling, Job
 WORKER_NAME: Final = "kafkalite-worker-"
 MAX_WORKERS: Final = 256
 MAX_CONCURRENCY: Final = 1000
-MAX_BATCH_RECORDS: Final = 1_000_000
+MAX_RECORDS_PER_CALL: Final = 1_000_000
 """The same limit as that of `max_poll_records`."""
 
 _IMPORT_ADVICE: Final = (
@@ -191,7 +191,7 @@ def _check_batching(max_records: int | None, max_wait: float) -> None:
         raise ConfigError(f"max_wait={max_wait!r} is not valid: pass a finite number of seconds, 0 or more")
 
     if max_records is not None:
-        check_count("max_records", max_records, MAX_BATCH_RECORDS)
+        check_count("max_records", max_records, MAX_RECORDS_PER_CALL)
     elif max_wait > 0:
         raise ConfigError(f"max_wait={max_wait!r} applies only to batches: also pass max_records")
 

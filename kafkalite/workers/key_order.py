@@ -24,7 +24,7 @@ from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import Columns
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
-from kafkalite.workers.order import Ends, PrepareTake, Taken
+from kafkalite.workers.order import Ends, PrepareTake, Taken, owns
 
 WINDOW_RECORDS: Final = 500
 MAX_BYTES: Final = 16 * MIB
@@ -193,11 +193,8 @@ class KeyOrder:
 
     def _is_live(self, window: _Window) -> bool:
         """Return False if the window was dropped, its partition was lost, or its topic was replaced."""
-        member = self._member()
-        if self._windows.get(window.partition) is not window or window.partition not in member.positions:
-            return False
-        topic, _ = member.owned[window.partition]
-        return topic.topic_id == window.topic_id
+        is_kept = self._windows.get(window.partition) is window
+        return is_kept and owns(self._member(), window.partition, window.topic_id)
 
     def position_after(self, taken: Taken, count: int) -> int:
         entries = self._running[taken].window.entries

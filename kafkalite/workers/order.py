@@ -30,10 +30,15 @@ class Taken:
 
     def is_owned_by(self, member: Member[Any]) -> bool:
         """Return False if the member has lost the partition, or its topic was deleted and created again."""
-        if self.partition not in member.positions:
-            return False
-        topic, _ = member.owned[self.partition]
-        return topic.topic_id == self.fetched.source.topic.topic_id
+        return owns(member, self.partition, self.fetched.source.topic.topic_id)
+
+
+def owns(member: Member[Any], partition: Any, topic_id: bytes) -> bool:
+    """Return whether a member has a partition, and that is still of the topic with this id."""
+    if partition not in member.positions:
+        return False
+    topic, _ = member.owned[partition]
+    return topic.topic_id == topic_id
 
 
 class Order(Protocol):

@@ -54,7 +54,7 @@ class AttemptTransaction:
     def has_outdated_reads(self) -> bool:
         """Return whether a key that the handler has read is known to have changed. The transaction may have ended."""
         try:
-            return any(view.is_outdated() for view in self._transaction._views.values())
+            return self._transaction._is_any_view_outdated()
         except KafkaliteError:
             return False
 

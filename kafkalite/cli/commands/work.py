@@ -31,7 +31,7 @@ from kafkalite.common.backoff import backoff_of
 from kafkalite.errors import ConfigError
 from kafkalite.system import log_lines
 from kafkalite.workers import PoolStatus, pool
-from kafkalite.workers.arguments import MAX_BATCH_RECORDS, MAX_CONCURRENCY, MAX_WORKERS
+from kafkalite.workers.arguments import MAX_CONCURRENCY, MAX_RECORDS_PER_CALL, MAX_WORKERS
 from kafkalite.workers.groups import wait_for_topics
 
 BACKOFF: Final = "'initial=1, factor=5, maximum=600, jitter=0.2'"
@@ -131,7 +131,7 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
 )
 @click.option(
     "--max-records",
-    type=click.IntRange(1, MAX_BATCH_RECORDS),
+    type=click.IntRange(1, MAX_RECORDS_PER_CALL),
     metavar="N",
     help="Call the function with batches of up to this many records. With only --max-wait, it is max.poll.records.",
 )
