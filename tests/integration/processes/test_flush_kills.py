@@ -25,6 +25,8 @@ def stop_at(path: Path, acks: Path, writer: int, stage: str) -> None:
     """One durable append that stops itself at a stage."""
     with kafkalite.connect(path) as store:
         scribe = history.Scribe(store, writer, AckFile(acks))
+        # The first write to a cleanly closed store marks it as open, with flushes that nobody shares.
+        store.topic("opened").append(b"")
 
         def hook(step: str) -> None:
             if step == stage:
