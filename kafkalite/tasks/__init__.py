@@ -17,16 +17,21 @@ Names and statuses are those of `django.tasks`. From the bottom up:
     runner        one attempt at a task, and what follows from its outcome
     cron          enqueues periodic tasks
     pool          worker processes; `reloading` restarts them
+    options       the checks of options
     signature     converts arguments and results by a function's annotations
-    app           the public classes
+    result        `TaskResult`
+    task          `Task`
+    app           `Tasks`
 
-`kafkalite.contrib.django` takes the place of the last two.
+`kafkalite.contrib.django` takes the place of `signature` and all that follows it.
 """
 
 from kafkalite.errors import TaskFailedError, TaskNotFoundError
-from kafkalite.tasks.app import Task, TaskResult, Tasks
+from kafkalite.tasks.app import Tasks
+from kafkalite.tasks.result import TaskResult
 from kafkalite.tasks.runner import TaskContext
 from kafkalite.tasks.state import TaskError, TaskState
+from kafkalite.tasks.task import Task
 
 __all__ = [
     "Task", "TaskContext", "TaskError", "TaskFailedError", "TaskNotFoundError", "TaskResult", "TaskState", "Tasks"

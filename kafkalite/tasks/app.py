@@ -1,127 +1,56 @@
-"""The public classes: an application's `Tasks`, each `Task` of it, and the `TaskResult` of an enqueued call."""
+"""`Tasks`: an application declares its tasks with it, and runs them."""
 
-import asyncio
-import copy
-import inspect
 import json
 import logging
 import os
-import re
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext
 from datetime import datetime, timedelta
-from functools import cache, partial
+from functools import partial
 from importlib import import_module
-from pathlib import Path
 from typing import (
     Any,
     Concatenate,
-    Final,
-    Generic,
     Literal,
     ParamSpec,
     Protocol,
     Self,
-    TypedDict,
     TypeVar,
     Unpack,
     overload,
 )
 
-from kafkalite import Backoff, Store, Transaction, aio
+from kafkalite import Store, aio
 from kafkalite.api.store import refusing_writes
 from kafkalite.config import ConfigMapping
-from kafkalite.errors import ConfigError, KafkaTimeoutError, TaskFailedError, TaskNotFoundError
-from kafkalite.log import log_text
-from kafkalite.system.clock import Deadline, check_timeout
-from kafkalite.system.loop.threads import READS, DedicatedThread
+from kafkalite.errors import ConfigError
 from kafkalite.tasks import pool
 from kafkalite.tasks.cron import Schedule
-from kafkalite.tasks.runner import Call, Limits, Runner, TaskContext, steps
-from kafkalite.tasks.signature import Signature
-from kafkalite.tasks.state import UNKNOWN_NAME, Status, TaskState, now
+from kafkalite.tasks.options import TaskOptions, check_options
+from kafkalite.tasks.result import TaskResult
+from kafkalite.tasks.runner import Call, Limits, Runner, TaskContext
+from kafkalite.tasks.state import Status, TaskState
 from kafkalite.tasks.stopping import Stopper
-from kafkalite.tasks.task_store import MAX_TTL, PREFIX, RESULT_TTL, Connection, TaskStore, Unfinished, new_state
+from kafkalite.tasks.task import Task
+from kafkalite.tasks.task_store import RESULT_TTL, Connection, TaskStore
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_STORED: Final = {"queue_name", "priority", "unique", "run_after"}
-"""The options that are part of a task's state. For the others, the worker's code decides."""
-_KEY: Final = r"[^\ud800-\udfff]{0,1000}"
-SERVER_SECONDS: Final = 3.0
-"""How much longer than its timeout a waiting call may take, if the store does not respond."""
-RECHECK_SECONDS: Final = 30.0
-"""A waiting process looks a task up this often, in case it was suspended while compaction removed the last change."""
-
-
-def _is_name(value: object) -> bool:
-    return isinstance(value, str) and 0 < len(value) <= 200 and value.isprintable()
-
-
-def _is_time(value: object) -> bool:
-    return isinstance(value, datetime) and value.utcoffset() is not None
-
-
-def _is_seconds(value: Any) -> bool:
-    return type(value) in (int, float) and 0 <= value <= 365 * 86400
-
-
-_PERIOD: Final = lambda it: isinstance(it, timedelta) and timedelta(0) < it <= MAX_TTL, "a timedelta of up to ten years"
-_RULES: Final[dict[str, tuple[Callable[[Any], object], str]]] = {
-    **dict.fromkeys(("name", "queue_name", "cron", "timezone"), (_is_name, "1 to 200 printable characters")),
-    **dict.fromkeys(("result_ttl", "max_blocked_time"), _PERIOD),
-    **dict.fromkeys(("since", "until"), (lambda it: it is None or _is_time(it), "an aware datetime")),
-    "prefix": (lambda it: isinstance(it, str) and PREFIX.fullmatch(it), "1 to 115 of the characters a-z A-Z 0-9 . _ -"),
-    "queues": (lambda it: isinstance(it, list | tuple) and all(map(_is_name, it)), "a list of names"),
-    "max_lost_workers": (lambda it: type(it) is int and 1 <= it <= 100, "1 to 100"),
-    "retries": (lambda it: type(it) is int and 0 <= it <= 10_000, "0 to 10000"),
-    "priority": (lambda it: type(it) is int and -100 <= it <= 100, "-100 to 100"),
-    "backoff": (lambda it: isinstance(it, Backoff) or _is_seconds(it), "a kafkalite.Backoff, or seconds"),
-    "timeout": (lambda it: it is None or (_is_seconds(it) and it), "seconds, more than 0"),
-    "unique": (lambda it: isinstance(it, str) and re.fullmatch(_KEY, it), "a string of up to 1000 characters"),
-    "run_after": (
-        lambda it: abs(it.days) < 100_000 if isinstance(it, timedelta) else _is_time(it) and 1 < it.year < 9999,
-        "an aware datetime, or a timedelta from now",
-    ),
-    "transaction": (lambda it: isinstance(it, Transaction | aio.Transaction), "a transaction of the tasks' store"),
-}
-
-
-def check_options(more_rules: Any = None, /, **options: object) -> None:
-    """Raise `ConfigError` for an option that is not valid. Django has more options, and writes all in upper case."""
-    for name, value in options.items():
-        is_valid, expected = _RULES.get(name.lower()) or more_rules[name.lower()]
-        if not is_valid(value):
-            raise ConfigError(f"{name}={value!r:.200} is not valid: pass {expected}")
-
-
-class TaskOptions(TypedDict, total=False):
-    """The options of `Tasks.task`."""
-
-    name: str
-    queue_name: str
-    priority: int
-    retries: int
-    backoff: Backoff | float
-    timeout: float | None
-    cron: str
-    timezone: str
-
 
 class _Decorator(Protocol):
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> "Task[P, R]": ...
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
     @overload
-    def __call__(self, function: Callable[P, R], /) -> "Task[P, R]": ...
+    def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
 
 
 class _ContextDecorator(Protocol):
     @overload
-    def __call__(self, function: Callable[Concatenate[TaskContext, P], Coroutine[Any, Any, R]], /) -> "Task[P, R]": ...
+    def __call__(self, function: Callable[Concatenate[TaskContext, P], Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
     @overload
-    def __call__(self, function: Callable[Concatenate[TaskContext, P], R], /) -> "Task[P, R]": ...
+    def __call__(self, function: Callable[Concatenate[TaskContext, P], R], /) -> Task[P, R]: ...
 
 
 class Tasks:
@@ -159,8 +88,10 @@ class Tasks:
     ) -> None:
         self._limits = Limits(max_lost_workers, max_blocked_time)
         check_options(prefix=prefix, queues=queues, result_ttl=result_ttl, **self._limits._asdict())
+
         self._connection = Connection(os.fspath(target), config, prefix, result_ttl)
         self._queues = dict.fromkeys([*queues, "default"])
+        """An ordered set, because workers prefer the earlier queues."""
         self._tasks: dict[str, Task[..., Any]] = {}
         self._schedules: list[Schedule] = []
         self._stopper = Stopper()
@@ -189,9 +120,9 @@ class Tasks:
             self._connection.close()
 
     @overload
-    def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> "Task[P, R]": ...
+    def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R]: ...
     @overload
-    def task(self, function: Callable[P, R], /) -> "Task[P, R]": ...
+    def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
     @overload
     def task(self, /, *, takes_context: Literal[False] = False, **options: Unpack[TaskOptions]) -> _Decorator: ...
     @overload
@@ -222,17 +153,19 @@ class Tasks:
         check_options(**options)
         if function is None:
             return partial(self.task, takes_context=takes_context, **options)
-        _check_function(function, takes_context=takes_context, is_periodic="cron" in options)
+
         task: Task[..., Any] = Task(self, function, takes_context, options)
         if task.name in self._tasks:
             raise ConfigError(f"there already is a task {task.name!r}: rename the function, or pass name=")
+
         if "cron" in options:
-            new_task = lambda due: task.using(run_after=due)._new_state((), {})  # noqa: E731
-            self._schedules.append(Schedule(task.name, options["cron"], options.get("timezone", "UTC"), new_task))
-        self._tasks[task.name], self._queues[options.get("queue_name", "default")] = task, None
+            timezone = options.get("timezone", "UTC")
+            self._schedules.append(Schedule(task.name, options["cron"], timezone, task._new_periodic_state))
+        self._tasks[task.name] = task
+        self._queues.setdefault(options.get("queue_name", "default"))
         return task
 
-    def get_result(self, task_id: str) -> "TaskResult[Any]":
+    def get_result(self, task_id: str) -> TaskResult[Any]:
         """Return the result of any task, in any process. `Task.get_result` also knows its type.
 
         Args:
@@ -310,18 +243,29 @@ class Tasks:
             WorkerError: Workers cannot start.
         """
         check_options(queues=queues)
-        known = [*self._queues, *self.task_store.other_queues(self._queues)]
-        if unknown := set(queues) - set(known):
-            raise ConfigError(f"there is no queue {min(unknown)!r}: pass some of {known}")
-        modules = list(dict.fromkeys(task.func.__module__ for task in self._tasks.values()))
-        module, name = self._import_path(modules)
-        start = partial(_start_worker, module, name, self._connection)
-        begin = partial(_import_all, [*imports, module, *modules], begin or logging.basicConfig)
+        known_queues = [*self._queues, *self.task_store.other_queues(self._queues)]
+        if unknown_queues := set(queues) - set(known_queues):
+            raise ConfigError(f"there is no queue {min(unknown_queues)!r}: pass some of {known_queues}")
+
+        task_modules = list(dict.fromkeys(task.func.__module__ for task in self._tasks.values()))
+        app_module, variable = self._import_path(task_modules)
+        start_worker = partial(_start_worker, app_module, variable, self._connection)
+        import_all = partial(_import_all, [*imports, app_module, *task_modules], begin or logging.basicConfig)
+
         return pool.run(
-            self.task_store, start, queues or known, schedules=self._schedules, burst=burst, workers=workers,
-            concurrency=concurrency, max_jobs=max_jobs, reload=reload, begin=begin,
-            max_crashes=self._limits.max_lost_workers, stopper=self._stopper,
-        )  # fmt: skip
+            self.task_store,
+            start_worker,
+            queues or known_queues,
+            schedules=self._schedules,
+            burst=burst,
+            workers=workers,
+            concurrency=concurrency,
+            max_jobs=max_jobs,
+            reload=reload,
+            begin=import_all,
+            max_crashes=self._limits.max_lost_workers,
+            stopper=self._stopper,
+        )
 
     def stop(self) -> None:
         """Make `run` return once the running tasks have finished. This call does not wait for that.
@@ -331,11 +275,13 @@ class Tasks:
         """
         self._stopper.stop()
 
-    def _import_path(self, first: list[str]) -> tuple[str, str]:
-        for module in [*first, *sys.modules]:
-            for name, value in list(getattr(sys.modules.get(module), "__dict__", {}).items()):
+    def _import_path(self, preferred_modules: list[str]) -> tuple[str, str]:
+        """Return the names of a module, and of its variable that holds this object or one of its tasks."""
+        for module in [*preferred_modules, *sys.modules]:
+            namespace = getattr(sys.modules.get(module), "__dict__", {})
+            for variable, value in list(namespace.items()):
                 if value is self or (type(value) is Task and value._app is self):
-                    return module, name
+                    return module, variable
         raise ConfigError(f"workers cannot import {self!r}: assign it to a name at the top level of a module")
 
     @contextmanager
@@ -356,7 +302,8 @@ class Tasks:
             with refusing_writes(real.open().store, reason) if real.is_open else nullcontext():
                 yield self
         finally:
-            temporary, self._connection = self._connection, real
+            temporary = self._connection
+            self._connection = real
             temporary.close()
 
     def run_due(self, *, skip_delays: bool = False) -> int:
@@ -382,318 +329,28 @@ class Tasks:
             raise LookupError(f"this worker has no task {state.name!r}: restart it with code that imports the task")
         return self._tasks[state.name]._call(arguments)
 
+    def _decode_result(self, state: TaskState) -> Any:
+        task = self._tasks.get(state.name)
+        if task is None:
+            return json.loads(bytes(state.return_value))
+        return task._signature().decode("return", state.return_value)
+
 
 def _import_all(modules: list[str], begin: Callable[[], object]) -> None:
     """Import an application as a script would: in the main thread, without an event loop, and before any logging."""
-    for one in modules:
-        import_module(one)
+    for module in modules:
+        import_module(module)
     begin()
 
 
-def _start_worker(module: str, name: str, connection: Connection) -> pool.Handler:
+def _start_worker(module: str, variable: str, connection: Connection) -> pool.Handler:
     """Give a worker the pool's connection, since the code on disk may name another store by now."""
-    found = getattr(sys.modules[module], name)
-    app: Tasks = found._app if isinstance(found, Task) else found
+    app = getattr(sys.modules[module], variable)
+    if isinstance(app, Task):
+        app = app._app
+    assert isinstance(app, Tasks)
+
     if (app._connection.location, app._connection.prefix) != (connection.location, connection.prefix):
         app._connection = connection
     app._connection.is_pinned = True
     return app._runner().handle
-
-
-def _check_function(function: Any, *, takes_context: bool, is_periodic: bool) -> None:
-    name = getattr(function, "__qualname__", None)
-    is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
-    if not (callable(function) and name) or is_generator:
-        raise ConfigError(f"{function!r} cannot be a task: pass a function without `yield`, and options by name")
-    signature = inspect.signature(function)
-    try:
-        (signature.bind if is_periodic else signature.bind_partial)(*[None] * takes_context)
-    except TypeError as error:
-        raise ConfigError(
-            f"{name}{signature} cannot be a task ({error}): with takes_context=True, the first parameter is the "
-            "context, and with cron=, all others need defaults"
-        ) from None
-
-
-def _default_name(function: Callable[..., Any]) -> str:
-    """Return a name that is the same whether the function's module is imported or is run as a script."""
-    module = function.__module__
-    if module in ("__main__", "__mp_main__"):
-        main = sys.modules[module]
-        module = main.__spec__.name if main.__spec__ else Path(getattr(main, "__file__", module)).stem
-    return f"{module}.{function.__qualname__}"
-
-
-class Task(Generic[P, R]):
-    """A function that workers can run, returned by `Tasks.task`.
-
-    Attributes:
-        name: The name under which its calls are stored.
-        func: The undecorated function, for calling it directly.
-    """
-
-    def __init__(self, app: Tasks, function: Callable[..., Any], takes_context: bool, options: dict[str, Any]) -> None:
-        self.name: str = options.get("name") or _default_name(function)
-        self.func = function
-        self.__doc__ = function.__doc__
-        self._app = app
-        self._takes_context = takes_context
-        self._options = options
-        backoff = options.get("backoff", Backoff())
-        self._backoff = backoff if isinstance(backoff, Backoff) else Backoff(backoff, 1, backoff, 0)
-        self._signature = cache(partial(Signature, self.name, function, takes_context=takes_context))
-        """Created on first use, because an annotation may name a class that is defined later."""
-
-    def __repr__(self) -> str:
-        return f"<Task {self.name}>"
-
-    def using(
-        self,
-        *,
-        run_after: datetime | timedelta | None = None,
-        priority: int | None = None,
-        queue_name: str | None = None,
-        unique: str | None = None,
-        transaction: Transaction | aio.Transaction | None = None,
-    ) -> Self:
-        """Choose how the task is enqueued. `None` leaves an option unchanged.
-
-        Args:
-            run_after: The earliest start: an aware `datetime`, or a `timedelta` after the call of `enqueue`.
-            priority: -100 to 100. Positive priorities run first, and negative ones last.
-            queue_name: One of the application's queues.
-            unique: A key within this task's name. If a task with this key has not started, `enqueue` returns that one.
-                Otherwise it adds one, which waits until the earlier one is finished.
-            transaction: An open transaction of the application's store, such as `context.transaction`. The task exists
-                only once that commits. With `unique`, the commit can raise `OffsetConflictError`.
-
-        Returns:
-            A copy of the task with these options.
-
-        Raises:
-            ConfigError: An option is not valid.
-        """
-        given = {name: value for name, value in locals().items() if name in _RULES and value is not None}
-        check_options(**given)
-        if queue_name is not None and queue_name not in self._app._queues:
-            raise ConfigError(f"no worker would run queue_name={queue_name!r}: add it to Tasks(queues=[...])")
-        task = copy.copy(self)
-        task._options = self._options | given
-        return task
-
-    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskResult[R]":
-        """Store a call of the task, for a worker to run.
-
-        Args:
-            *args: Its positional arguments.
-            **kwargs: Its keyword arguments.
-
-        Returns:
-            A handle for the task's status and return value.
-
-        Raises:
-            SerializationError: An argument is missing, is unknown, or does not match its annotation.
-            ConfigError: An annotation is not supported.
-            RecordTooLargeError: The arguments exceed 4 MiB.
-            StoreFullError: Half of `max_store_bytes` is in use. The rest is kept for finishing the waiting tasks.
-            OutcomeUnknownError: Over `kafka://`, no retry got a response. The task may still run.
-        """
-        if isinstance(tx := self._options.get("transaction"), aio.Transaction):
-            raise ConfigError(f"the transaction of task {self.name} is asynchronous: use `await task.aenqueue()`")
-        return self._add(self._new_state(args, kwargs), tx)
-
-    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskResult[R]":
-        """Store a call of the task without blocking the event loop. If this is canceled, the task may still run.
-
-        Args:
-            *args: Its positional arguments.
-            **kwargs: Its keyword arguments.
-
-        Returns:
-            A handle for the task's status and return value.
-
-        Raises:
-            SerializationError: An argument is missing, is unknown, or does not match its annotation.
-            ConfigError: An annotation is not supported.
-            RecordTooLargeError: The arguments exceed 4 MiB.
-            StoreFullError: Half of `max_store_bytes` is in use. The rest is kept for finishing the waiting tasks.
-            OutcomeUnknownError: Over `kafka://`, no retry got a response. The task may still run.
-        """
-        add, tx = partial(self._add, self._new_state(args, kwargs)), self._options.get("transaction")
-        if isinstance(tx, Transaction):  # in a thread, half of the task could be added when the transaction commits
-            return add(tx)
-        return await (self._app._connection.threads.call(partial(add, None)) if tx is None else tx.apply(add))
-
-    def get_result(self, task_id: str) -> "TaskResult[R]":
-        """Return the result of a call of this task, in any process.
-
-        Args:
-            task_id: The `id` of a `TaskResult`.
-
-        Returns:
-            A handle. This call does not read the store: using the handle raises `TaskNotFoundError` if the id is
-            unknown, or belongs to a task with another name.
-        """
-        return TaskResult(self._app, task_id, self.name)
-
-    def _new_state(self, args: Sequence[Any], kwargs: dict[str, Any]) -> TaskState:
-        options = {name: value for name, value in self._options.items() if name in _STORED}
-        if isinstance(options.get("run_after"), timedelta):
-            options["run_after"] += now()
-        return new_state(self.name, self._signature().encode_arguments(args, kwargs), **options)
-
-    def _add(self, state: TaskState, tx: Transaction | None) -> "TaskResult[R]":
-        return self.get_result(self._app.task_store.add(state, tx, is_exempt=tx is not None and tx in steps))
-
-    def _call(self, arguments: bytes) -> Call:
-        bound, get = self._signature().decode_arguments(arguments), self._options.get
-        return Call(
-            lambda context: self.func(*[context] * self._takes_context, *bound.args, **bound.kwargs),
-            partial(self._signature().encode, "return"), get("retries", 0), self._backoff, get("timeout"),
-        )  # fmt: skip
-
-
-def _outlasting_outages(deadline: Deadline) -> suppress:
-    return suppress(*([] if deadline.passed() else [KafkaTimeoutError]))
-
-
-class TaskResult(Generic[R]):
-    """A handle for one enqueued task. Each use reads the store, so there is nothing to refresh.
-
-    Attributes:
-        id: The task's id, which cannot be guessed. Pass it to `get_result` in any process.
-    """
-
-    def __init__(self, app: Tasks, task_id: str, name: str | None = None) -> None:
-        self.id = task_id
-        self._app = app
-        self._name = name
-
-    def __repr__(self) -> str:
-        return f"<TaskResult {self.id}>"
-
-    @property
-    def state(self) -> TaskState:
-        """The task's current state, with its times and tracebacks. Raises `TaskNotFoundError`."""
-        return self._checked(self._app.task_store.get(self.id))
-
-    @property
-    def status(self) -> Status:
-        """The current status: "READY", "RUNNING", "SUCCESSFUL" or "FAILED". Raises `TaskNotFoundError`."""
-        return self.state.status
-
-    def get(self, timeout: float | None = None) -> R:
-        """Wait until the task is finished. The commit of its result wakes this call.
-
-        Args:
-            timeout: Seconds to wait. `None` waits forever.
-
-        Returns:
-            The task's return value, converted by its annotation.
-
-        Raises:
-            TaskFailedError: The task has failed, or was canceled.
-            TaskNotFoundError: The id is unknown, or the result has expired.
-            TimeoutError: The task is not finished yet, or a server has not responded 3 seconds after the timeout.
-        """
-        check_timeout(timeout)
-        if timeout is None or not _is_seconds(timeout) or not self._app._connection.location.startswith("kafka://"):
-            return self._wait(Deadline(timeout))
-        # A lookup on a server has no timeout of its own.
-        return DedicatedThread().begin(partial(self._wait, Deadline(timeout))).result(timeout + SERVER_SECONDS)
-
-    def _wait(self, deadline: Deadline) -> R:
-        while True:
-            with _outlasting_outages(deadline):
-                if not isinstance(found := self._look_up(deadline), Unfinished):
-                    return self._value(found)
-                self._app.task_store.wait(found, min(deadline.left(), RECHECK_SECONDS))
-
-    async def aget(self, timeout: float | None = None) -> R:
-        """Wait until the task is finished, without a thread. The commit of its result wakes this call.
-
-        Args:
-            timeout: Seconds to wait. `None` waits forever.
-
-        Returns:
-            The task's return value, converted by its annotation.
-
-        Raises:
-            TaskFailedError: The task has failed, or was canceled.
-            TaskNotFoundError: The id is unknown, or the result has expired.
-            TimeoutError: The task is not finished yet, or a server has not responded 3 seconds after the timeout.
-        """
-        check_timeout(timeout)
-        look_up = partial(self._look_up, deadline := Deadline(timeout))
-        async with asyncio.timeout(None if timeout is None else timeout + SERVER_SECONDS):
-            while True:
-                with _outlasting_outages(deadline):
-                    found = await self._app._connection.threads.call_unless_canceled(look_up, READS)
-                    if not isinstance(found, Unfinished):
-                        return self._value(found)
-                    await self._app.task_store.wait_async(found, min(deadline.left(), RECHECK_SECONDS))
-
-    def cancel(self) -> bool:
-        """Cancel the task if it is READY. It becomes FAILED, with a `TaskCanceledError`.
-
-        Returns:
-            True if this call canceled the task, which will then not start. False if it is running or finished.
-
-        Raises:
-            TaskNotFoundError: The id is unknown, or the result has expired.
-        """
-        return self._app.task_store.cancel(self.state.id)
-
-    async def acancel(self) -> bool:
-        """Cancel the task if it is READY. It becomes FAILED, with a `TaskCanceledError`.
-
-        Returns:
-            True if this call canceled the task, which will then not start. False if it is running or finished.
-
-        Raises:
-            TaskNotFoundError: The id is unknown, or the result has expired.
-        """
-        return await self._app._connection.threads.call(self.cancel)
-
-    def retry(self) -> "TaskResult[R] | None":
-        """Make a FAILED task READY now, with all of its attempts. It keeps its id and its errors.
-
-        Returns:
-            The task that will run, or `None` if this one is not FAILED. If another task with the same unique key has
-            not started, that one is returned, and nothing changes.
-
-        Raises:
-            TaskNotFoundError: The id is unknown, or the result has expired.
-        """
-        task_id = self._app.task_store.retry(self.state.id)
-        return None if task_id is None else TaskResult(self._app, task_id, self._name)
-
-    def _checked(self, state: TaskState | None) -> TaskState:
-        if state is None or (self._name and state.name not in (self._name, UNKNOWN_NAME)):
-            raise TaskNotFoundError(
-                f"there is no {self._name or 'such'} task with the id {self.id!r:.80}: its result may have expired, or "
-                "its transaction has not committed"
-            )
-        return state
-
-    def _look_up(self, deadline: Deadline) -> TaskState | Unfinished:
-        """Return the final state, or the one whose change to wait for."""
-        while not (found := self._app.task_store.unfinished(self.id)) or found.state.is_finished:
-            if (state := self.state).is_finished:
-                return state
-        state = self._checked(found.state)
-        if deadline.passed():
-            hint = state.reason or ("wait longer" if state.started_at or state.run_after else "is a worker running?")
-            raise TimeoutError(f"{state} is still {state.status}: {hint}")
-        return found
-
-    def _value(self, state: TaskState) -> R:
-        if state.status == "FAILED":
-            error = TaskFailedError(f"{state} failed: {state.reason}")
-            error.add_note(log_text(state.errors[-1].traceback.rstrip()))
-            raise error
-        task = self._app._tasks.get(state.name)
-        value: R = (
-            task._signature().decode("return", state.return_value) if task else json.loads(bytes(state.return_value))
-        )
-        return value

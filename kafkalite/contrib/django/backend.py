@@ -14,7 +14,7 @@ import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
-from typing import Any, Final
+from typing import Any, Final, cast
 from weakref import finalize
 
 from asgiref.sync import sync_to_async
@@ -26,7 +26,8 @@ from django.utils.module_loading import import_string
 
 from kafkalite.contrib.django import compat
 from kafkalite.errors import ConfigError, TaskCanceledError
-from kafkalite.tasks import TaskContext, TaskState, app, runner
+from kafkalite.tasks import TaskContext, TaskState, runner
+from kafkalite.tasks.options import check_options
 from kafkalite.tasks.state import failed
 from kafkalite.tasks.task_store import RESULT_TTL, Connection, TaskStore, new_state, topic_part
 
@@ -71,7 +72,13 @@ class KafkaliteBackend(compat.tasks.backends.base.BaseTaskBackend):  # type: ign
         try:
             if unknown := given.keys() - known.keys():
                 raise ConfigError(f"there is no option {min(unknown)!r}: use {', '.join(known)}")
-            app.check_options(RULES, **given)
+            for name, value in given.items():
+                if name.lower() not in RULES:
+                    check_options(**{name: value})
+                    continue
+                is_valid, expected = cast("Any", RULES[name.lower()])
+                if not is_valid(value):
+                    raise ConfigError(f"{name}={value!r:.200} is not valid: pass {expected}")
         except ConfigError as error:
             raise exceptions.ImproperlyConfigured(f"task backend {alias!r}: {error}") from None
         self.location, self._limits = os.fspath(given["STORE"]), runner.Limits(*(given[name] for name in LIMITS))

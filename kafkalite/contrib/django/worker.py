@@ -13,7 +13,8 @@ from kafkalite.contrib.django.backend import KafkaliteBackend, stores
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.log import sanitize
 from kafkalite.system import init_process
-from kafkalite.tasks import app, pool
+from kafkalite.tasks import pool
+from kafkalite.tasks.options import check_options
 
 
 class Command(management.BaseCommand):  # type: ignore[misc]
@@ -46,7 +47,7 @@ class Command(management.BaseCommand):  # type: ignore[misc]
 @init_process.terminable()
 def run(alias: str = "default", timeout: Any = None, *, queues: Any = (), begin: Any = None, **options: Any) -> Any:
     """Run a backend's tasks, as `Tasks.run` does. Workers call `begin` once Django is set up. Raises `ConfigError`."""
-    app.check_options(timeout=timeout)
+    check_options(timeout=timeout)
     backend, name = compat.tasks.task_backends[alias], f"task backend {alias!r}"
     if not isinstance(backend, KafkaliteBackend):
         raise ConfigError(f"{name} is not a KafkaliteBackend: change its BACKEND in TASKS, or pass --backend")

@@ -19,7 +19,7 @@ pytestmark = [only("file", "served", "replicated"), pytest.mark.slow, pytest.mar
 
 @pytest.fixture
 def app(target: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Tasks]:
-    monkeypatch.setattr("kafkalite.tasks.app.RECHECK_SECONDS", 3600)  # so only a commit can end a wait
+    monkeypatch.setattr("kafkalite.tasks.result.RECHECK_SECONDS", 3600)  # so only a commit can end a wait
     with contextlib.closing(Tasks(target)) as app:
         yield app
 

@@ -191,7 +191,7 @@ def test_waiting_ends_although_a_server_does_not_respond(monkeypatch: pytest.Mon
             response.set()
 
     response, result = threading.Event(), Tasks("kafka://server:9092").get_result("a")
-    monkeypatch.setattr("kafkalite.tasks.app.SERVER_SECONDS", 0.01)
+    monkeypatch.setattr("kafkalite.tasks.result.SERVER_SECONDS", 0.01)
     monkeypatch.setattr(result, "_look_up", lambda _: response.wait())
     asyncio.run(wait())
     result._app.close()

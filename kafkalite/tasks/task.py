@@ -1,0 +1,231 @@
+"""`Task`: how a declared function is enqueued, and how a worker calls it."""
+
+import copy
+import inspect
+import sys
+from collections.abc import Callable, Sequence
+from datetime import datetime, timedelta
+from functools import cache, partial
+from pathlib import Path
+from typing import (
+    Any,
+    Final,
+    Generic,
+    ParamSpec,
+    Self,
+    TypeVar,
+)
+
+from kafkalite import Backoff, Transaction, aio
+from kafkalite.errors import ConfigError
+from kafkalite.tasks.options import check_options
+from kafkalite.tasks.result import Application, TaskResult
+from kafkalite.tasks.runner import Call, TaskContext, steps
+from kafkalite.tasks.signature import Signature
+from kafkalite.tasks.state import TaskState, now
+from kafkalite.tasks.task_store import new_state
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_STORED_OPTIONS: Final = {"queue_name", "priority", "unique", "run_after"}
+"""The options that are part of a task's state. For the others, the worker's code decides."""
+
+
+class Task(Generic[P, R]):
+    """A function that workers can run, returned by `Tasks.task`.
+
+    Attributes:
+        name: The name under which its calls are stored.
+        func: The undecorated function, for calling it directly.
+    """
+
+    def __init__(
+        self, app: Application, function: Callable[..., Any], takes_context: bool, options: dict[str, Any]
+    ) -> None:
+        _check_function(function, takes_context=takes_context, is_periodic="cron" in options)
+
+        self.name: str = options.get("name") or _default_name(function)
+        self.func = function
+        self.__doc__ = function.__doc__
+        self._app = app
+        self._takes_context = takes_context
+        self._options = options
+        self._backoff = _as_backoff(options.get("backoff", Backoff()))
+        self._signature = cache(partial(Signature, self.name, function, takes_context=takes_context))
+        """Created on first use, because an annotation may name a class that is defined later."""
+
+    def __repr__(self) -> str:
+        return f"<Task {self.name}>"
+
+    def using(
+        self,
+        *,
+        run_after: datetime | timedelta | None = None,
+        priority: int | None = None,
+        queue_name: str | None = None,
+        unique: str | None = None,
+        transaction: Transaction | aio.Transaction | None = None,
+    ) -> Self:
+        """Choose how the task is enqueued. `None` leaves an option unchanged.
+
+        Args:
+            run_after: The earliest start: an aware `datetime`, or a `timedelta` after the call of `enqueue`.
+            priority: -100 to 100. Positive priorities run first, and negative ones last.
+            queue_name: One of the application's queues.
+            unique: A key within this task's name. If a task with this key has not started, `enqueue` returns that one.
+                Otherwise it adds one, which waits until the earlier one is finished.
+            transaction: An open transaction of the application's store, such as `context.transaction`. The task exists
+                only once that commits. With `unique`, the commit can raise `OffsetConflictError`.
+
+        Returns:
+            A copy of the task with these options.
+
+        Raises:
+            ConfigError: An option is not valid.
+        """
+        options = {
+            "run_after": run_after,
+            "priority": priority,
+            "queue_name": queue_name,
+            "unique": unique,
+            "transaction": transaction,
+        }
+        given = {name: value for name, value in options.items() if value is not None}
+        check_options(**given)
+        if queue_name is not None and queue_name not in self._app._queues:
+            raise ConfigError(f"no worker would run queue_name={queue_name!r}: add it to Tasks(queues=[...])")
+
+        task = copy.copy(self)
+        task._options = self._options | given
+        return task
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskResult[R]:
+        """Store a call of the task, for a worker to run.
+
+        Args:
+            *args: Its positional arguments.
+            **kwargs: Its keyword arguments.
+
+        Returns:
+            A handle for the task's status and return value.
+
+        Raises:
+            SerializationError: An argument is missing, is unknown, or does not match its annotation.
+            ConfigError: An annotation is not supported.
+            RecordTooLargeError: The arguments exceed 4 MiB.
+            StoreFullError: Half of `max_store_bytes` is in use. The rest is kept for finishing the waiting tasks.
+            OutcomeUnknownError: Over `kafka://`, no retry got a response. The task may still run.
+        """
+        tx = self._options.get("transaction")
+        if isinstance(tx, aio.Transaction):
+            raise ConfigError(f"the transaction of task {self.name} is asynchronous: use `await task.aenqueue()`")
+        return self._add(self._new_state(args, kwargs), tx)
+
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskResult[R]:
+        """Store a call of the task without blocking the event loop. If this is canceled, the task may still run.
+
+        Args:
+            *args: Its positional arguments.
+            **kwargs: Its keyword arguments.
+
+        Returns:
+            A handle for the task's status and return value.
+
+        Raises:
+            SerializationError: An argument is missing, is unknown, or does not match its annotation.
+            ConfigError: An annotation is not supported.
+            RecordTooLargeError: The arguments exceed 4 MiB.
+            StoreFullError: Half of `max_store_bytes` is in use. The rest is kept for finishing the waiting tasks.
+            OutcomeUnknownError: Over `kafka://`, no retry got a response. The task may still run.
+        """
+        state = self._new_state(args, kwargs)
+        tx = self._options.get("transaction")
+
+        if isinstance(tx, aio.Transaction):
+            return await tx.apply(partial(self._add, state))
+        if isinstance(tx, Transaction):
+            # In another thread, only half of the task might be added by the time that the transaction commits.
+            return self._add(state, tx)
+        return await self._app._connection.threads.call(partial(self._add, state, None))
+
+    def get_result(self, task_id: str) -> TaskResult[R]:
+        """Return the result of a call of this task, in any process.
+
+        Args:
+            task_id: The `id` of a `TaskResult`.
+
+        Returns:
+            A handle. This call does not read the store: using the handle raises `TaskNotFoundError` if the id is
+            unknown, or belongs to a task with another name.
+        """
+        return TaskResult(self._app, task_id, self.name)
+
+    def _new_state(self, args: Sequence[Any], kwargs: dict[str, Any]) -> TaskState:
+        options = {name: value for name, value in self._options.items() if name in _STORED_OPTIONS}
+        if isinstance(options.get("run_after"), timedelta):
+            options["run_after"] += now()
+        arguments = self._signature().encode_arguments(args, kwargs)
+        return new_state(self.name, arguments, **options)
+
+    def _new_periodic_state(self, due: datetime) -> TaskState:
+        return self.using(run_after=due)._new_state((), {})
+
+    def _add(self, state: TaskState, tx: Transaction | None) -> TaskResult[R]:
+        is_step = tx is not None and tx in steps
+        task_id = self._app.task_store.add(state, tx, is_exempt=is_step)
+        return self.get_result(task_id)
+
+    def _call(self, arguments: bytes) -> Call:
+        bound = self._signature().decode_arguments(arguments)
+
+        def call_function(context: TaskContext) -> object:
+            if self._takes_context:
+                return self.func(context, *bound.args, **bound.kwargs)
+            return self.func(*bound.args, **bound.kwargs)
+
+        return Call(
+            function=call_function,
+            encode=self._encode_result,
+            retries=self._options.get("retries", 0),
+            backoff=self._backoff,
+            timeout=self._options.get("timeout"),
+        )
+
+    def _encode_result(self, value: object) -> bytes:
+        return self._signature().encode("return", value)
+
+
+def _as_backoff(backoff: Backoff | float) -> Backoff:
+    if isinstance(backoff, Backoff):
+        return backoff
+    return Backoff(initial=backoff, factor=1, maximum=backoff, jitter=0)
+
+
+def _check_function(function: Any, *, takes_context: bool, is_periodic: bool) -> None:
+    name = getattr(function, "__qualname__", None)
+    is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+    if not (callable(function) and name) or is_generator:
+        raise ConfigError(f"{function!r} cannot be a task: pass a function without `yield`, and options by name")
+
+    signature = inspect.signature(function)
+    args = [None] if takes_context else []
+    try:
+        if is_periodic:
+            signature.bind(*args)
+        else:
+            signature.bind_partial(*args)
+    except TypeError as error:
+        raise ConfigError(
+            f"{name}{signature} cannot be a task ({error}): with takes_context=True, the first parameter is the "
+            "context, and with cron=, all others need defaults"
+        ) from None
+
+
+def _default_name(function: Callable[..., Any]) -> str:
+    """Return a name that is the same whether the function's module is imported or is run as a script."""
+    module = function.__module__
+    if module in ("__main__", "__mp_main__"):
+        main = sys.modules[module]
+        module = main.__spec__.name if main.__spec__ else Path(getattr(main, "__file__", module)).stem
+    return f"{module}.{function.__qualname__}"
