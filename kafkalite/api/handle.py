@@ -1,6 +1,9 @@
 """The state that a `Store` shares with the objects that it creates."""
 
+import os
 import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Final, Protocol
 
 from kafkalite import accelerator, config
@@ -13,6 +16,11 @@ from kafkalite.system import lifecycle
 DEFAULT_TIMEOUT: Final = 60.0
 """Seconds that a call without a timeout of its own waits for the store: Kafka's `default.api.timeout.ms`."""
 MAX_ADOPTED_ENCODERS: Final = 1000
+
+_handles: Final["weakref.WeakValueDictionary[int, Handle]"] = weakref.WeakValueDictionary()
+"""All handles of this process, by id. Unlike a `WeakSet`, this can be listed while another thread adds to it."""
+_refusals: Final[list[tuple[str, str]]] = []
+"""The location and the reason of each active `refusing_writes` block."""
 
 
 class Handle:
@@ -37,6 +45,25 @@ class Handle:
         self.children: weakref.WeakSet[lifecycle.Closable] = weakref.WeakSet()
         """The producers, transactions, groups and servers to close with the store."""
 
+        self._own_access = (self.read_only, self.engine)
+        _handles[id(self)] = self
+        if _refusals:
+            self.apply_refusals()
+
+    def apply_refusals(self) -> None:
+        """Become read-only if a `refusing_writes` block names this store. Otherwise, restore the original access."""
+        reason = dict(_refusals).get(_canonical(self.backend.location))
+        if reason is None:
+            self.read_only, self.engine = self._own_access
+            return
+
+        self.read_only = reason
+        self.engine = None
+        # For speed, producers and transactions call `check_writable` only when they first use a topic.
+        for child in list(self.children):
+            if forget_topics := getattr(child, "_forget_topics", None):
+                forget_topics()
+
     def check_open(self) -> None:
         """Raise `ClosedError` unless the store is open."""
         if self.is_closed:
@@ -59,3 +86,29 @@ class Owner(Protocol):
     """A `Store`, as the objects that it creates see it. They refer to it, so that it is not collected before them."""
 
     _handle: Handle
+
+
+@contextmanager
+def refusing_writes(location: str, reason: str) -> Iterator[None]:
+    """Make this process's handles to a store read-only for a `with` block. `reason` starts the error's message."""
+    refusal = (_canonical(location), reason)
+    _refusals.append(refusal)
+    try:
+        _update_handles()
+        yield
+    finally:
+        _refusals.remove(refusal)
+        _update_handles()
+
+
+def _update_handles() -> None:
+    for reference in _handles.valuerefs():
+        handle = reference()
+        if handle is not None and not handle.is_closed:
+            handle.apply_refusals()
+
+
+def _canonical(location: str) -> str:
+    if "://" in location:
+        return location.rstrip("/")
+    return os.path.realpath(location)

@@ -422,6 +422,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         so that the next `send` gets here.
         """
         self._check_open()
+        if self._handle.read_only:
+            self._handle.check_writable()
         self._refuse_transactional()
         handle: Any = self._topic_named(topic) if isinstance(topic, str) else topic
         encoder = encoder_of(handle, self._backend)
@@ -440,6 +442,12 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             target = _SendTarget(handle, buffer)
             self._targets[topic] = target
         return target
+
+    def _forget_topics(self) -> None:
+        """Make the next send check whether the store is writable."""
+        self._targets.clear()
+        if transaction := self._transaction:
+            transaction._forget_topics()
 
     def _topic_named(self, name: str) -> Topic[bytes, Raw]:
         """Return the cached handle for a topic name, or look the topic up within `max_block_ms`."""

@@ -755,22 +755,6 @@ def engine_of(store: Store, operation: str = "this operation") -> Engine:
     return local_engine(store._backend, operation)
 
 
-@contextlib.contextmanager
-def refusing_writes(store: Store, reason: str) -> Iterator[None]:
-    """Make a handle and its topics read-only for a `with` block. `reason` starts the error's message."""
-    handle = store._handle
-    previous_read_only = handle.read_only
-    previous_engine = handle.engine
-
-    handle.read_only = reason
-    handle.engine = None
-    try:
-        yield
-    finally:
-        handle.read_only = previous_read_only
-        handle.engine = previous_engine
-
-
 def remote_access_of(store: Store) -> RemoteAccess | None:
     """Return the users and ACLs of a server; None for a local store. Raises `UnsupportedError` for Apache Kafka."""
     return store._backend.admin.remote_access()

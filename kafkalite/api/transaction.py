@@ -50,6 +50,7 @@ from kafkalite.errors import (
     KafkaliteError,
     KafkaTimeoutError,
     NotEnoughReplicasError,
+    OffsetConflictError,
     OutcomeUnknownError,
     RecordTooLargeError,
     StoreBusyError,
@@ -63,6 +64,7 @@ from kafkalite.formats.records.budget import header_count
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.limits import record_size
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
+from kafkalite.noop import never
 from kafkalite.storage.journal.frame import MAX_OVERHEAD
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -74,6 +76,9 @@ RECORD_OVERHEAD: Final = 24
 """The maximum size of a record in bytes, excluding its key, value and headers."""
 HEADER_OVERHEAD: Final = 16
 """The bytes that are counted for each header, in addition to its name and value."""
+
+MAX_UNEXPLAINED_CONFLICTS: Final = 3
+"""A conflict may seem not to be due to the late writes, because a key that they found absent is absent again."""
 
 
 class TransactionPhase(Enum):
@@ -298,6 +303,7 @@ class Transaction:
         self._has_transactional_id = settings["transactional_id"] is not None
         self._on_begin = on_begin
         self._on_end = on_end
+        self._settings = settings
         self._max_block: float = settings["max_block_ms"] / 1000
 
         self._phase = TransactionPhase.NEW
@@ -313,6 +319,11 @@ class Transaction:
         self._expectations: list[Expectation] = []
         self._cancellations: list[Cancellation] = []
         self._min_free = 0.0
+        self._late_writes: list[Callable[[Transaction], object]] = []
+        """See `write_at_commit`."""
+        self._make_room: Callable[[], bool] = never
+        """See `on_store_full`."""
+        self._uses_reserve = False
         self._views: dict[TopicState, TopicView] = {}
         """The topics that `get` was called for."""
         self._max_bytes = MIB
@@ -793,6 +804,7 @@ class Transaction:
             if encoder is not None:
                 return encoder
 
+        self._check_not_read_only()
         began_ms = clock.awake_ms()
         deadline = Deadline(self._max_block)
         handle = topic
@@ -805,6 +817,15 @@ class Transaction:
         self._lookup_ms += clock.awake_ms() - began_ms
         self._encoders[topic] = encoder
         return encoder
+
+    def _forget_topics(self) -> None:
+        """Make the next send check whether the store is writable."""
+        self._encoders.clear()
+
+    def _check_not_read_only(self) -> None:
+        """Raise `StorePermissionError` if `refusing_writes` has begun since the transaction or its producer did."""
+        if self._store_handle.read_only:
+            self._store_handle.check_writable()
 
     def _check_size(self, added_bytes: int) -> None:
         """Raise `RecordTooLargeError` unless the transaction has room for this many more bytes."""
@@ -910,28 +931,24 @@ class Transaction:
         deadline = Deadline(seconds)
 
         try:
-            if self._group is not None:
-                # This also waits until the earlier sends of this process's producers are stored, if there are offsets.
-                commit.member_offsets = calls.within(deadline, self._group._transaction_offsets)
-            if self._group_offsets:
-                # No offset may be committed before the earlier sends of this process's producers are stored.
-                with temporary_barrier("the transaction") as sends:
-                    calls.within(deadline, sends.flush)
-
-            commit.appends = self._batches.appends(self._writer.codec)
-            commit.group_offsets = self._group_offsets
-            commit.expectations = self._expectations
-            for view in self._views.values():
-                # A new list leaves `_expectations` unchanged for another attempt.
-                commit.expectations = [*commit.expectations, *view.expectations()]
-            commit.cancellations = self._cancellations
-            commit.min_free = self._min_free
-
-            has_state = commit.member_offsets or commit.group_offsets or self._has_transactional_id
-            # The priority decides how much of a full store's reserve the commit may use. It is lowest with records.
-            commit.priority = Priority.of_transaction(has_records=commit.appends, has_state=has_state)
-            if commit.appends or commit.expectations or commit.cancellations or has_state:
-                calls.within(deadline, self._writer.commit_transaction, commit, seconds)
+            member_offsets = self._await_offsets(deadline)
+            unexplained_conflicts = 0
+            while True:
+                commit = self._new_commit(member_offsets)
+                late_part = self._add_late_writes(commit, deadline)
+                try:
+                    self._store(commit, deadline, seconds)
+                    break
+                except StoreFullError:
+                    if deadline.passed() or not self._make_room():
+                        raise
+                except OffsetConflictError:
+                    if late_part is None or deadline.passed():
+                        raise
+                    if not calls.within(deadline, late_part._is_any_view_outdated):
+                        unexplained_conflicts += 1
+                    if unexplained_conflicts == MAX_UNEXPLAINED_CONFLICTS:
+                        raise
         except BaseException as failure:
             # The writer sets `is_done` once it has processed the commit, and `error` if that has failed.
             is_untouched = not commit.is_done and commit.error is None
@@ -942,6 +959,59 @@ class Transaction:
             raise
 
         self._finish(TransactionPhase.COMMITTED, commit, None)
+
+    def _await_offsets(self, deadline: Deadline) -> MemberOffsets | None:
+        """Return the group's offsets. None may be committed before the earlier sends of this process are stored."""
+        member_offsets = None
+        if self._group is not None:
+            member_offsets = calls.within(deadline, self._group._transaction_offsets)
+        if self._group_offsets:
+            with temporary_barrier("the transaction") as sends:
+                calls.within(deadline, sends.flush)
+        return member_offsets
+
+    def _new_commit(self, member_offsets: MemberOffsets | None) -> Commit:
+        commit = Commit()
+        commit.member_offsets = member_offsets
+        commit.group_offsets = self._group_offsets
+        commit.appends = self._batches.appends(self._writer.codec)
+        commit.cancellations = self._cancellations
+        commit.min_free = self._min_free
+
+        commit.expectations = self._expectations
+        for view in self._views.values():
+            # A new list leaves `_expectations` unchanged for another attempt.
+            commit.expectations = [*commit.expectations, *view.expectations()]
+        return commit
+
+    def _add_late_writes(self, commit: Commit, deadline: Deadline) -> "Transaction | None":
+        """Run the functions of `write_at_commit` in a transaction that only collects their part of a commit."""
+        if not self._late_writes:
+            return None
+
+        late_part = Transaction(self._store_handle, self._writer, self._open_topic, self._settings)
+        late_part._phase = TransactionPhase.OPEN
+        late_part._max_bytes = self._max_bytes
+        late_part._batches.bytes = self._batches.bytes
+        for write in self._late_writes:
+            calls.within(deadline, write, late_part)
+
+        late_commit = late_part._new_commit(None)
+        commit.appends = [*commit.appends, *late_commit.appends]
+        commit.expectations = [*commit.expectations, *late_commit.expectations]
+        commit.cancellations = [*commit.cancellations, *late_commit.cancellations]
+        commit.min_free = max(commit.min_free, late_commit.min_free)
+        return late_part
+
+    def _store(self, commit: Commit, deadline: Deadline, seconds: float) -> None:
+        has_state = commit.member_offsets or commit.group_offsets or self._has_transactional_id
+        # The priority decides how much of a full store's reserve the commit may use. It is lowest with records.
+        commit.priority = Priority.of_transaction(has_records=commit.appends, has_state=has_state)
+        if self._uses_reserve:
+            commit.priority = max(commit.priority, Priority.COPYING)
+        if commit.appends or commit.expectations or commit.cancellations or has_state:
+            self._check_not_read_only()
+            calls.within(deadline, self._writer.commit_transaction, commit, seconds)
 
     def _handle_failed_commit(self, commit: Commit, failure: BaseException, may_try_again: bool) -> None:
         """End or reopen a transaction whose commit raised, by the rules of `Writer.commit_transaction`.
@@ -978,3 +1048,25 @@ class Transaction:
         self._finish(TransactionPhase.UNKNOWN, commit, error)
         if not is_interrupt:
             raise error from failure
+
+
+def write_at_commit(transaction: Transaction, write: Callable[[Transaction], object]) -> None:
+    """Have a function read and send when a transaction commits, as part of that commit.
+
+    If a key that it has read changes first, only the function runs again, and the transaction does not fail. Such
+    functions see each other's records, but not those of the transaction. Their deliveries never complete.
+    """
+    transaction._batches.refuse_forked()
+    with transaction._lock:
+        transaction._check_open()
+        transaction._late_writes.append(write)
+
+
+def on_store_full(transaction: Transaction, make_room: Callable[[], bool]) -> None:
+    """Have a commit that finds the store full call a function, and try again as long as that returns true."""
+    transaction._make_room = make_room
+
+
+def use_reserve(transaction: Transaction) -> None:
+    """Let a commit use as much of a full store's reserve as a dead letter may. A server ignores this."""
+    transaction._uses_reserve = True

@@ -5,6 +5,7 @@ from typing import Final, Literal
 
 import kafkalite
 from kafkalite.console.listing import Row
+from kafkalite.tasks import display, topics
 from kafkalite.tasks.task_store import TaskStore
 
 MAX_LISTED: Final = 200
@@ -17,13 +18,13 @@ class TaskOperations:
         self._store = store
 
     def _open(self, prefix: str) -> TaskStore:
-        if prefix not in TaskStore.prefixes(self._store):
+        if prefix not in topics.prefixes(self._store):
             raise ValueError(f"there are no tasks with the prefix {prefix!r}")
         return TaskStore(self._store, prefix)
 
     def tasks(self, status: Literal["READY", "RUNNING", "SUCCESSFUL", "FAILED"], prefix: str, name: str) -> Row:
         """Count an application's tasks, by default those of the first, and list the newest ones of a status."""
-        if not (prefixes := TaskStore.prefixes(self._store)):
+        if not (prefixes := topics.prefixes(self._store)):
             return {}
         tasks = self._open(prefix or prefixes[0])
         found = list(islice(tasks.find(status, name=name or None), MAX_LISTED))
@@ -34,9 +35,11 @@ class TaskOperations:
         """Describe a task."""
         if not (state := (tasks := self._open(prefix)).get(task_id)):
             raise ValueError(f"there is no task {task_id!r}: its result may have expired")
-        return tasks.describe(state)
+        return display.describe_fully(tasks, state)
 
     def change_tasks(self, prefix: str, action: Literal["retry", "cancel"], ids: list[str]) -> int:
         """Retry or cancel tasks, and return how many have changed."""
         tasks = self._open(prefix)
-        return sum(tasks.retry(one) == one if action == "retry" else tasks.cancel(one) for one in ids)
+        if action == "retry":
+            return len([task_id for task_id in ids if tasks.retry(task_id) == task_id])
+        return len([task_id for task_id in ids if tasks.cancel(task_id)])

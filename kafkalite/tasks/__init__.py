@@ -1,4 +1,4 @@
-"""Background tasks for any Python application: results, retries, delays, cron, and steps that commit once.
+"""Background tasks for any Python application: results, retries, delays, cron, and writes that commit once.
 
     from kafkalite.tasks import Tasks
 
@@ -12,27 +12,40 @@
 
 Names and statuses are those of `django.tasks`. From the bottom up:
 
-    state         what is stored about a task
-    task_store    the topics, and each change of a state
-    runner        one attempt at a task, and what follows from its outcome
-    cron          enqueues periodic tasks
-    pool          worker processes; `reloading` restarts them
-    options       the checks of options
+    the stored tasks                                   running them
+    state         what is stored about a task          context       `TaskContext`
+    topics        where it is stored                   call          calls a function within its timeout
+    counting      counts tasks; see also `running`     worker_notes  why a worker was killed
+    unique_keys   one task for each key                leases        one copy of a task, despite a server's outage
+    retention     when results are deleted             runner        one attempt, and what follows from its outcome
+    task_store    each change of a state               cron          enqueues periodic tasks
+    display       describes a task for people          monitor       cancels running tasks, and finds new `queues`
+    connection    opens the store on first use         pool          worker processes; see also `burst`, `reloading`
+
+The API is on top of both. `kafkalite.contrib.django` is another one.
+
+    conversion    converts one value by its annotation
+    decorators    which arguments a function's decorators supply
     signature     converts arguments and results by a function's annotations
     result        `TaskResult`
-    task          `Task`
+    task          `Task`, whose `options` are checked as Django's are
     app           `Tasks`
-
-`kafkalite.contrib.django` takes the place of `signature` and all that follows it.
 """
 
 from kafkalite.errors import TaskFailedError, TaskNotFoundError
 from kafkalite.tasks.app import Tasks
+from kafkalite.tasks.context import TaskContext
 from kafkalite.tasks.result import TaskResult
-from kafkalite.tasks.runner import TaskContext
 from kafkalite.tasks.state import TaskError, TaskState
 from kafkalite.tasks.task import Task
 
 __all__ = [
-    "Task", "TaskContext", "TaskError", "TaskFailedError", "TaskNotFoundError", "TaskResult", "TaskState", "Tasks"
-]  # fmt: skip
+    "Task",
+    "TaskContext",
+    "TaskError",
+    "TaskFailedError",
+    "TaskNotFoundError",
+    "TaskResult",
+    "TaskState",
+    "Tasks",
+]

@@ -1,11 +1,10 @@
 """`Tasks`: an application declares its tasks with it, and runs them."""
 
-import json
 import logging
 import os
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
 from importlib import import_module
@@ -22,18 +21,24 @@ from typing import (
 )
 
 from kafkalite import Store, aio
-from kafkalite.api.store import refusing_writes
-from kafkalite.config import ConfigMapping
+from kafkalite.api.handle import refusing_writes
+from kafkalite.config import ConfigMapping, without_login
 from kafkalite.errors import ConfigError
 from kafkalite.tasks import pool
+from kafkalite.tasks.call import Call
+from kafkalite.tasks.connection import Connection
+from kafkalite.tasks.context import TaskContext
 from kafkalite.tasks.cron import Schedule
 from kafkalite.tasks.options import TaskOptions, check_options
+from kafkalite.tasks.queues import check_queues
 from kafkalite.tasks.result import TaskResult
-from kafkalite.tasks.runner import Call, Limits, Runner, TaskContext
+from kafkalite.tasks.runner import Limits, Runner
+from kafkalite.tasks.signature import decode_untyped_result
 from kafkalite.tasks.state import Status, TaskState
 from kafkalite.tasks.stopping import Stopper
 from kafkalite.tasks.task import Task
-from kafkalite.tasks.task_store import RESULT_TTL, Connection, TaskStore
+from kafkalite.tasks.task_store import TaskStore
+from kafkalite.tasks.topics import RESULT_TTL
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -64,7 +69,8 @@ class Tasks:
         prefix: The start of the topics' names, and the name of the share group. Applications that share a store need
             different ones.
         queues: Queues that `Task.using` may name, in addition to "default" and those of the decorators.
-        result_ttl: How long a finished task is kept. Unfinished tasks never expire.
+        result_ttl: How long a finished task is kept. Unfinished tasks never expire. In a full store, the oldest
+            successful ones are deleted earlier.
         max_lost_workers: A task fails once this many workers have died while they ran it, 1 to 100.
             With `concurrency`, a crash counts against all tasks of its worker, so allow more than one.
             A kill for a timeout, or after the pool was told to stop, does not count.
@@ -97,7 +103,7 @@ class Tasks:
         self._stopper = Stopper()
 
     def __repr__(self) -> str:
-        return f"<Tasks of {self._connection.location!r}>"
+        return f"<Tasks of {_without_password(self._connection.location)!r}>"
 
     @property
     def task_store(self) -> TaskStore:
@@ -130,17 +136,20 @@ class Tasks:
     def task(self, function: Any = None, /, *, takes_context: bool = False, **options: Any) -> Any:
         """Declare a function, plain or `async def`, as a task: `@app.task` or `@app.task(retries=3)`.
 
-        Its arguments and its return value are stored as JSON, and converted by its annotations.
+        Its arguments and its return value are stored as JSON, and converted by its annotations. Where the return
+        annotation is missing or not precise, as in `dict`, the result has its JSON form: a date is read as a string.
 
         Args:
             function: The function, if the decorator is used without parentheses.
             takes_context: Whether its first argument is a `TaskContext`.
             **options: `name`, by default the function's module and name. `queue_name`, "default" by default.
                 `priority`, -100 to 100, of which only the sign counts. `retries`, how many times to run it again after
-                an exception or a timeout, 0 by default. `backoff`, the delays between attempts, as a `Backoff` or in
-                seconds. `timeout`, the seconds after which an async task is canceled, or a blocking one's worker is
-                replaced. `cron`, an expression such as "0 3 * * *", with an optional first field for seconds.
-                `timezone`, the IANA time zone of `cron`, "UTC" by default.
+                an exception or a timeout; by default, only `RetryAfter` causes retries, up to 4.
+                `backoff`, the delays between attempts, as a `Backoff` or in seconds. `timeout`, the seconds after
+                which an async task is canceled, or a blocking one's worker is replaced. `cron`, an expression such as
+                "0 3 * * *", with an optional first field for seconds, or a name such as "@daily".
+                `timezone`, the IANA time zone of `cron`, "UTC" by default. `discard_result`, whether the return value
+                is neither checked nor stored, so that `get` returns `None`; False by default.
 
         Returns:
             The `Task`, or a decorator that returns it.
@@ -197,7 +206,7 @@ class Tasks:
         return self.task_store.find(*statuses, name=name, since=since, until=until)
 
     def counts(self) -> dict[Status, int]:
-        """Count the tasks, without reading the successful ones.
+        """Count the tasks, without reading them. While workers are busy, the numbers can be off by a few.
 
         Returns:
             The number for each of the four statuses.
@@ -228,7 +237,7 @@ class Tasks:
             workers: The number of processes, 1 to 256.
             concurrency: How many tasks each worker runs at a time, 1 to 1000. Async tasks share an event loop, and
                 blocking ones run in threads.
-            queues: The queues to run. By default, those of this application, and any others that have tasks now.
+            queues: The queues to run. By default, those of this application, and any others that exist or appear later.
             burst: Return once no task is due or waits for a retry.
             max_jobs: Replace a worker with a new process after this many tasks. `None` means no limit.
             reload: Run this program again whenever a Python file below the working directory changes.
@@ -239,13 +248,14 @@ class Tasks:
             With `burst`, the tasks that are still READY because the workers could not run them.
 
         Raises:
-            ConfigError: An argument is not valid, or workers cannot import this object.
+            ConfigError: An argument is not valid, a task's annotation is not supported, or workers cannot import this
+                object.
             WorkerError: Workers cannot start.
         """
         check_options(queues=queues)
-        known_queues = [*self._queues, *self.task_store.other_queues(self._queues)]
-        if unknown_queues := set(queues) - set(known_queues):
-            raise ConfigError(f"there is no queue {min(unknown_queues)!r}: pass some of {known_queues}")
+        self._check_annotations()
+
+        check_queues(self.task_store.topics, queues, declared=list(self._queues))
 
         task_modules = list(dict.fromkeys(task.func.__module__ for task in self._tasks.values()))
         app_module, variable = self._import_path(task_modules)
@@ -255,7 +265,9 @@ class Tasks:
         return pool.run(
             self.task_store,
             start_worker,
-            queues or known_queues,
+            queues or list(self._queues),
+            finds_queues=not queues,
+            names=list(self._tasks),
             schedules=self._schedules,
             burst=burst,
             workers=workers,
@@ -275,6 +287,18 @@ class Tasks:
         """
         self._stopper.stop()
 
+    def _check_annotations(self) -> None:
+        """Raise one `ConfigError` for all tasks that could never run."""
+        problems = []
+        for task in self._tasks.values():
+            try:
+                task._signature.check_parameter_types()
+                task._check_return_type()
+            except ConfigError as error:
+                problems.append(str(error))
+        if problems:
+            raise ConfigError("\n".join(problems))
+
     def _import_path(self, preferred_modules: list[str]) -> tuple[str, str]:
         """Return the names of a module, and of its variable that holds this object or one of its tasks."""
         for module in [*preferred_modules, *sys.modules]:
@@ -288,18 +312,23 @@ class Tasks:
     def testing(self) -> Iterator[Self]:
         """Use a new, temporary store for a `with` block, so that a test leaves nothing in the real one.
 
-        Topics that were opened before the block belong to the real store, so `append` and new transactions refuse
-        them. A producer that is already open, and other connections to that store, still write to it.
+        Meanwhile, all connections of this process to the real store are read-only. So topics, producers and
+        transactions that were opened before the block raise `StorePermissionError` instead of writing to it.
 
         Yields:
             This object. Call `run_due` to run the tasks that the test has enqueued.
         """
         real = self._connection
-        reason = f"{real.location} is the real store: inside testing(), open the topic again with app.store.topic()"
+        location = real.open().store.location if real.is_open else real.location
+        reason = (
+            f"{_without_password(location)} is the real store: inside testing(), open the topic again with "
+            "app.store.topic(), and use new producers and transactions"
+        )
+
         self._connection = Connection(":memory:", None, real.prefix, real.result_ttl)
         self._connection.is_pinned = True
         try:
-            with refusing_writes(real.open().store, reason) if real.is_open else nullcontext():
+            with refusing_writes(location, reason):
                 yield self
         finally:
             temporary = self._connection
@@ -319,6 +348,7 @@ class Tasks:
         Returns:
             The number of attempts.
         """
+        self.task_store.apply_settings(list(self._tasks))
         return self._runner().run_due(skip_delays=skip_delays)
 
     def _runner(self) -> Runner:
@@ -332,8 +362,12 @@ class Tasks:
     def _decode_result(self, state: TaskState) -> Any:
         task = self._tasks.get(state.name)
         if task is None:
-            return json.loads(bytes(state.return_value))
-        return task._signature().decode("return", state.return_value)
+            return decode_untyped_result(state.return_value)
+        return task._decode_result(state)
+
+
+def _without_password(location: str) -> str:
+    return without_login(location) if "://" in location else location
 
 
 def _import_all(modules: list[str], begin: Callable[[], object]) -> None:

@@ -6,7 +6,7 @@ from typing import Any, Final, TypedDict
 
 from kafkalite import Backoff, Transaction, aio
 from kafkalite.errors import ConfigError
-from kafkalite.tasks.task_store import MAX_TTL, PREFIX
+from kafkalite.tasks.topics import MAX_TTL, PREFIX
 
 MAX_SECONDS: Final = 365 * 86400
 MAX_DELAY_DAYS: Final = 100_000
@@ -25,6 +25,7 @@ class TaskOptions(TypedDict, total=False):
     timeout: float | None
     cron: str
     timezone: str
+    discard_result: bool
 
 
 def check_options(**options: object) -> None:
@@ -53,6 +54,8 @@ def _check_option(name: str, value: object) -> None:
             require(_is_int_between(value, 0, 10_000), "0 to 10000")
         case "priority":
             require(_is_int_between(value, -100, 100), "-100 to 100")
+        case "discard_result":
+            require(isinstance(value, bool), "True or False")
         case "backoff":
             require(isinstance(value, Backoff) or is_seconds(value), "a kafkalite.Backoff, or seconds")
         case "timeout":

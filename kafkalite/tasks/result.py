@@ -15,9 +15,12 @@ from kafkalite.errors import KafkaTimeoutError, TaskFailedError, TaskNotFoundErr
 from kafkalite.log import log_text
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import READS, DedicatedThread
+from kafkalite.tasks.connection import Connection
+from kafkalite.tasks.display import waiting_for
 from kafkalite.tasks.options import is_seconds
 from kafkalite.tasks.state import UNKNOWN_NAME, Status, TaskState
-from kafkalite.tasks.task_store import Connection, TaskStore, Unfinished
+from kafkalite.tasks.task_store import TaskId, TaskStore
+from kafkalite.tasks.topics import Unfinished
 
 R = TypeVar("R")
 
@@ -41,19 +44,23 @@ class Application(Protocol):
 
 
 class TaskResult(Generic[R]):
-    """A handle for one enqueued task. Each use reads the store, so there is nothing to refresh.
+    """A handle for one enqueued task. Each use reads the store, so there is nothing to refresh."""
 
-    Attributes:
-        id: The task's id, which cannot be guessed. Pass it to `get_result` in any process.
-    """
-
-    def __init__(self, app: Application, task_id: str, name: str | None = None) -> None:
-        self.id = task_id
+    def __init__(self, app: Application, task_id: str | TaskId, name: str | None = None) -> None:
+        self._id = task_id if isinstance(task_id, TaskId) else TaskId(task_id)
         self._app = app
         self._name = name
 
     def __repr__(self) -> str:
         return f"<TaskResult {self.id}>"
+
+    @property
+    def id(self) -> str:
+        """The task's id, which cannot be guessed. Pass it to `get_result` in any process.
+
+        With a unique key, the commit of a transaction can change it to the id of a waiting task. Both ids then work.
+        """
+        return self._id.read()
 
     @property
     def state(self) -> TaskState:
@@ -76,7 +83,8 @@ class TaskResult(Generic[R]):
 
         Raises:
             TaskFailedError: The task has failed, or was canceled.
-            TaskNotFoundError: The id is unknown, or the result has expired.
+            DeserializationError: It has succeeded, but its value was not stored, or does not match its annotation.
+            TaskNotFoundError: The id is unknown, or the result has expired or was deleted in a full store.
             TimeoutError: The task is not finished yet, or a server has not responded 3 seconds after the timeout.
         """
         check_timeout(timeout)
@@ -108,7 +116,8 @@ class TaskResult(Generic[R]):
 
         Raises:
             TaskFailedError: The task has failed, or was canceled.
-            TaskNotFoundError: The id is unknown, or the result has expired.
+            DeserializationError: It has succeeded, but its value was not stored, or does not match its annotation.
+            TaskNotFoundError: The id is unknown, or the result has expired or was deleted in a full store.
             TimeoutError: The task is not finished yet, or a server has not responded 3 seconds after the timeout.
         """
         check_timeout(timeout)
@@ -125,24 +134,30 @@ class TaskResult(Generic[R]):
                     await self._app.task_store.wait_async(task, min(deadline.left(), RECHECK_SECONDS))
 
     def cancel(self) -> bool:
-        """Cancel the task if it is READY. It becomes FAILED, with a `TaskCanceledError`.
+        """Cancel the task. It becomes FAILED, with a `TaskCanceledError`, and is not retried.
+
+        A running task is stopped as after a timeout, and stays RUNNING until its code has stopped. This call does not
+        wait for that, but `get` does. Neither its result nor its transaction is stored.
 
         Returns:
-            True if this call canceled the task, which will then not start. False if it is running or finished.
+            True if this call canceled the task. False if it is finished, or was canceled before.
 
         Raises:
-            TaskNotFoundError: The id is unknown, or the result has expired.
+            TaskNotFoundError: The id is unknown, or the result has expired or was deleted in a full store.
         """
         return self._app.task_store.cancel(self.state.id)
 
     async def acancel(self) -> bool:
-        """Cancel the task if it is READY. It becomes FAILED, with a `TaskCanceledError`.
+        """Cancel the task. It becomes FAILED, with a `TaskCanceledError`, and is not retried.
+
+        A running task is stopped as after a timeout, and stays RUNNING until its code has stopped. This call does not
+        wait for that, but `get` does. Neither its result nor its transaction is stored.
 
         Returns:
-            True if this call canceled the task, which will then not start. False if it is running or finished.
+            True if this call canceled the task. False if it is finished, or was canceled before.
 
         Raises:
-            TaskNotFoundError: The id is unknown, or the result has expired.
+            TaskNotFoundError: The id is unknown, or the result has expired or was deleted in a full store.
         """
         return await self._app._connection.threads.call(self.cancel)
 
@@ -154,7 +169,7 @@ class TaskResult(Generic[R]):
             not started, that one is returned, and nothing changes.
 
         Raises:
-            TaskNotFoundError: The id is unknown, or the result has expired.
+            TaskNotFoundError: The id is unknown, or the result has expired or was deleted in a full store.
         """
         task_id = self._app.task_store.retry(self.state.id)
         if task_id is None:
@@ -164,25 +179,30 @@ class TaskResult(Generic[R]):
     def _checked(self, state: TaskState | None) -> TaskState:
         if state is None or (self._name and state.name not in (self._name, UNKNOWN_NAME)):
             raise TaskNotFoundError(
-                f"there is no {self._name or 'such'} task with the id {self.id!r:.80}: its result may have expired, or "
-                "its transaction has not committed"
+                f"there is no {self._name or 'such'} task with the id {self.id!r:.80}: either its result is gone, "
+                "because it has expired or was deleted to make room in a full store, or its transaction has not "
+                "committed"
             )
         return state
 
     def _look_up(self, deadline: Deadline) -> TaskState | Unfinished:
         """Return the final state, or the one whose change to wait for."""
+        task_id = self.id
         while True:
-            unfinished = self._app.task_store.unfinished(self.id)
+            unfinished = self._app.task_store.unfinished(task_id)
             if unfinished and not unfinished.state.is_finished:
                 break
             state = self.state
             if state.is_finished:
                 return state
-            # The task was enqueued or retried between the two reads.
+            # Another task stands in for this one, or it was enqueued or retried between the two reads.
+            task_id = state.id
 
         state = self._checked(unfinished.state)
         if deadline.passed():
-            raise TimeoutError(f"{state} is still {state.status}: {_timeout_hint(state)}")
+            raise TimeoutError(
+                f"{state} is still {state.status}, and is waiting for {waiting_for(self._app.task_store, state)}"
+            )
         return unfinished
 
     def _value(self, state: TaskState) -> R:
@@ -193,14 +213,6 @@ class TaskResult(Generic[R]):
 
         value: R = self._app._decode_result(state)
         return value
-
-
-def _timeout_hint(state: TaskState) -> str:
-    if state.reason:
-        return state.reason
-    if state.started_at or state.run_after:
-        return "wait longer"
-    return "is a worker running?"
 
 
 def _ignoring_outages_until(deadline: Deadline) -> AbstractContextManager[None]:

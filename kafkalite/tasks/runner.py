@@ -3,41 +3,62 @@
     outcome                                       the task              counts toward
     it returns                                    SUCCESSFUL
     it raises, or exceeds its timeout             READY, or FAILED      its `retries`
+    it is canceled                                FAILED
     it raises `Defer`                             READY                 nothing
     it raises after an outdated read              runs again            nothing, until `MAX_ERROR_RERUNS`
-    its step has a conflict                       runs again            nothing; after `MAX_RERUNS`, it is blocked
-    its worker is killed for another's timeout    READY                 nothing
+    its transaction has a conflict                runs again            nothing; after `MAX_RERUNS`, it is blocked
+    it has the same conflict twice                READY, or FAILED      its `retries`
+    its worker is killed for another task         READY                 nothing
     its worker is killed after SIGTERM            READY                 nothing
     it is found RUNNING: its worker was lost      READY, or FAILED      `max_lost_workers`
     it is *blocked*: unknown, or in an outage     READY, or FAILED      `max_blocked_time`
+
+A run that is repeated without counting as a failure or a lost worker is a *rerun*. It is in the state and in the log.
 
 `handle` returns only when the task is finished. Otherwise it raises `Defer`, so the share group keeps the record. All
 counts are in the task's state, and not in the group: a record that the group discarded would strand its task.
 """
 
-import asyncio
 import os
-import secrets
-import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any, Final, NamedTuple
-from weakref import WeakSet
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from kafkalite import Backoff, Defer, KafkaliteError, OffsetConflictError, ShareRecord, Transaction, errors
 from kafkalite.common.unstored_sends import temporary_barrier
-from kafkalite.log import RepeatedLog, log
-from kafkalite.system import clock, descriptors, processes
-from kafkalite.tasks.state import TaskState, error_of, failed, limited, now, seconds_until_due, unblocked, with_error
-from kafkalite.tasks.task_store import TaskStore, Unfinished, id_of
-from kafkalite.workers import failure_of, time_limit
-from kafkalite.workers.time_limits import CANCEL_SECONDS, Overdue, await_in_loop
+from kafkalite.system import clock
+from kafkalite.system.clock import Deadline
+from kafkalite.tasks import unique_keys, worker_notes
+from kafkalite.tasks.call import Call, NotCalledError
+from kafkalite.tasks.context import TaskContext
+from kafkalite.tasks.leases import MAX_START_SECONDS
+from kafkalite.tasks.logs import logger, rarely
+from kafkalite.tasks.state import (
+    TaskState,
+    canceled,
+    error_of,
+    failed,
+    now,
+    released,
+    seconds_until_due,
+    succeeded,
+    unblocked,
+    unstarted,
+    with_error,
+    with_rerun,
+)
+from kafkalite.tasks.task_store import TaskStore
+from kafkalite.tasks.topics import LEVELS, Unfinished, id_of, level_of
+from kafkalite.workers import failure_of
+from kafkalite.workers.failures import PoolFailure
+from kafkalite.workers.time_limits import Overdue, is_pool_stopping
 
-LOGGER: Final = "kafkalite.tasks"
-rarely: Final = RepeatedLog(LOGGER)
+T = TypeVar("T")
+
 OUTAGES: Final = (
     errors.IndeterminateError,
     errors.StoreBusyError,
@@ -46,78 +67,18 @@ OUTAGES: Final = (
 )
 WORKER_FREE_SPACE: Final = 0.25
 """Less than the application must leave, so that the tasks of a full backlog can still enqueue others."""
-MAX_RERUNS, MAX_ERROR_RERUNS = 10, 3
-"""After a conflict; and after an exception with outdated reads, which the task itself may have changed."""
+MAX_RERUNS: Final = 10
+"""How often in a row a task runs again after a conflict."""
+MAX_ERROR_RERUNS: Final = 3
+"""The same after an exception with outdated reads, which the task itself may have changed."""
 RERUN_BACKOFF: Final = Backoff(initial=0.002, factor=2, maximum=1, jitter=1)
 PAUSE_SECONDS: Final = 0.5
 """Between two tries of a write that the store does not accept."""
-MAX_WAIT_SECONDS, CHECK_SECONDS = 15.0, 0.02
-"""Between two checks of a task that is blocked or waits for its unique key; and at least, for each such task."""
-MAX_DEFERRAL: Final = 86400
-RECONNECT_SECONDS: Final = 3.0
-"""A server redelivers all records after an outage. Their workers have this long to store their outcomes."""
-
-steps: Final["WeakSet[Transaction]"] = WeakSet()
-"""The transactions of running tasks, which are exempt from back pressure."""
-
-
-class NotCalledError(Exception):
-    """Raised by an adapter if a task's function has refused its arguments, and so has not started."""
-
-
-class TaskContext:
-    """The first argument of a task that has `takes_context=True`.
-
-    Attributes:
-        id: The task's id. It is the same in every attempt, so it can serve as an idempotency key.
-        attempt: The number of this attempt, counted from 1. A run that used up no attempt does not increase it.
-        state: The task's `TaskState` at the start of this attempt.
-    """
-
-    def __init__(self, tasks: TaskStore, state: TaskState) -> None:
-        self.id = state.id
-        self.attempt = state.failures + 1
-        self.state = state
-        self._tasks = tasks
-        self._lock = threading.Lock()
-        self._step: Transaction | None = None
-        self._has_ended = False
-
-    @property
-    def transaction(self) -> Transaction:
-        """The task's step: an open transaction that commits with its result, and is dropped if the attempt fails.
-
-        Do not commit it yourself. If a key that it has read changes, the task runs again without using up an attempt.
-        """
-        with self._lock:
-            if self._has_ended:
-                raise errors.TransactionStateError(f"{self.state} has ended: use its transaction before it returns")
-            if self._step is None:
-                self._step = self._tasks.store.transaction().__enter__()
-                steps.add(self._step)
-            return self._step
-
-    def _may_be_due_to_reads(self, error: BaseException) -> bool:
-        with suppress(KafkaliteError):
-            return self._step is not None and self._step.has_outdated_reads() and not failure_of(error).is_final
-        return False
-
-    def _close(self) -> None:
-        self._has_ended = True
-        if self._step is not None:
-            self._step.close()
-
-
-class Call(NamedTuple):
-    """How the current code runs a task."""
-
-    function: Callable[[TaskContext], object]
-    encode: Callable[[Any], bytes]
-    """Converts the return value to JSON."""
-    retries: int
-    backoff: Backoff | None
-    """With None, only `RetryAfter` causes a retry."""
-    timeout: float | None
+MAX_WAIT_SECONDS: Final = 15.0
+"""Between two checks of a task that is blocked, or waits for its unique key."""
+CHECK_SECONDS: Final = 0.02
+"""The least time between the checks of two such tasks."""
+MAX_DEFERRAL_SECONDS: Final = 86400
 
 
 class Limits(NamedTuple):
@@ -130,8 +91,9 @@ class Limits(NamedTuple):
 class Runner:
     """Runs tasks in this process, one in each thread that calls it.
 
-    `prepare` gets a task and its arguments. Whatever it raises blocks the task. `on_finished` gets each final state
-    that this runner has stored, with the exception if the task failed.
+    `prepare` gets a task and its arguments. A `ConfigError` from it fails the task, and any other exception blocks it.
+    `on_finished` gets each final state that this runner has stored, with the exception if the task failed. It is not
+    called for a canceled task.
     """
 
     def __init__(
@@ -145,285 +107,381 @@ class Runner:
         self._limits = limits
         self._prepare = prepare
         self._on_finished = on_finished or _log_finished
+
         self._pid = os.getpid()
-        self._id = process_name(self._pid) + secrets.token_hex(3)  # a restarted container has the same name
-        self._began, self._checks_end = now(), 0.0
-        self._running: dict[str, object] = {}
-        self._interruptions: tuple[type[BaseException], ...] = (Overdue,)
+        self._id = worker_notes.own_id()
+        self._has_leases = tasks.is_remote and worker_notes.is_in_pool()
+        self._began = now()
+        self._last_check_time = 0.0
+        """When the last of the waiting tasks is checked again, by the monotonic clock."""
+        self._records_by_id: dict[str, object] = {}
+        self._fatal_errors: tuple[type[BaseException], ...] = (Overdue,)
 
     def handle(self, record: ShareRecord[Any, Any]) -> None:
         """Run the task of a queue's record, unless it is finished. Raises `Defer` if it is unfinished afterward."""
         task_id = id_of(record)
         self.tasks.free_space = WORKER_FREE_SPACE
-        if self._running.setdefault(task_id, record) is not record:  # redelivered to another thread after an outage
-            raise Defer(RECONNECT_SECONDS)
+        if self._records_by_id.setdefault(task_id, record) is not record:
+            # After an outage, the server has delivered a record again that another thread still has.
+            raise self._check_later(timedelta(0))
+
         try:
             self._handle(task_id, record)
-        except OffsetConflictError:  # canceled, or taken over; the next delivery finds out
-            raise Defer(0) from None
+        except OffsetConflictError:
+            raise Defer(0) from None  # The next delivery finds out what has changed.
         except errors.ClosedError as error:
             raise SystemExit(f"a task has closed the worker's store: {error}") from None
-        except KafkaliteError as error:
+        except (errors.StoreFullError, *OUTAGES) as error:
             rarely.warning("task %s waits for the store: %s", task_id, error)
             raise Defer(PAUSE_SECONDS) from None
+        except (errors.StorePermissionError, errors.UnknownTopicError) as error:
+            # Waiting would not help, and each try could run the task again.
+            raise PoolFailure(f"the state of task {task_id} cannot be read or stored: {error}") from None
+        except KafkaliteError as error:
+            rarely.error("the state of task %s cannot be read or stored: %s", task_id, error)
+            raise Defer(MAX_WAIT_SECONDS) from None
         finally:
-            del self._running[task_id]
-
-    def run_due(self, *, skip_delays: bool = False) -> int:
-        """Run the tasks that are due, and those that they enqueue, without a queue. Return the number of runs."""
-        self._interruptions = (Overdue, KeyboardInterrupt)
-        tried: set[tuple[str, int]] = set()
-        while True:
-            before = len(tried)
-            for one in reversed(sorted(self.tasks.find("READY"), key=lambda it: (it.priority > 0) - (it.priority < 0))):  # noqa: C413
-                found = self.tasks.unfinished(one.id)
-                if not found or found.state != one or (one.id, one.failures) in tried:
-                    continue
-                if (seconds_until_due(one) <= 0 or skip_delays) and not self.tasks.is_waiting_for_key(one):
-                    tried.add((one.id, one.failures))
-                    with suppress(Defer, OffsetConflictError):
-                        self._attempt(found, is_suspect=False)
-            if len(tried) == before:
-                return before
-            skip_delays = False
+            del self._records_by_id[task_id]
 
     def _handle(self, task_id: str, record: ShareRecord[Any, Any]) -> None:
-        if (found := self.tasks.unfinished(task_id)) is None:
+        task = self.tasks.unfinished(task_id)
+        if task is None:
             return
-        state = found.state
-        if state.is_finished:  # it is not valid
-            self._save(state, found.offset)
+
+        state = task.state
+        if state.is_finished:
+            # `unfinished` returns a task whose stored state is invalid as FAILED. Store that outcome.
+            self._finish(task, state, None)
         elif state.generation and not (record.value or b"").startswith(b"%d " % state.generation):
-            return
+            return  # The task was canceled and retried, so it has a newer record.
         elif state.status == "RUNNING":
-            self._recover(found)
-        elif (seconds := seconds_until_due(state)) > 0:
-            raise Defer(min(seconds, MAX_DEFERRAL))
-        elif self.tasks.is_waiting_for_key(state):
+            self._recover(task)
+        elif seconds_until_due(state) > 0:
+            raise _defer_until_due(state)
+        elif unique_keys.awaited_task(self.tasks.topics, state) is not None:
             raise self._check_later(now() - (state.run_after or state.enqueued_at))
         else:
-            self._attempt(found, is_suspect=record.delivery_count > 1)
+            self._attempt(task, is_suspect=record.delivery_count > 1)
 
-    def _recover(self, found: Unfinished) -> None:
-        """End an attempt that has no outcome."""
-        state, offset = found
-        worker, limit = state.worker_ids[-1], self._limits.max_lost_workers
-        # Either the response to its start was lost, or its worker was killed for a reason other than this task.
-        if worker == self._id or (not state.is_timed_out and self.tasks.is_excused(worker)):
-            return self._save(_unstarted(state), offset)
-        if state.is_timed_out:
-            call = None
-            with suppress(BaseException):  # without its code, this counts as a lost worker
-                call = self._call_of(state)
-            if call:
-                timeout = errors.TaskTimeoutError(f"worker {worker} was killed: {_late(call)}")
-                timeout.add_note(self.tasks.stack_at_timeout(state))
-                return self._fail(found, call, timeout)
-        elif self.tasks.store.location.startswith("kafka://"):
-            self.tasks.wait(found, RECONNECT_SECONDS)
-        state = replace(state, status="READY", lost_workers=state.lost_workers + 1, is_timed_out=False)
+    def run_due(self, *, skip_delays: bool = False) -> int:
+        """Run the tasks that are due, and those that they enqueue, without a queue. Return the number of attempts."""
+        self._fatal_errors = (Overdue, KeyboardInterrupt)
+        attempts: set[tuple[str, int]] = set()
+
+        while True:
+            count_before = len(attempts)
+            oldest_first = reversed(list(self.tasks.find("READY")))
+            for state in sorted(oldest_first, key=lambda state: LEVELS.index(level_of(state))):
+                task = self.tasks.unfinished(state.id)
+                if task is None or task.state != state or (state.id, state.failures) in attempts:
+                    continue
+                is_due = skip_delays or seconds_until_due(state) <= 0
+                if is_due and unique_keys.awaited_task(self.tasks.topics, state) is None:
+                    attempts.add((state.id, state.failures))
+                    with suppress(Defer, OffsetConflictError):
+                        self._attempt(task, is_suspect=False)
+
+            if len(attempts) == count_before:
+                return count_before
+            skip_delays = False
+
+    # An attempt without an outcome
+
+    def _recover(self, task: Unfinished) -> None:
+        """End the attempt of a task that was found RUNNING, unless its code may still be."""
+        state = task.state
+        worker_id = state.worker_ids[-1]
+        if state.has_lease and worker_id != self._id:
+            raise self._check_later(timedelta(0))
+
+        if state.is_canceled:
+            self._finish_canceled(task)
+        elif state.is_timed_out:
+            self._recover_from_timeout(task)
+        elif worker_id == self._id:
+            self._requeue(task, "its worker could not store its start or its outcome")
+        elif worker_notes.is_excused(self.tasks, state):
+            self._requeue(task, f"worker {worker_id} was ended for another task, or because its pool was stopping")
+        else:
+            self._count_lost_worker(task)
+
+    def _requeue(self, task: Unfinished, reason: str) -> None:
+        self._save(task, with_rerun(unstarted(task.state), reason), interrupts_worker=True)
+        logger.warning("%s runs again: %s", task.state, reason)
+        raise Defer(0)
+
+    def _recover_from_timeout(self, task: Unfinished) -> None:
+        try:
+            call = self._call_of(task.state)
+        except BaseException:  # noqa: BLE001  (an import runs any code)
+            # Only the task's code knows how many retries it has.
+            self._count_lost_worker(task)
+            return
+
+        timeout = errors.TaskTimeoutError(f"worker {task.state.worker_ids[-1]} was killed: {call.timeout_text()}")
+        timeout.add_note(worker_notes.stack_at_timeout(self.tasks, task.state))
+        self._fail(task, call, timeout)
+
+    def _count_lost_worker(self, task: Unfinished) -> None:
+        state = replace(released(task.state), lost_workers=task.state.lost_workers + 1)
+        limit = self._limits.max_lost_workers
         error = errors.WorkerLostError(
-            f"worker {worker} crashed, was killed or lost its connection, {state.lost_workers} of {limit}"
+            f"worker {state.worker_ids[-1]} crashed, was killed or lost its connection, {state.lost_workers} of {limit}"
         )
-        return self._save((with_error if state.lost_workers < limit else failed)(state, error), offset, error)
+
+        # The worker may only be suspended, so its pool is told to check on it.
+        if state.lost_workers >= limit:
+            final = self._save(task, failed(state, error), interrupts_worker=True)
+            self._on_finished(final.state, error)
+            return
+        self._save(task, with_error(state, error), interrupts_worker=True)
+        logger.warning("%s runs again: %s", state, error)
+        raise Defer(0)
+
+    # Running a task
+
+    def _attempt(self, task: Unfinished, *, is_suspect: bool) -> None:
+        """Run a READY task."""
+        try:
+            self._prepare_and_run(task, is_suspect=is_suspect)
+        except OffsetConflictError:
+            # A cancellation changes the task's state, so it makes every outcome fail in this way.
+            current = self.tasks.unfinished(task.state.id)
+            if current is None or not current.state.is_canceled or current.state.worker_ids[-1] != self._id:
+                raise
+            self._finish_canceled(current)
+
+    def _prepare_and_run(self, task: Unfinished, *, is_suspect: bool) -> None:
+        ready_state = task.state
+        if is_suspect:
+            # Importing the task's code may have killed a worker. That counts only if the task is RUNNING.
+            task = self._start(task)
+
+        try:
+            call = self._call_of(ready_state)
+        except errors.ConfigError as error:
+            self._finish(task, failed(ready_state, error), error)
+            return
+        except BaseException as error:  # noqa: BLE001  (an import runs any code)
+            self._reraise_if_fatal(error)
+            self._block(task, ready_state, error)
+            return
+
+        if not is_suspect:
+            task = self._start(task)
+        elif self._has_leases:
+            task = self._save_running(task, task.state)  # The import may have outlasted the lease.
+        self._run_until_stored(task, call)
 
     def _call_of(self, state: TaskState) -> Call:
-        if (arguments := self.tasks.arguments(state)) is None:
-            raise LookupError("the task's arguments were deleted")
+        arguments = self.tasks.arguments(state)
+        if arguments is None:
+            raise errors.ConfigError("the task's arguments were deleted: enqueue it again")
         return self._prepare(state, arguments)
 
-    def _attempt(self, found: Unfinished, *, is_suspect: bool) -> None:
-        """Run a READY task. Importing its code may have killed a worker, so a suspect is marked as started first."""
-        started = self._start(found) if is_suspect else None
-        try:
-            call = self._call_of(found.state)
-        except BaseException as error:  # noqa: BLE001  (an import runs any code)
-            self._check_caught(error)
-            return self._block(found.state, (started or found).offset, error, is_running=is_suspect)
-        started = started or self._start(found)
-        runs = 0
-        while conflict := self._run(started, call, runs):
-            if (runs := runs + 1) > MAX_RERUNS:
-                return self._block(_unstarted(started.state), started.offset, conflict)
-            clock.sleep(RERUN_BACKOFF.delay(runs))
-            if self.tasks.unfinished(found.state.id) != started:
-                raise Defer(0)
-        return None
-
-    def _start(self, found: Unfinished) -> Unfinished:
-        state, time = found.state, now()
+    def _start(self, task: Unfinished) -> Unfinished:
+        time = now()
         state = replace(
-            state, status="RUNNING", started_at=state.started_at or time, last_attempted_at=time, retry_at=None,
-            worker_ids=[*state.worker_ids, self._id],
-        )  # fmt: skip
-        return Unfinished(state, self.tasks.save(state, found.offset))
+            task.state,
+            status="RUNNING",
+            started_at=task.state.started_at or time,
+            last_attempted_at=time,
+            retry_at=None,
+            worker_ids=[*task.state.worker_ids, self._id],
+            has_lease=self._has_leases,
+        )
+        return self._save_running(task, state)
 
-    def _run(self, started: Unfinished, call: Call, reruns: int) -> KafkaliteError | None:
-        """Call a task, and store its outcome. If its step could not commit, return the reason."""
-        context = TaskContext(self.tasks, started.state)
+    def _save_running(self, task: Unfinished, state: TaskState) -> Unfinished:
+        """Store the state with which the task's function is called next."""
+        while True:
+            deadline = Deadline(MAX_START_SECONDS)
+            task = self.tasks.save(task, state)
+            if not state.has_lease or not deadline.passed():
+                return task
+            rarely.warning("%s cannot start while a commit takes over %g s", state, MAX_START_SECONDS)
+            if is_pool_stopping():
+                self.tasks.save(task, unstarted(state))
+                raise Defer(0)
+
+    def _run_until_stored(self, task: Unfinished, call: Call) -> None:
+        rerun_count = 0
+        previous_conflict = ""
+
+        while (error := self._run(task, call, rerun_count)) is not None:
+            # A conflict's text has the offsets. If those are the same again, the task itself expects a wrong one.
+            is_conflict = isinstance(error, errors.ConflictError) and not isinstance(error, OUTAGES)
+            if is_conflict and str(error) == previous_conflict:
+                self._fail(task, call, error)
+                return
+            previous_conflict = str(error)
+
+            rerun_count += 1
+            if rerun_count > MAX_RERUNS:
+                self._block_after_run(task, error)
+                return
+
+            clock.sleep(RERUN_BACKOFF.delay(rerun_count))
+            reason = error_of(error).message
+            task = self._save_running(task, with_rerun(task.state, reason))
+            logger.warning("%s runs again: %s", task.state, reason)
+
+    def _run(self, task: Unfinished, call: Call, rerun_count: int) -> Exception | None:
+        """Call a task, and store its outcome. If it must run again at once instead, return the reason."""
+        context = TaskContext(self.tasks, task.state)
         try:
             # A finished task never runs again, so what it has sent with a producer must be stored before its result.
             with temporary_barrier(f"task {context.id}") as sends:
-                value = _called(call, context)
+                value = call.run(context)
                 sends.flush()
         except BaseException as error:  # noqa: BLE001  (as in Django, `sys.exit()` fails only the task)
-            self._check_caught(error)
-            is_late = isinstance(error, errors.TaskTimeoutError)
-            _, own_errors = BaseExceptionGroup("", [error]).split((*OUTAGES, NotCalledError))  # also in a `TaskGroup`
-            if own_errors is None or (is_late and not self.tasks.is_responsive()):
-                self._block(_unstarted(started.state), started.offset, error)
-            elif reruns < MAX_ERROR_RERUNS and not is_late and context._may_be_due_to_reads(error):
-                return OffsetConflictError(f"a key that the task had read has changed, and it raised {error!r:.200}")
+            self._reraise_if_fatal(error)
+            is_timeout = isinstance(error, errors.TaskTimeoutError)
+            may_rerun = rerun_count < MAX_ERROR_RERUNS and not is_timeout and not failure_of(error).is_final
+
+            if isinstance(error, NotCalledError):
+                self._block(task, unstarted(task.state), error)
+            elif _is_outage(error) or (is_timeout and not self.tasks.is_responsive()):
+                self._block_after_run(task, error)
+            elif may_rerun and context._has_outdated_reads():
+                return OutdatedReadError(f"a key that the task had read has changed, and it raised {error!r:.200}")
             else:
-                self._fail(started, call, error)
+                self._fail(task, call, error)
+            return None
         else:
-            return self._succeed(started, call, value, context._step)
+            return self._succeed(task, call, value, context._transaction)
         finally:
             context._close()
-        return None
 
-    def _check_caught(self, error: BaseException) -> None:
+    def _reraise_if_fatal(self, error: BaseException) -> None:
         """Raise an exception again if it ends an overdue attempt, a test, or a child that the task has forked."""
-        if isinstance(error, self._interruptions) or os.getpid() != self._pid:
+        if isinstance(error, self._fatal_errors) or os.getpid() != self._pid:
             raise error
 
-    def _succeed(
-        self, started: Unfinished, call: Call, value: object, step: Transaction | None
-    ) -> KafkaliteError | None:
-        state, offset = started
+    # Outcomes
+
+    def _succeed(self, task: Unfinished, call: Call, value: object, tx: Transaction | None) -> Exception | None:
+        """Store a task's result with its transaction. If it must run again instead, return the reason."""
         try:
-            data = limited(call.encode(value), "the return value")
-            final = replace(unblocked(state), status="SUCCESSFUL", finished_at=now(), return_value=data)
-            if step is None:
-                _persistently(state, lambda: self.tasks.save(final, offset))
+            final = succeeded(task.state, call.encode(value))
+            if tx is None:
+                self._save(task, final)
             else:
-                self.tasks.finish(step, final, offset)
-                _persistently(state, step.commit, (errors.TransientError,))
+                self.tasks.save_in(tx, task, final)
+                _retry_during_outage(final, tx.commit, (errors.TransientError,))
+                self.tasks.clean_up_after(final)
         except (errors.ConflictError, *OUTAGES) as conflict:
             return conflict
+        except errors.StoreFullError:
+            raise  # The pool is stopping.
         except Exception as error:  # noqa: BLE001  (the task's work is done, so a retry would only repeat it)
-            self._save(failed(state, error), offset, error)
+            self._finish(task, failed(task.state, error), error)
         else:
-            self._finished(final, None)
+            self._on_finished(final, None)
         return None
 
-    def _fail(self, started: Unfinished, call: Call, error: BaseException) -> None:
-        state, failure = replace(unblocked(started.state), is_timed_out=False), failure_of(error)
-        attempt, limit = state.failures + 1, call.retries + 1 if call.backoff or failure.delay is not None else 1
-        seconds = failure.next_delay(attempt, limit, call.backoff or Backoff())
-        if seconds is None:
-            return self._save(failed(replace(state, failures=attempt), error), started.offset, error)
-        if failure.is_deferred:
-            state = _unstarted(state)
-        else:
-            state = replace(with_error(state, error), status="READY", failures=attempt)
-            log(LOGGER).warning(
-                "%s failed, attempt %d of %d: %s; retrying in %g s", state, attempt, limit, failure.text,
-                round(seconds, 2),
-            )  # fmt: skip
-        return self._save(replace(state, retry_at=now() + timedelta(seconds=seconds)), started.offset)
+    def _fail(self, task: Unfinished, call: Call, error: BaseException) -> None:
+        """Store a task's own error. Raises `Defer` if it has another attempt."""
+        state = unblocked(task.state)
+        failure = failure_of(error)
+        attempt = state.failures + 1
+        max_attempts = call.max_attempts(failure)
 
-    def _block(self, state: TaskState, offset: int, error: BaseException, *, is_running: bool = True) -> None:
-        """Leave a task READY after an error of its environment, unless that has lasted too long."""
-        time, described = now(), error_of(error)
-        since = state.blocked_since or time
+        seconds = failure.next_delay(attempt, max_attempts, call.backoff or Backoff())
+        if seconds is None:
+            self._finish(task, failed(replace(state, failures=attempt), error), error)
+            return
+
+        state = replace(state, retry_at=now() + timedelta(seconds=seconds))
+        seconds = round(seconds, 2)
+        if failure.is_deferred:
+            self._save(task, with_rerun(unstarted(state), error_of(error).message))
+            logger.info("%s was deferred, and runs again in %g s", state, seconds)
+        else:
+            self._save(task, replace(with_error(released(state), error), failures=attempt))
+            logger.warning(
+                "%s failed, attempt %d of %d: %s; retrying in %g s", state, attempt, max_attempts, failure.text, seconds
+            )
+        raise _defer_until_due(state)
+
+    def _block_after_run(self, task: Unfinished, error: BaseException) -> None:
+        self._block(task, with_rerun(unstarted(task.state), error_of(error).message), error)
+
+    def _block(self, task: Unfinished, ready_state: TaskState, error: BaseException) -> None:
+        """Leave a task READY after an error of its environment, and raise `Defer`, unless that has lasted too long."""
+        time = now()
+        since = ready_state.blocked_since or time
         if time - since >= self._limits.max_blocked_time:
-            return self._save(failed(state, error), offset, error)
-        rarely.warning("%s cannot run here now, and stays READY: %s", state, described.message)
-        if is_running or not state.blocked_at or state.blocked_at <= max(since, self._began):  # see `pool._Burst`
-            self.tasks.save(replace(state, blocked_by=described, blocked_since=since, blocked_at=time), offset)
+            self._finish(task, failed(ready_state, error), error)
+            return
+
+        # Not every check is stored. A `Burst` needs to see the first two, and the first one of each pool.
+        blocked_at = ready_state.blocked_at
+        is_news = blocked_at is None or blocked_at <= max(since, self._began)
+        state = replace(ready_state, blocked_by=error_of(error), blocked_since=since, blocked_at=time)
+        if task.state.status == "RUNNING":
+            self._save(task, state)
+        elif is_news:
+            self.tasks.save(task, state)
+
+        if state.reruns > task.state.reruns:
+            logger.warning("%s stays READY, and runs again later: %s", state, state.reason)
+        else:
+            rarely.warning("%s cannot run here now, and stays READY: %s", state, state.reason)
         raise self._check_later(time - since)
 
     def _check_later(self, waited: timedelta) -> Defer:
         """Space out the checks of waiting tasks. A group delivers them first, so they could starve the others."""
         time = clock.monotonic()
-        self._checks_end = max(self._checks_end, time) + CHECK_SECONDS
+        self._last_check_time = max(self._last_check_time, time) + CHECK_SECONDS
         seconds = min(max(PAUSE_SECONDS, waited.total_seconds() / 4), MAX_WAIT_SECONDS)
-        return Defer(max(seconds, self._checks_end - time))
+        return Defer(max(seconds, self._last_check_time - time))
 
-    def _save(self, state: TaskState, offset: int, error: BaseException | None = None) -> None:
-        """Store an outcome. Raises `Defer` unless it is final."""
-        _persistently(state, lambda: self.tasks.save(state, offset))
-        if not state.is_finished:
-            raise Defer(min(seconds_until_due(state), MAX_DEFERRAL))
-        self._finished(state, error)
+    def _finish(self, task: Unfinished, final: TaskState, error: BaseException | None) -> None:
+        self._save(task, final)
+        self._on_finished(final, error)
 
-    def _finished(self, state: TaskState, error: BaseException | None) -> None:
-        self.tasks.release_key(state)
-        self._on_finished(state, error)
+    def _finish_canceled(self, task: Unfinished) -> None:
+        self._save(task, canceled(task.state))
+        logger.info("%s was canceled", task.state)
 
-
-def process_name(pid: int) -> str:
-    """Return how the worker ids of a process in this container begin. Others may have the same host name and pid."""
-    process = processes.with_pid(pid)
-    return f"{process.host[:40]}-{pid}-{process.namespace:08x}"
+    def _save(self, task: Unfinished, state: TaskState, *, interrupts_worker: bool = False) -> Unfinished:
+        save = partial(self.tasks.save, task, state, interrupts_worker=interrupts_worker)
+        return _retry_during_outage(state, save, (errors.StoreFullError, *OUTAGES))
 
 
-def _unstarted(state: TaskState) -> TaskState:
-    return replace(state, status="READY", worker_ids=state.worker_ids[:-1], is_timed_out=False)
+class OutdatedReadError(Exception):
+    """The reason of a rerun: the task's exception may be due to keys that it has read at different times."""
 
 
-def _late(call: Call) -> str:
-    return f"the task exceeded its timeout{f' of {call.timeout:g} s' if call.timeout else ''}"
+def _is_outage(error: BaseException) -> bool:
+    """Return whether an exception of a task only says that a store is unavailable for now."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_outage, error.exceptions))
+    if isinstance(error, errors.DeliveryError):
+        return all(_is_outage(cause) or isinstance(cause, errors.StoreFullError) for _, cause in error.failures)
+    return isinstance(error, OUTAGES)
+
+
+def _retry_during_outage(state: TaskState, write: Callable[[], T], passing: tuple[type[Exception], ...]) -> T:
+    """Keep a task's outcome until the store accepts it. The write is conditional, so it cannot succeed twice."""
+    while True:
+        try:
+            return write()
+        except passing as error:
+            if isinstance(error, errors.StoreFullError) and is_pool_stopping():
+                logger.warning("the outcome of %s is dropped, because the store is full: it will run again", state)
+                raise
+            rarely.warning("the outcome of %s waits for the store: %s", state, error)
+            clock.sleep(PAUSE_SECONDS)
+
+
+def _defer_until_due(state: TaskState) -> Defer:
+    return Defer(min(max(0, seconds_until_due(state)), MAX_DEFERRAL_SECONDS))
 
 
 def _log_finished(state: TaskState, _: BaseException | None) -> None:
     if state.status == "FAILED":
-        log(LOGGER).error("%s failed: %s", state, state.errors[-1].traceback.rstrip())
+        logger.error("%s failed: %s", state, state.errors[-1].traceback.rstrip())
     else:
-        log(LOGGER).info("%s succeeded", state)
-
-
-def _persistently(
-    state: TaskState,
-    write: Callable[[], object],
-    passing: tuple[type[Exception], ...] = (errors.StoreFullError, *OUTAGES),
-) -> None:
-    """Keep a task's outcome until the store accepts it. The write is conditional, so it cannot succeed twice."""
-    while True:
-        try:
-            write()
-        except passing as error:
-            rarely.warning("the outcome of %s waits for the store: %s", state, error)
-            clock.sleep(PAUSE_SECONDS)
-        else:
-            return
-
-
-def _called(call: Call, context: TaskContext) -> object:
-    with time_limit(call.timeout):
-        value = call.function(context)
-    if value is None or not isinstance(value, Awaitable):
-        return value
-
-    # The timeout cancels an async task. Its worker is replaced only if that has no effect.
-    with time_limit(None if call.timeout is None else call.timeout + CANCEL_SECONDS):
-        value, error, is_timed_out = await_in_loop(call.timeout, value, _event_loop(os.getpid()))
-
-    if is_timed_out:
-        # The cause of asyncio's `TimeoutError` is the cancellation, whose traceback shows where the task hung.
-        cause = None if error is None else error.__cause__ or error
-        raise errors.TaskTimeoutError(_late(call)) from cause
-    if error is not None:
-        raise error
-    return value
-
-
-_loops: Final[dict[int, asyncio.AbstractEventLoop]] = {}
-
-
-def _event_loop(pid: int) -> asyncio.AbstractEventLoop:
-    """Return the loop that all async tasks of a process share, so that they can share clients."""
-
-    def run() -> None:
-        while True:
-            with suppress(SystemExit, KeyboardInterrupt):  # of an `asyncio.Task` that a task has created
-                loop.run_forever()
-
-    if pid not in _loops:
-        descriptors.fill_standard()
-        if _loops.setdefault(pid, loop := asyncio.new_event_loop()) is loop:
-            threading.Thread(target=run, name="kafkalite-tasks-loop", daemon=True).start()
-        else:
-            loop.close()
-    return _loops[pid]
+        logger.info("%s succeeded", state)

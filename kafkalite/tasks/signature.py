@@ -1,168 +1,383 @@
 """Converts a task's arguments and its return value to JSON and back, by the annotations of its function.
 
-Arguments are stored as `[args, kwargs]`, by name wherever Python permits. So a deploy may reorder parameters, or add
-one with a default. A value is accepted only if it reads back equal, except that a tuple may become a list.
+Arguments are checked strictly, because nothing has happened yet. They are stored as `[args, kwargs]`, by name wherever
+Python permits. So a deploy may reorder parameters, or add one with a default. `_Arguments` has the optional elements.
 
-A third element lists the fields of Pydantic models that were not set, by path, so that `exclude_unset` works in a task.
+A return value arrives after the work, so it is stored even if it does not match its annotation. If it cannot be
+stored, `{"$not_stored": "the reason"}` takes its place. Both are errors only for whoever reads the result.
 """
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from types import NoneType, SimpleNamespace
-from typing import Any, Final, Never, NoReturn, Union, get_args, get_type_hints
+import json
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence, ValuesView
+from contextlib import suppress
+from functools import cache
+from inspect import BoundArguments, Parameter
+from io import IOBase
+from itertools import islice
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple, get_type_hints
 
 import msgspec
 from msgspec import Raw
 
 from kafkalite import interrupts
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError
-from kafkalite.formats.serde.codecs import Codec, explain, make_codec
-from kafkalite.formats.serde.hints import is_model, is_union, walk
-from kafkalite.formats.serde.validation import check_value, parts_of
+from kafkalite.formats.serde.codecs import Codec, explain
+from kafkalite.formats.serde.hints import class_of, is_model, members, walk
+from kafkalite.formats.serde.validation import parts_of
+from kafkalite.tasks.conversion import codec_of, json_form
+from kafkalite.tasks.decorators import Supplied, supplied_arguments
+from kafkalite.tasks.logs import rarely
+from kafkalite.tasks.state import MAX_VALUE_BYTES, limited
+
+_RETURN: Final = "return"
+"""Stands for the return value among the names of parameters, as in `__annotations__`."""
+_NOT_STORED: Final = "$not_stored"
+_POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+_VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 class _Arguments(msgspec.Struct, array_like=True):
     args: list[Raw]
     kwargs: dict[str, Raw]
     unset: dict[str, set[str]] = {}
+    """The fields of Pydantic models that were not set, by path, so that `exclude_unset` works in a task."""
+    skipped_count: int = 0
+    """With an opaque decorator, how many leading parameters were left for it to supply."""
+    positional_count: int | None = None
+    """With an opaque decorator, how many arguments were passed by position. It gets them in the same way."""
 
 
 _decode_arguments: Final = msgspec.json.Decoder(_Arguments).decode
 
 
+class _Type(NamedTuple):
+    """An annotation that can be converted."""
+
+    codec: Codec
+    encode_strictly: Callable[[Any], bytes]
+    has_models: bool
+    accepts_iterators: bool
+
+
 class Signature:
-    """A function's parameters, without its context. Raises `ConfigError` for an annotation that is not supported."""
+    """The parameters that a task's caller passes, and its result. Raises `ConfigError` if no context can be passed.
+
+    An annotation is resolved on first use: it may name a class that is defined later, or never be needed.
+    """
 
     def __init__(self, name: str, function: Callable[..., Any], *, takes_context: bool) -> None:
-        whole = inspect.signature(function)
-        parameters = list(whole.parameters.values())[takes_context:]
         self._name = name
-        self._signature = whole.replace(parameters=parameters)
-        self._is_by_name = all(one.kind not in (one.POSITIONAL_ONLY, one.VAR_POSITIONAL) for one in parameters)
-        self._has_models = False
-        self._codecs: dict[str, Codec] = {}
-        for part, hint in (
-            {one.name: one.annotation for one in parameters} | {"return": whole.return_annotation}
-        ).items():
-            try:
-                holder = SimpleNamespace(__annotations__={part: Any if hint is whole.empty else hint})
-                names = getattr(inspect.unwrap(function), "__globals__", {})
-                self._codecs[part] = _codec(kind := get_type_hints(holder, names, include_extras=True)[part])
-                self._has_models |= any(map(is_model, walk(kind, [], into_classes=True)))
-            except Exception as error:  # a forward reference may fail in any way
-                interrupts.reraise()
+        self._namespace = getattr(inspect.unwrap(function), "__globals__", {})
+        self._type_of = cache(self._resolve)
+
+        supplied = supplied_arguments(function)
+        self.is_opaque = supplied is None
+        """Whether a decorator may supply any of the parameters."""
+        self._signature = _without(inspect.signature(function), supplied or Supplied())
+        if takes_context:
+            self._remove_context()
+
+        kinds = {parameter.kind for parameter in self._signature.parameters.values()}
+        self._is_stored_by_name = not kinds & {Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL}
+        self._has_plain_parameters = kinds <= {Parameter.POSITIONAL_OR_KEYWORD}
+
+    def _remove_context(self) -> None:
+        try:
+            self._signature.bind_partial(None)
+        except TypeError:
+            if not self.is_opaque:
                 raise ConfigError(
-                    f"the type of {self._text(part)} cannot be converted to JSON: {error}; use a built-in type, a "
-                    "dataclass or a Pydantic model, and import it at run time"
-                ) from error
-        self._plain = [one.name for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD and not self._has_models]
+                    f"task {self._name}{self._signature} has takes_context=True: add a first parameter for the context"
+                ) from None
+        self._signature = _without(self._signature, Supplied(leading_count=1))
 
-    def _text(self, part: str) -> str:
-        return f"{'the return value' if part == 'return' else f'argument {part!r}'} of task {self._name}"
+    # Annotations
 
-    def encode(self, part: str, value: object) -> bytes:
-        """Convert the value of a parameter, or of "return". Raises `SerializationError`."""
-        codec = self._codecs[part]
+    def required_parameters(self) -> list[str]:
+        """Return the names of the parameters that every call is known to need."""
+        if self.is_opaque:
+            return []
+        return [
+            parameter.name
+            for parameter in self._signature.parameters.values()
+            if parameter.default is Parameter.empty and parameter.kind not in _VARIADIC
+        ]
+
+    def check_parameter_types(self) -> None:
+        """Raise `ConfigError` if the annotation of a required parameter is not supported."""
+        for name in self.required_parameters():
+            self._type_of(name)
+
+    def check_return_type(self) -> None:
+        """Raise `ConfigError` if the return annotation is not supported."""
+        self._type_of(_RETURN)
+
+    def _resolve(self, name: str) -> _Type:
+        fix = "use a built-in type, a dataclass or a Pydantic model, and import it at run time"
+        if name == _RETURN:
+            annotation = self._signature.return_annotation
+            fix += ", or pass discard_result=True"
+        else:
+            annotation = self._signature.parameters[name].annotation
+        if annotation is Parameter.empty:
+            annotation = Any
+
         try:
-            data = codec.encode(value)
-            try:
-                check_value(codec, value, data)
-            except ValueError:
-                check_value(codec, _with_lists(value), data)
-        except Exception as error:  # noqa: BLE001  (a value's own hooks may raise anything)
+            holder = SimpleNamespace(__annotations__={name: annotation})
+            hint = get_type_hints(holder, self._namespace, include_extras=True)[name]
+            return _Type(
+                codec=codec_of(hint, is_strict=False),
+                encode_strictly=codec_of(hint, is_strict=True).encode,
+                has_models=any(map(is_model, walk(hint, [], into_classes=True))),
+                accepts_iterators=Iterable in map(class_of, members(hint)),
+            )
+        except Exception as error:  # A forward reference may fail in any way.
             interrupts.reraise()
-            why = str(error).partition(". Send ")[0]
-            raise SerializationError(
-                f"{self._text(part)} is not valid: {why}; change the value, or annotate its type"
-            ) from None
-        return data
+            raise ConfigError(
+                f"the type of {self._describe(name)} cannot be converted to JSON: {error}; {fix}"
+            ) from error
 
-    def decode(self, part: str, data: Raw) -> Any:
-        """Restore the value of a parameter, or of "return". Raises `DeserializationError`."""
-        try:
-            return self._codecs[part].decode(bytes(data))
-        except Exception as error:  # noqa: BLE001  (as above)
-            interrupts.reraise()
-            raise DeserializationError(f"{self._text(part)} does not match its type: {explain(error)}") from None
+    def _describe(self, name: str) -> str:
+        if name == _RETURN:
+            return f"the return value of task {self._name}"
+        return f"argument {name!r} of task {self._name}"
+
+    # Storing arguments
 
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-        """Convert the arguments of a call. Raises `SerializationError`."""
-        if not kwargs and len(args) == len(self._plain) == len(self._signature.parameters):  # it needs no binding
-            values = zip(self._plain, args, strict=True)
-            return msgspec.json.encode(((), {part: Raw(self.encode(part, value)) for part, value in values}))
-        bound = self._converted(args, kwargs, lambda part, value: Raw(self.encode(part, value)))
-        stored: list[object] = [bound.args, named := bound.kwargs]
-        if self._is_by_name:
-            stored = [(), dict(zip(self._codecs, bound.args, strict=False)) | named]
-        if self._has_models:
-            models = _models(self._signature.bind(*args, **kwargs).arguments, "")
-            stored.append({at: unset for at, one in models if (unset := {*vars(one)} - one.model_fields_set)})
-        return msgspec.json.encode(stored)
+        """Convert the arguments of a call. Raises `SerializationError`, or `ConfigError` for an unsupported type."""
+        if self.is_opaque:
+            return self._encode_for_opaque(args, kwargs)
 
-    def decode_arguments(self, data: bytes) -> inspect.BoundArguments:
-        """Restore the arguments of a call, or raise if the function no longer takes them."""
-        stored = _decode_arguments(data)
-        bound = self._converted(stored.args, stored.kwargs, self._decode_all)
-        for path, model in _models(bound.arguments, "") if stored.unset else ():
-            model.model_fields_set.difference_update(stored.unset.get(path, ()))
-        return bound
+        names = self._signature.parameters
+        needs_binding = kwargs or len(args) != len(names) or not self._has_plain_parameters
+        if not needs_binding and not self._has_models(names):
+            encoded = {name: self._encode(name, value) for name, value in zip(names, args, strict=True)}
+            return msgspec.json.encode(((), encoded))
 
-    def _decode_all(self, part: str, data: Raw) -> Any:
-        """Decode an argument, and refuse it if that has dropped a field, which other code has sent."""
-        again = self._codecs[part].encode(value := self.decode(part, data))
-        if again != bytes(data) and (dropped := _dropped(msgspec.json.decode(data), msgspec.json.decode(again))):
-            raise DeserializationError(f"{self._text(part)} has the field {min(dropped)!r}, and its type does not")
-        return value
+        stored = self._encode_bound(self._bind(args, kwargs))
+        if stored.unset:
+            return msgspec.json.encode((stored.args, stored.kwargs, stored.unset))
+        return msgspec.json.encode((stored.args, stored.kwargs))
 
-    def _converted(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], convert: Callable[[str, Any], Any]
-    ) -> inspect.BoundArguments:
+    def _encode_for_opaque(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Find parameters whose types fit the arguments, since the decorator may put its own before them.
+
+        Even if they are the wrong ones, the worker passes equal values in the same positions.
+        """
+        args = [_listed(value) for value in args]
+        kwargs = {name: _listed(value) for name, value in kwargs.items()}
+
+        bindings = {0: self._bind(args, kwargs)}
+        with suppress(SerializationError):
+            for skipped_count in range(1, len(self._signature.parameters) if args else 0):
+                bindings[skipped_count] = self._bind(args, kwargs, skipped_count)
+
+        errors: list[Exception] = []
+        for skipped_count in sorted(bindings, key=lambda count: _count_untyped(bindings[count])):
+            try:
+                stored = self._encode_bound(bindings[skipped_count])
+            except (SerializationError, ConfigError) as error:
+                errors.append(error)
+            else:
+                stored.skipped_count = skipped_count
+                stored.positional_count = len(args)
+                return msgspec.json.encode(stored)
+
+        # A parameter of an unsupported type is probably the decorator's, so a mismatch is the better explanation.
+        raise next((error for error in errors if isinstance(error, SerializationError)), errors[0])
+
+    def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], skipped_count: int = 0) -> BoundArguments:
         try:
-            if kwargs.keys() - self._codecs.keys():
-                self._signature.bind_partial(*args, **kwargs)  # names a misspelled argument first
-            bound = self._signature.bind(*args, **kwargs)
+            if self.is_opaque:
+                return _without(self._signature, Supplied(skipped_count)).bind_partial(*args, **kwargs)
+            if kwargs.keys() - self._signature.parameters.keys():
+                # Report a misspelled argument, instead of the one that is missing because of it.
+                self._signature.bind_partial(*args, **kwargs)
+            return self._signature.bind(*args, **kwargs)
         except TypeError as error:
             raise SerializationError(f"task {self._name}{self._signature} cannot be called that way: {error}") from None
-        for part, value in bound.arguments.items():
-            match self._signature.parameters[part].kind:
-                case inspect.Parameter.VAR_POSITIONAL:
-                    bound.arguments[part] = tuple(convert(part, one) for one in value)
-                case inspect.Parameter.VAR_KEYWORD:
-                    bound.arguments[part] = {name: convert(part, one) for name, one in value.items()}
-                case _:
-                    bound.arguments[part] = convert(part, value)
-        return bound
+
+    def _has_models(self, names: Iterable[str]) -> bool:
+        return any(self._type_of(name).has_models for name in names)
+
+    def _encode_bound(self, bound: BoundArguments) -> _Arguments:
+        unset = {}
+        if self._has_models(bound.arguments):
+            _convert(bound, self._listed_if_accepted)
+            for path, model in _models(bound.arguments, ""):
+                if fields := vars(model).keys() - model.model_fields_set:
+                    unset[path] = fields
+
+        _convert(bound, self._encode)
+        args, kwargs = _split(bound, 0 if self._is_stored_by_name else None)
+        return _Arguments(args, kwargs, unset)
+
+    def _listed_if_accepted(self, name: str, value: object) -> object:
+        return _listed(value) if self._type_of(name).accepts_iterators else value
+
+    def _encode(self, name: str, value: object) -> Raw:
+        encode = self._type_of(name).encode_strictly
+        value = self._listed_if_accepted(name, value)
+        try:
+            return Raw(encode(value))
+        except Exception as error:  # noqa: BLE001  (a value's own hooks may raise anything)
+            interrupts.reraise()
+            reason, _, _advice_for_topics = str(error).partition(". Send ")
+            raise SerializationError(
+                f"{self._describe(name)} is not valid: {reason}; change the value, or annotate its type"
+            ) from None
+
+    # Restoring arguments
+
+    def decode_arguments(self, data: bytes) -> tuple[list[Any], dict[str, Any]]:
+        """Restore the `args` and `kwargs` of a call, or raise if the function no longer takes them."""
+        stored = _decode_arguments(data)
+        bound = self._bind(stored.args, stored.kwargs, stored.skipped_count)
+        _convert(bound, self._decode_without_loss)
+
+        if stored.unset:
+            for path, model in _models(bound.arguments, ""):
+                model.model_fields_set.difference_update(stored.unset.get(path, ()))
+        return _split(bound, stored.positional_count)
+
+    def _decode_without_loss(self, name: str, data: Raw) -> Any:
+        """Decode an argument, and refuse it if that drops a field, which another version of the code has sent."""
+        value = self._decode(name, data)
+        kept = self._type_of(name).codec.encode(value)
+        if kept == bytes(data):
+            return value
+
+        if dropped := _dropped_fields(msgspec.json.decode(data), msgspec.json.decode(kept)):
+            raise DeserializationError(f"{self._describe(name)} has the field {min(dropped)!r}, and its type does not")
+        return value
+
+    def _decode(self, name: str, data: Raw) -> Any:
+        codec = self._type_of(name).codec
+        try:
+            return codec.decode(bytes(data))
+        except Exception as error:  # noqa: BLE001  (a type's own hooks may raise anything)
+            interrupts.reraise()
+            raise DeserializationError(f"{self._describe(name)} does not match its type: {explain(error)}") from None
+
+    # Results
+
+    def encode_result(self, value: object) -> bytes:
+        """Convert a return value. This raises only if the value is a lazy computation that fails."""
+        if isinstance(value, Generator | map):
+            value = _listed(value)
+
+        try:
+            data = self._typed_or_json_form(_listed(value))
+            limited(data, "the return value")
+        except Exception as error:  # noqa: BLE001  (a value's own hooks may raise anything)
+            interrupts.reraise()
+            reason = (
+                f"task {self._name} has succeeded, but its return value was not stored: {explain(error):.1000}; "
+                "return another value, or pass discard_result=True"
+            )
+            rarely.warning("%s", reason)
+            return json_form({_NOT_STORED: reason})
+        return data
+
+    def _typed_or_json_form(self, value: object) -> bytes:
+        try:
+            return self._type_of(_RETURN).codec.encode(value)
+        except Exception:  # noqa: BLE001  (a value's own hooks may raise anything)
+            interrupts.reraise()
+            return json_form(value)
+
+    def decode_result(self, data: Raw) -> Any:
+        """Restore a return value. Raises `DeserializationError`."""
+        _check_stored(data)
+        try:
+            return self._decode(_RETURN, data)
+        except DeserializationError as error:
+            raise DeserializationError(
+                f"{error}; the task has succeeded, so correct its annotation, or read the JSON in `state.return_value`"
+            ) from None
 
 
-def _codec(hint: Any) -> Codec:
-    if hint in (NoReturn, Never):
-        hint = Any
-    if not is_union(hint) or NoneType not in get_args(hint):
-        return make_codec(hint, True, False)
-    inner = _codec(Union[tuple(one for one in get_args(hint) if one is not NoneType)])  # noqa: UP007
-    return Codec(
-        lambda value: b"null" if value is None else inner.encode(value),
-        lambda data: None if data == b"null" else inner.decode(data),
-    )
+def decode_untyped_result(data: Raw) -> Any:
+    """Restore the return value of a task that this process does not know. Raises `DeserializationError`."""
+    _check_stored(data)
+    return json.loads(bytes(data))
 
 
-def _with_lists(value: Any) -> Any:
-    if type(value) is dict:
-        return {name: _with_lists(one) for name, one in value.items()}
-    return list(map(_with_lists, value)) if type(value) in (tuple, list) else value
+def _check_stored(result: Raw) -> None:
+    if bytes(result).startswith(f'{{"{_NOT_STORED}":'.encode()):
+        raise DeserializationError(str(msgspec.json.decode(result)[_NOT_STORED]))
+
+
+def _without(signature: inspect.Signature, supplied: Supplied) -> inspect.Signature:
+    """Return the parameters that are left for the caller."""
+    parameters = []
+    follows_keyword = False
+    for position, parameter in enumerate(signature.parameters.values()):
+        if position < supplied.leading_count and parameter.kind in _POSITIONAL:
+            continue
+        if parameter.name in supplied.keywords and parameter.kind not in _VARIADIC:
+            follows_keyword = True
+        elif not follows_keyword or parameter.kind is Parameter.VAR_KEYWORD:
+            parameters.append(parameter)
+        elif parameter.kind is not Parameter.VAR_POSITIONAL:
+            # By position, its argument would go to the supplied parameter before it.
+            parameters.append(parameter.replace(kind=Parameter.KEYWORD_ONLY))
+    return signature.replace(parameters=parameters)
+
+
+def _convert(bound: BoundArguments, convert: Callable[[str, Any], Any]) -> None:
+    """Replace each argument with `convert(parameter_name, argument)`."""
+    for name, value in bound.arguments.items():
+        match bound.signature.parameters[name].kind:
+            case Parameter.VAR_POSITIONAL:
+                bound.arguments[name] = tuple(convert(name, item) for item in value)
+            case Parameter.VAR_KEYWORD:
+                bound.arguments[name] = {keyword: convert(name, item) for keyword, item in value.items()}
+            case _:
+                bound.arguments[name] = convert(name, value)
+
+
+def _split(bound: BoundArguments, max_positional: int | None) -> tuple[list[Any], dict[str, Any]]:
+    """Return `args` and `kwargs`. Without a maximum, as many arguments as possible are positional."""
+    args = list(bound.args)
+    if max_positional is None:
+        return args, bound.kwargs
+    named_args = list(zip(bound.signature.parameters, args, strict=False))
+    return args[:max_positional], dict(named_args[max_positional:]) | bound.kwargs
+
+
+def _count_untyped(bound: BoundArguments) -> int:
+    annotations = [bound.signature.parameters[name].annotation for name in bound.arguments]
+    return annotations.count(Parameter.empty) + annotations.count(Any)
+
+
+def _listed(value: object) -> object:
+    """Read an iterator, or a dict's values, into a list. An endless one stops when it is too large to be stored."""
+    if isinstance(value, Iterator | ValuesView) and not isinstance(value, IOBase):
+        return list(islice(value, MAX_VALUE_BYTES))
+    return value
 
 
 def _models(value: Any, path: str) -> Iterator[tuple[str, Any]]:
+    """Yield the Pydantic models in a value, with their paths."""
     if hasattr(type(value), "model_fields_set"):
         yield path, value
     for step, part in (parts_of(value) or {}).items():
         yield from _models(part, path + step)
 
 
-def _dropped(sent: Any, kept: Any) -> set[str]:
+def _dropped_fields(sent: Any, kept: Any) -> set[str]:
     """Return the names that one JSON value has, at any depth, and another one lacks and has not renamed."""
-    if isinstance(sent, dict) and isinstance(kept, dict):
-        renamed = [value for name, value in kept.items() if name not in sent]
-        missing = {name for name in sent.keys() - kept.keys() if sent[name] not in renamed}
-        return missing or _dropped(list(sent.values()), list(map(kept.get, sent)))
-    return set().union(*map(_dropped, sent, kept)) if isinstance(sent, list) and isinstance(kept, list) else set()
+    if isinstance(sent, list) and isinstance(kept, list):
+        return set().union(*map(_dropped_fields, sent, kept))
+    if not (isinstance(sent, dict) and isinstance(kept, dict)):
+        return set()
+
+    renamed_values = [value for name, value in kept.items() if name not in sent]
+    missing = {name for name in sent.keys() - kept.keys() if sent[name] not in renamed_values}
+    if missing:
+        return missing
+    return _dropped_fields(list(sent.values()), [kept.get(name) for name in sent])

@@ -5,10 +5,11 @@
 A topic may contain anything, so a state that is not valid is read as a failed task.
 """
 
+import secrets
 import traceback
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Annotated, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta, Raw
@@ -18,6 +19,7 @@ from kafkalite.errors import RecordTooLargeError, TaskCanceledError, text_of
 from kafkalite.system import clock
 
 Status = Literal["READY", "RUNNING", "SUCCESSFUL", "FAILED"]
+UNFINISHED: Final[tuple[Status, ...]] = ("READY", "RUNNING")
 Time = Annotated[datetime, Meta(tz=True)]
 Count = Annotated[int, Meta(ge=0)]
 Id = Annotated[str, Meta(pattern=r"\A[0-9a-f]{32}\Z")]
@@ -30,6 +32,7 @@ MAX_ERRORS: Final = 100
 UNKNOWN_NAME: Final = "(unknown)"
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 """Times are computed from this, because msgspec does not encode subclasses of `datetime`, such as freezegun's."""
+MILLISECOND: Final = timedelta(milliseconds=1)
 NULL: Final = Raw(b"null")
 
 
@@ -63,10 +66,13 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
         started_at: When it first started.
         last_attempted_at: When it last started.
         finished_at: When it got its final status.
+        canceled_at: When it was canceled. It stays RUNNING until its code has stopped, and then becomes FAILED.
         worker_ids: The worker of each attempt.
         errors: The errors of the last 100 attempts that had one, oldest first.
         failures: The number of attempts that it has used up.
         lost_workers: The number of workers that were lost while they ran it.
+        reruns: The number of runs that were repeated without counting as a failure or a lost worker.
+        rerun_reason: Why the last of those was repeated, such as a conflict of its transaction.
         blocked_by: Why the last worker could not run it, such as an unknown name.
         blocked_since: When that first happened.
         blocked_at: When that last happened.
@@ -75,6 +81,8 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
         generation: How many times `TaskResult.retry` has enqueued it again.
         is_timed_out: Whether its worker is being killed for a timeout.
         schedule_id: The scheduled record that puts it in its queue, or that deletes its arguments once it has expired.
+        marker_id: The scheduled record by which a FAILED task is counted.
+        has_lease: Whether its worker is connected to a server, and may still be running it without that connection.
     """
 
     id: str
@@ -89,10 +97,13 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
     started_at: Time | None = None
     last_attempted_at: Time | None = None
     finished_at: Time | None = None
+    canceled_at: Time | None = None
     worker_ids: list[str] = []
     errors: list[TaskError] = []
     failures: Count = 0
     lost_workers: Count = 0
+    reruns: Count = 0
+    rerun_reason: str = ""
     blocked_by: TaskError | None = None
     blocked_since: Time | None = None
     blocked_at: Time | None = None
@@ -101,6 +112,8 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
     generation: Count = 0
     is_timed_out: bool = False
     schedule_id: Id | None = None
+    marker_id: Id | None = None
+    has_lease: bool = False
 
     def __str__(self) -> str:
         return f"task {self.name} {self.id}"
@@ -112,14 +125,26 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_canceled(self) -> bool:
-        """Whether the task is FAILED because it was canceled."""
+        """Whether the task was canceled. It is then FAILED, or RUNNING until its code has stopped."""
+        if self.status == "RUNNING":
+            return self.canceled_at is not None
         return self.status == "FAILED" and self.errors[-1].exception_class_path == _path(TaskCanceledError)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the task is READY, and the last worker could not run it."""
+        return self.status == "READY" and self.blocked_by is not None
 
     @property
     def reason(self) -> str:
         """Why the task has failed or must run again, on one line. It is empty if there is no such error."""
-        error = self.blocked_by or (self.errors[-1] if self.errors and self.status != "SUCCESSFUL" else None)
-        return error.message if error else ""
+        if self.status == "RUNNING" and self.is_canceled:
+            return "canceled, and its code has not stopped yet"
+        if self.blocked_by is not None:
+            return self.blocked_by.message
+        if self.errors and self.status != "SUCCESSFUL":
+            return self.errors[-1].message
+        return ""
 
     @property
     def time(self) -> datetime:
@@ -133,18 +158,37 @@ _decode: Final = msgspec.json.Decoder(TaskState).decode
 encode: Final = msgspec.json.encode
 
 
+def new_state(name: str, arguments: bytes, **options: Any) -> TaskState:
+    """Return a task for `TaskStore.add`. `arguments` is `[args, kwargs]` as JSON. Raises `RecordTooLargeError`."""
+    run_after = options.get("run_after")
+    if run_after is not None:
+        options["run_after"] = EPOCH + timedelta(seconds=run_after.timestamp())
+    return TaskState(secrets.token_hex(16), name, now(), arguments=limited(arguments, "the arguments"), **options)
+
+
 def decode(task_id: str, data: bytes, statuses: tuple[Status, ...]) -> TaskState:
     """Return the state in a record of the topic for these statuses."""
     try:
         state = _decode(data)
-        is_complete = {"RUNNING": state.worker_ids, "FAILED": state.errors}.get(state.status, True)
-        is_expected = state.id == task_id and state.status in statuses
-        if is_expected and state.is_finished != ("READY" in statuses) and is_complete:
-            return state
-        why = "its fields are inconsistent"
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        why = str(error)
-    return failed(TaskState(task_id, UNKNOWN_NAME, now()), ValueError(f"the task's stored state is not valid: {why}"))
+        return _invalid(task_id, str(error))
+
+    if state.id != task_id or state.status not in statuses or not _is_consistent(state):
+        return _invalid(task_id, "its fields are inconsistent")
+    return state
+
+
+def _is_consistent(state: TaskState) -> bool:
+    if state.status == "RUNNING" and not state.worker_ids:
+        return False
+    if state.status == "FAILED" and not state.errors:
+        return False
+    return state.is_finished == (state.status not in UNFINISHED)
+
+
+def _invalid(task_id: str, reason: str) -> TaskState:
+    error = ValueError(f"the task's stored state is not valid: {reason}")
+    return failed(TaskState(task_id, UNKNOWN_NAME, now()), error)
 
 
 def now() -> datetime:
@@ -174,17 +218,27 @@ def _path(kind: type) -> str:
 
 def error_of(error: BaseException) -> TaskError:
     """Describe an exception."""
-    message, half = f"{type(error).__name__}: {text_of(error, 200)}".removesuffix(": "), MAX_TRACEBACK // 2
+    message = f"{type(error).__name__}: {text_of(error, 200)}".removesuffix(": ")
     text = message
-    with suppress(Exception):  # its attributes are the user's code too
-        frames = error.__traceback__
-        while frames and frames.tb_next and frames.tb_frame.f_globals.get("__package__") in _CALLING_PACKAGES:
-            frames = frames.tb_next
-        text = (
-            "".join(traceback.format_exception(type(error), error, frames)).encode(errors="backslashreplace").decode()
-        )
-    text = text if len(text) <= MAX_TRACEBACK else f"{text[:half]}\n...\n{text[-half:]}"
+    with suppress(Exception):  # The exception's attributes are the user's code too.
+        text = _traceback_of(error)
+
+    if len(text) > MAX_TRACEBACK:
+        half = MAX_TRACEBACK // 2
+        text = f"{text[:half]}\n...\n{text[-half:]}"
     return TaskError(_path(type(error)), text, " ".join(message.split()))
+
+
+def _traceback_of(error: BaseException) -> str:
+    frames = error.__traceback__
+    while frames and frames.tb_next and frames.tb_frame.f_globals.get("__package__") in _CALLING_PACKAGES:
+        frames = frames.tb_next
+
+    text = "".join(traceback.format_exception(type(error), error, frames))
+    return text.encode(errors="backslashreplace").decode()  # JSON cannot have lone surrogates.
+
+
+# Changes of a state
 
 
 def with_error(state: TaskState, error: BaseException) -> TaskState:
@@ -199,4 +253,32 @@ def unblocked(state: TaskState) -> TaskState:
 
 def failed(state: TaskState, error: BaseException) -> TaskState:
     """Return the final state of a task that has failed."""
-    return replace(with_error(unblocked(state), error), status="FAILED", finished_at=now(), retry_at=None)
+    state = with_error(unblocked(released(state)), error)
+    return replace(state, status="FAILED", finished_at=now(), retry_at=None)
+
+
+def canceled(state: TaskState) -> TaskState:
+    """Return the final state of a task that was canceled, and whose code is not running."""
+    state = failed(state, TaskCanceledError("the task was canceled"))
+    return replace(state, canceled_at=state.canceled_at or state.finished_at)
+
+
+def succeeded(state: TaskState, return_value: bytes) -> TaskState:
+    """Return the final state of a task that has returned this JSON. Raises `RecordTooLargeError`."""
+    value = limited(return_value, "the return value")
+    return replace(unblocked(released(state)), status="SUCCESSFUL", finished_at=now(), return_value=value)
+
+
+def released(state: TaskState) -> TaskState:
+    """Return the READY state of a task whose attempt has ended."""
+    return replace(state, status="READY", is_timed_out=False, has_lease=False)
+
+
+def with_rerun(state: TaskState, reason: str) -> TaskState:
+    """Return a state that records a run that is repeated, and counts toward no limit."""
+    return replace(state, reruns=state.reruns + 1, rerun_reason=reason)
+
+
+def unstarted(state: TaskState) -> TaskState:
+    """Return the READY state of a RUNNING task whose attempt does not count."""
+    return replace(released(state), worker_ids=state.worker_ids[:-1])

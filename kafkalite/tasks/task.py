@@ -5,7 +5,7 @@ import inspect
 import sys
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from typing import (
     Any,
@@ -16,18 +16,21 @@ from typing import (
     TypeVar,
 )
 
-from kafkalite import Backoff, Transaction, aio
+from kafkalite import Backoff, Transaction, aio, interrupts
 from kafkalite.errors import ConfigError
+from kafkalite.tasks.call import Call
+from kafkalite.tasks.context import TaskContext, task_transactions
+from kafkalite.tasks.decorators import call_opaque
 from kafkalite.tasks.options import check_options
 from kafkalite.tasks.result import Application, TaskResult
-from kafkalite.tasks.runner import Call, TaskContext, steps
 from kafkalite.tasks.signature import Signature
-from kafkalite.tasks.state import TaskState, now
-from kafkalite.tasks.task_store import new_state
+from kafkalite.tasks.state import TaskState, new_state, now
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
+DEFAULT_REQUESTED_RETRIES: Final = 4
+"""Without the option `retries`, `RetryAfter` causes as many retries as in a pool, and other exceptions none."""
 _STORED_OPTIONS: Final = {"queue_name", "priority", "unique", "run_after"}
 """The options that are part of a task's state. For the others, the worker's code decides."""
 
@@ -43,7 +46,7 @@ class Task(Generic[P, R]):
     def __init__(
         self, app: Application, function: Callable[..., Any], takes_context: bool, options: dict[str, Any]
     ) -> None:
-        _check_function(function, takes_context=takes_context, is_periodic="cron" in options)
+        _check_function(function)
 
         self.name: str = options.get("name") or _default_name(function)
         self.func = function
@@ -52,8 +55,11 @@ class Task(Generic[P, R]):
         self._takes_context = takes_context
         self._options = options
         self._backoff = _as_backoff(options.get("backoff", Backoff()))
-        self._signature = cache(partial(Signature, self.name, function, takes_context=takes_context))
-        """Created on first use, because an annotation may name a class that is defined later."""
+        self._discards_result: bool = options.get("discard_result", False)
+
+        self._signature = Signature(self.name, function, takes_context=takes_context)
+        if "cron" in options and (required := self._signature.required_parameters()):
+            raise ConfigError(f"cron passes no arguments to task {self.name}: add defaults for {', '.join(required)}")
 
     def __repr__(self) -> str:
         return f"<Task {self.name}>"
@@ -74,9 +80,9 @@ class Task(Generic[P, R]):
             priority: -100 to 100. Positive priorities run first, and negative ones last.
             queue_name: One of the application's queues.
             unique: A key within this task's name. If a task with this key has not started, `enqueue` returns that one.
-                Otherwise it adds one, which waits until the earlier one is finished.
+                Otherwise it adds one, which waits until the earlier one is finished. A task that cannot run is ignored.
             transaction: An open transaction of the application's store, such as `context.transaction`. The task exists
-                only once that commits. With `unique`, the commit can raise `OffsetConflictError`.
+                only once that commits. Its unique key is resolved at that moment.
 
         Returns:
             A copy of the task with these options.
@@ -165,35 +171,62 @@ class Task(Generic[P, R]):
         options = {name: value for name, value in self._options.items() if name in _STORED_OPTIONS}
         if isinstance(options.get("run_after"), timedelta):
             options["run_after"] += now()
-        arguments = self._signature().encode_arguments(args, kwargs)
+
+        arguments = self._signature.encode_arguments(args, kwargs)
+        self._check_return_type()
         return new_state(self.name, arguments, **options)
 
     def _new_periodic_state(self, due: datetime) -> TaskState:
         return self.using(run_after=due)._new_state((), {})
 
     def _add(self, state: TaskState, tx: Transaction | None) -> TaskResult[R]:
-        is_step = tx is not None and tx in steps
-        task_id = self._app.task_store.add(state, tx, is_exempt=is_step)
-        return self.get_result(task_id)
+        is_in_task = tx is not None and tx in task_transactions
+        task_id = self._app.task_store.add(state, tx, is_exempt=is_in_task, can_run=self._can_run)
+        return TaskResult(self._app, task_id, self.name)
+
+    def _can_run(self, state: TaskState) -> bool:
+        """Return whether this code could run a stored call, which another version may have enqueued."""
+        arguments = self._app.task_store.arguments(state)
+        if arguments is None or state.queue_name not in self._app._queues:
+            return False
+        try:
+            self._signature.decode_arguments(arguments)
+        except Exception:  # noqa: BLE001  (the stored arguments may be anything)
+            interrupts.reraise()
+            return False
+        return True
 
     def _call(self, arguments: bytes) -> Call:
-        bound = self._signature().decode_arguments(arguments)
+        self._check_return_type()
+        args, kwargs = self._signature.decode_arguments(arguments)
 
         def call_function(context: TaskContext) -> object:
-            if self._takes_context:
-                return self.func(context, *bound.args, **bound.kwargs)
-            return self.func(*bound.args, **bound.kwargs)
+            all_args = [context, *args] if self._takes_context else args
+            if self._signature.is_opaque:
+                return call_opaque(self.func, *all_args, **kwargs)
+            return self.func(*all_args, **kwargs)
 
         return Call(
             function=call_function,
             encode=self._encode_result,
-            retries=self._options.get("retries", 0),
-            backoff=self._backoff,
+            retries=self._options.get("retries", DEFAULT_REQUESTED_RETRIES),
+            backoff=self._backoff if "retries" in self._options else None,
             timeout=self._options.get("timeout"),
         )
 
     def _encode_result(self, value: object) -> bytes:
-        return self._signature().encode("return", value)
+        if self._discards_result:
+            return b"null"
+        return self._signature.encode_result(value)
+
+    def _decode_result(self, state: TaskState) -> Any:
+        if self._discards_result:
+            return None
+        return self._signature.decode_result(state.return_value)
+
+    def _check_return_type(self) -> None:
+        if not self._discards_result:
+            self._signature.check_return_type()
 
 
 def _as_backoff(backoff: Backoff | float) -> Backoff:
@@ -202,30 +235,27 @@ def _as_backoff(backoff: Backoff | float) -> Backoff:
     return Backoff(initial=backoff, factor=1, maximum=backoff, jitter=0)
 
 
-def _check_function(function: Any, *, takes_context: bool, is_periodic: bool) -> None:
+def _check_function(function: Any) -> None:
     name = getattr(function, "__qualname__", None)
     is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
     if not (callable(function) and name) or is_generator:
         raise ConfigError(f"{function!r} cannot be a task: pass a function without `yield`, and options by name")
-
-    signature = inspect.signature(function)
-    args = [None] if takes_context else []
-    try:
-        if is_periodic:
-            signature.bind(*args)
-        else:
-            signature.bind_partial(*args)
-    except TypeError as error:
-        raise ConfigError(
-            f"{name}{signature} cannot be a task ({error}): with takes_context=True, the first parameter is the "
-            "context, and with cron=, all others need defaults"
-        ) from None
 
 
 def _default_name(function: Callable[..., Any]) -> str:
     """Return a name that is the same whether the function's module is imported or is run as a script."""
     module = function.__module__
     if module in ("__main__", "__mp_main__"):
-        main = sys.modules[module]
-        module = main.__spec__.name if main.__spec__ else Path(getattr(main, "__file__", module)).stem
+        module = _script_name(function)
     return f"{module}.{function.__qualname__}"
+
+
+def _script_name(function: Callable[..., Any]) -> str:
+    # `sys.modules` is the last resort: while a worker imports the script, importing billiard replaces its entry.
+    namespace = getattr(inspect.unwrap(function), "__globals__", {})
+    if namespace.get("__name__") != function.__module__:
+        namespace = vars(sys.modules[function.__module__])
+
+    if spec := namespace.get("__spec__"):
+        return str(spec.name)
+    return Path(namespace.get("__file__", "__main__")).stem

@@ -1,107 +1,61 @@
-"""The topics of one application's tasks, and the changes of a task's state. Each change is one atomic commit.
-
-    PREFIX.queue.NAME.high, .normal, .low    a record for each task to run; `delete_finished` removes it
-    PREFIX.unfinished                        the state of each READY or RUNNING task; compacted, so it never expires
-    PREFIX.successful, PREFIX.failed         the final states, until retention removes them
-    PREFIX.arguments                         those too large to copy with a state, until a scheduled tombstone
-    PREFIX.keys                              the holders of unique keys, the progress of cron, and killed workers
-
-Except in the last topic, the key is the task's id. The partition is always 0, so adding partitions does no harm.
+"""Finds the stored tasks of one application, and changes their states. Each change is one atomic commit.
 
     add      -> READY                        with a record in its queue
     save     READY <-> RUNNING
     save     either -> SUCCESSFUL, FAILED    moves the state out of `unfinished`
+    cancel   READY -> FAILED
+    cancel   RUNNING -> RUNNING              with `canceled_at`; it becomes FAILED once its code has stopped
     retry    FAILED -> READY                 with a record of the next generation, which supersedes any earlier one
 
-`save` is a compare-and-set on the task's record in `unfinished`. So a task is either canceled or started, and only its
-current attempt can finish it. A queue may deliver a record again, but without a state in `unfinished` nothing runs.
+`save` is a compare-and-set on the task's record in `unfinished`. So only a task's current attempt can finish it, and
+not after it was canceled. A queue may deliver a record again, but without a state in `unfinished` nothing runs.
 """
 
-import hashlib
 import heapq
-import os
-import re
 import secrets
-from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property, partial
-from typing import Any, Final, NamedTuple, TypeVar, get_args
+from operator import attrgetter
+from typing import Final, TypeVar, get_args
 
-import msgspec
 from msgspec.structs import replace
 
-from kafkalite import KafkaliteError, OffsetConflictError, Record, Store, Topic, Transaction, aio, connect, interrupts
-from kafkalite.config import ConfigMapping
-from kafkalite.errors import (
-    ConfigError,
-    NotScheduledError,
-    OffsetOutOfRangeError,
-    TaskCanceledError,
-    TopicSettingsError,
-)
+from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction, aio
+from kafkalite.api.transaction import on_store_full, use_reserve, write_at_commit
+from kafkalite.errors import ConfigError, NotScheduledError, OffsetOutOfRangeError, StoreFullError
+from kafkalite.noop import always
 from kafkalite.system.clock import Deadline, now_ms
 from kafkalite.system.loop.threads import Threads
-from kafkalite.tasks.state import EPOCH, NULL, Status, TaskState, decode, encode, failed, limited, now
+from kafkalite.tasks import counting, retention, unique_keys
+from kafkalite.tasks.running import Slots
+from kafkalite.tasks.state import NULL, Status, TaskState, canceled, decode, encode, now, seconds_until_due
+from kafkalite.tasks.topics import TaskTopics, Unfinished, key_of
 
 T = TypeVar("T")
 
-LEVELS: Final = ("high", "normal", "low")
-UNFINISHED: Final[tuple[Status, ...]] = ("READY", "RUNNING")
-RESULT_TTL: Final = timedelta(days=7)
-MAX_TTL: Final = timedelta(days=3650)
-PREFIX: Final = re.compile(r"[\w.-]{1,115}", re.ASCII)
-MAX_QUEUE_NAME: Final = 100
-MAX_STATE_BYTES: Final = 32 << 20
-"""Enough for the largest return value and errors together, so that a task can always be finished."""
 MAX_INLINE_BYTES: Final = 512
 """Smaller arguments are part of the state: a record of their own, its lookup and its deletion would cost more."""
-COMPACTIONS_PER_TTL, MIN_COMPACTION_PERIOD_MS = 4, 10_000
-"""Arguments are also compacted by time, because their small tombstones may never reach the dirty ratio."""
-DELETE_RETENTION_MS: Final = 1000
-"""Whoever waits for a task has this long to read its tombstone."""
-COMPACTION_LAG_MS: Final = 60_000
-"""Most tasks are finished by then. Earlier compaction slows lookups, but a bounded store needs the space."""
 FREE_SPACE: Final = 0.5
 """The fraction of a bounded store that enqueuing leaves free, so that the backlog can drain."""
 RESPONSE_SECONDS: Final = 1.0
-PAGE_RECORDS: Final = 200
+INTERRUPTIONS: Final = ("interruptions",)
+"""This entry changes whenever a task is taken from a worker, so that pools need not poll each of their tasks."""
 
 
-class Unfinished(NamedTuple):
-    """A task's state, and the offset of the record that it was read from."""
+class TaskId:
+    """The id of an enqueued task. With a unique key, its transaction may replace it by that of a waiting task."""
 
-    state: TaskState
-    offset: int
+    def __init__(self, value: str) -> None:
+        self.value = value
+        self.is_read = False
+        """Whether the application has seen the value, and may have stored it somewhere."""
 
-
-def topic_part(name: str) -> str:
-    """Return a name as part of a topic's name. One that is not valid there gets a hash, so that it remains unique."""
-    valid = re.sub(r"[^A-Za-z0-9_-]", "-", name)[:MAX_QUEUE_NAME]
-    return name if valid == name else f"{valid}.{hashlib.sha256(name.encode()).hexdigest()[:16]}"
-
-
-def new_state(name: str, arguments: bytes, **options: Any) -> TaskState:
-    """Return a task for `TaskStore.add`. `arguments` is `[args, kwargs]` as JSON. Raises `RecordTooLargeError`."""
-    if due := options.get("run_after"):
-        options["run_after"] = EPOCH + timedelta(seconds=due.timestamp())
-    return TaskState(secrets.token_hex(16), name, now(), arguments=limited(arguments, "the arguments"), **options)
-
-
-def value_of(record: Record[Any, Any] | None, kind: type[T]) -> T | None:
-    """Decode a record of the topic `keys`. One that is not valid counts as absent."""
-    with suppress(ValueError, msgspec.MsgspecError):
-        return None if record is None else msgspec.json.decode(record.value, type=kind)
-    return None
-
-
-def _unique_key(state: TaskState) -> bytes:
-    return encode(["unique", state.name, state.unique])
-
-
-def _key(task_id: object) -> bytes:
-    return str(task_id).encode(errors="replace")
+    def read(self) -> str:
+        """Return the id, which then remains valid even if it is replaced."""
+        self.is_read = True
+        return self.value
 
 
 class TaskStore:
@@ -112,365 +66,310 @@ class TaskStore:
 
     def __init__(self, store: Store, prefix: str = "tasks", result_ttl: timedelta | None = None) -> None:
         self.store = store
-        self.threads = Threads()
         self.prefix = prefix
+        self.topics = TaskTopics(store, prefix, result_ttl)
+        self.threads = Threads()
         self.free_space = FREE_SPACE
-        self._queues: dict[tuple[str, str], Topic[Any, Any]] = {}
-        indexed = {"key_index": True, "max_message_bytes": MAX_STATE_BYTES}
-        compacted = indexed | {"cleanup_policy": "compact", "delete_retention_ms": DELETE_RETENTION_MS}
-        expiring = indexed | {"retention_ms": (result_ttl or RESULT_TTL) // timedelta(milliseconds=1)}
-        self.results: dict[Status, Topic[bytes, Any]] = {
-            "SUCCESSFUL": self._topic("successful", **expiring),
-            "FAILED": self._topic("failed", **expiring),
-        }
-        lag_ms = max(MIN_COMPACTION_PERIOD_MS, expiring["retention_ms"] // COMPACTIONS_PER_TTL)
-        self._arguments = self._topic("arguments", **compacted, max_compaction_lag_ms=lag_ms)
-        self.keys = self._topic("keys", **compacted)
-        self.states = self._topic("unfinished", **compacted, min_compaction_lag_ms=self._compaction_lag_ms())
-        self.result_ttl = result_ttl or _ttl(self.results["SUCCESSFUL"].settings["retention_ms"])
+        self._slots = Slots(self.topics)
 
-    @staticmethod
-    def prefixes(store: Store) -> list[str]:
-        """Return the prefix of each application that has tasks in a store."""
-        names, parts = store.topics(), (".unfinished", ".successful", ".failed", ".arguments", ".keys")
-        found = Counter(name.removesuffix(part) for name in names for part in parts if name.endswith(part))
-        return sorted(prefix for prefix, count in found.items() if count == len(parts))
-
-    def _topic(self, name: str, **settings: Any) -> Topic[bytes, Any]:
-        with suppress(TopicSettingsError):  # an operator may have changed them
-            return self.store.topic(f"{self.prefix}.{name}", **settings)
-        return self.store.topic(f"{self.prefix}.{name}", create=False)
-
-    def _compaction_lag_ms(self) -> int:
-        with interrupts.suppress(PermissionError):
-            return 0 if self.store.settings["max_store_bytes"] > 0 else COMPACTION_LAG_MS
-        return 0
-
-    def apply_settings(self) -> None:
-        """Adjust the topics to `result_ttl` and to the store's bound. A pool does this when it starts."""
-        wanted = dict.fromkeys(self.results.values(), ("retention_ms", self.result_ttl // timedelta(milliseconds=1)))
-        if self.results["FAILED"].settings["retention_ms"] != wanted[self.results["FAILED"]][1]:
-            for one in list(self._arguments.scheduled()):  # first, so that the next pool resumes after a crash
-                with suppress(NotScheduledError, KeyError, ValueError, OverflowError), self.store.transaction() as tx:
-                    tx.cancel(self._arguments, one.schedule_id)
-                    self._expire_arguments(tx, one.key, int(dict(one.headers)["finished_ms"] or b""))
-        wanted[self.states] = "min_compaction_lag_ms", self._compaction_lag_ms()
-        for topic, (name, value) in wanted.items():
-            if topic.settings[name] != value:
-                topic.alter(config={name.replace("_", "."): value})
-
-    def queue(self, name: str, level: str) -> Topic[bytes, Any]:
-        """Return the topic for one priority level of a queue, creating it if necessary."""
-        if (name, level) not in self._queues:
-            topic = self._topic(f"queue.{topic_part(name)}.{level}", delete_finished=[self.prefix], retention_ms=-1)
-            self._queues[name, level] = topic
-        return self._queues[name, level]
-
-    def other_queues(self, known: Collection[str]) -> list[str]:
-        """Return the other queues that have unfinished tasks, as after a deploy that has moved a task."""
-        start = f"{self.prefix}.queue."
-        parts = {name[len(start) :].rpartition(".")[0] for name in self.store.topics() if name.startswith(start)}
-        states = self._unfinished() if parts - set(map(topic_part, known)) else ()
-        return sorted({one.queue_name for one in states}.difference(known))
-
-    def _queue_of(self, state: TaskState) -> Topic[bytes, Any]:
-        return self.queue(state.queue_name, "high" if state.priority > 0 else "low" if state.priority < 0 else "normal")
-
-    # Reading
-
-    def unfinished(self, task_id: str, tx: Transaction | None = None) -> Unfinished | None:
-        """Look up a task that is READY or RUNNING, as a precondition of a transaction if one is passed."""
-        key = _key(task_id)
-        record = tx.get(self.states, key, partition=0) if tx else self.states.get(key, partition=0)
-        return None if record is None else Unfinished(decode(task_id, record.value, UNFINISHED), record.offset)
-
-    def get(self, task_id: str) -> TaskState | None:
-        """Look up any task, unless it has expired."""
-        for _ in range(2):  # `retry` moves a state against the order of these lookups
-            if found := self.unfinished(task_id):
-                return found.state
-            for status, topic in self.results.items():
-                if record := topic.get(_key(task_id), partition=0):
-                    state = decode(task_id, record.value, (status,))
-                    return state if state.time > now() - self.result_ttl else None
-        return None
-
-    def outcome(self, new: TaskState) -> TaskState:
-        """Return a new task's final state, still with its arguments, or the same state if it is unfinished."""
-        state = self.get(new.id)
-        return replace(state, arguments=new.arguments) if state and state.is_finished else new
-
-    def arguments(self, state: TaskState) -> bytes | None:
-        """Return `[args, kwargs]` as JSON, or None if they have expired."""
-        if state.arguments != NULL:
-            return bytes(state.arguments)
-        record = self._arguments.get(_key(state.id), partition=0)
-        return None if record is None else bytes(record.value)
-
-    def describe(self, state: TaskState) -> dict[str, Any]:
-        """Return a task for display, as JSON values. The arguments and the return value are JSON text."""
-        fields = {"prefix": self.prefix, "status": state.status, "queue_name": state.queue_name}
-        fields |= msgspec.to_builtins(replace(state, arguments=NULL, return_value=NULL, schedule_id=None))
-        if state.status == "SUCCESSFUL":
-            fields["return_value"] = bytes(state.return_value).decode(errors="replace")
-        return fields | {"arguments": (self.arguments(state) or b"").decode(errors="replace")}
-
-    def find(
-        self, *statuses: Status, name: str | None = None, since: datetime | None = None, until: datetime | None = None
-    ) -> Iterator[TaskState]:
-        """Implement `Tasks.find`."""
-        wanted = set(statuses or get_args(Status))
-        if not wanted <= set(get_args(Status)):
-            raise ConfigError(f"statuses={statuses!r} is not valid: pass some of {get_args(Status)}")
-        parts = [self._finished(status, since) for status in self.results if status in wanted]
-        if wanted.intersection(UNFINISHED):
-            parts.append(reversed(sorted(self._unfinished(), key=lambda one: one.time)))  # noqa: C413  (ties too)
-        return (
-            one
-            for one in heapq.merge(*parts, key=lambda one: one.time, reverse=True)
-            if one.status in wanted and (name is None or f".{one.name}".endswith(f".{name}"))
-            if (since is None or one.time >= since) and (until is None or one.time < until)
-        )
-
-    def counts(self) -> dict[Status, int]:
-        """Count the tasks of each status, without reading the successful ones."""
-        counts = Counter(one.status for part in (self._unfinished(), self._finished("FAILED", None)) for one in part)
-        counts["SUCCESSFUL"] = len(self._offsets("SUCCESSFUL", None))
-        return {status: counts[status] for status in get_args(Status)}
-
-    def _unfinished(self) -> Iterator[TaskState]:
-        return (decode(id_of(record), record.value, UNFINISHED) for record in self.states.items())
-
-    def _offsets(self, status: Status, since: datetime | None) -> range:
-        topic, oldest = self.results[status], now() - self.result_ttl
-        return range(
-            topic.offsets_for_time(max(oldest, since or oldest) - timedelta(milliseconds=1))[0], topic.end_offsets()[0]
-        )
-
-    def _finished(self, status: Status, since: datetime | None) -> Iterator[TaskState]:
-        """Read a topic of results backward. A tombstone there means that the task was retried."""
-        offsets, retried = self._offsets(status, since), set()
-        with suppress(OffsetOutOfRangeError):  # the others have just expired
-            for end in range(offsets.stop, offsets.start, -PAGE_RECORDS):
-                page = self.results[status].read(0, start=max(offsets.start, end - PAGE_RECORDS), until=end)
-                for record in reversed(list(page)):
-                    if record.value is None:
-                        retried.add(record.key)
-                    elif record.key not in retried:
-                        yield decode(id_of(record), record.value, (status,))
-
-    def is_responsive(self) -> bool:
-        """Return whether a lookup succeeds at once. If not, the store may be why a task has exceeded its timeout."""
-        deadline = Deadline(RESPONSE_SECONDS)
-        with suppress(KafkaliteError):
-            return not (self.unfinished("") or deadline.passed())
-        return False
-
-    def is_waiting_for_key(self, state: TaskState) -> bool:
-        """Return whether an earlier task with the same unique key is unfinished."""
-        if state.unique is None:
-            return False
-        ids = value_of(self.keys.get(_unique_key(state), partition=0), list[str]) or []
-        return state.id in ids and any(map(self.unfinished, ids[: ids.index(state.id)]))
-
-    def wait(self, found: Unfinished, seconds: float) -> None:
-        """Sleep until a task's state has changed, or the time is up."""
-        with suppress(OffsetOutOfRangeError):
-            next(
-                self.states.read(0, key=_key(found.state.id), start=found.offset + 1, until=None, timeout=seconds), None
-            )
-
-    async def wait_async(self, found: Unfinished, seconds: float) -> None:
-        """Sleep until a task's state has changed, or the time is up."""
-        read = aio.Topic(self.astore, self.states).read
-        with suppress(OffsetOutOfRangeError):
-            await anext(read(0, key=_key(found.state.id), start=found.offset + 1, until=None, timeout=seconds), None)
+        with suppress(KafkaliteError):  # This process may have no right to write.
+            if self.topics.states.end_offsets()[0] == 0:
+                counting.recount(self.topics)
 
     @cached_property
     def astore(self) -> aio.Store:
         """The store, for asyncio."""
         return aio.Store(self.store, self.threads)
 
-    # Writing
+    @property
+    def is_remote(self) -> bool:
+        """Whether the store is reached through a server."""
+        return self.store.location.startswith("kafka://")
+
+    def apply_settings(self, names: Iterable[str]) -> None:
+        """Adjust the topics to the `result_ttl` of the tasks with these names, and to the store's bound."""
+        topics = self.topics
+        ttls: dict[str, timedelta] = {}
+        # In a full store, the request cannot be recorded. A shorter retention must still be able to make room.
+        with suppress(StoreFullError):
+            self.atomically(lambda tx: ttls.update(retention.request_ttl(topics, tx, names)))
+        retention.apply_ttl(topics, ttls)
+
+        lag_ms = topics.compaction_lag_ms()
+        if topics.states.settings["min_compaction_lag_ms"] != lag_ms:
+            topics.states.alter(min_compaction_lag_ms=lag_ms)
+
+    # Reading
+
+    def unfinished(self, task_id: str) -> Unfinished | None:
+        """Look up a task that is READY or RUNNING."""
+        return self.topics.unfinished(task_id)
+
+    def get(self, task_id: str) -> TaskState | None:
+        """Look up any task, or the one that stands in for it, unless it has expired."""
+        state = self._get(task_id)
+        if state is not None:
+            return state
+        # Even without an alias, this looks again: `retry` moves a state against the order of the lookups.
+        other_id = self.topics.entry(("alias", key_of(task_id).decode()), str)
+        return self._get(other_id or task_id)
+
+    def _get(self, task_id: str) -> TaskState | None:
+        task = self.unfinished(task_id)
+        if task is not None:
+            return task.state
+
+        for status, topic in self.topics.results.items():
+            record = topic.get(key_of(task_id), partition=0)
+            if record is not None:
+                state = decode(task_id, record.value, (status,))
+                has_expired = state.time <= now() - self.topics.result_ttl
+                return None if has_expired else state
+        return None
+
+    def arguments(self, state: TaskState) -> bytes | None:
+        """Return `[args, kwargs]` as JSON, or None if they have expired."""
+        return self.topics.arguments_of(state)
+
+    def find(
+        self, *statuses: Status, name: str | None = None, since: datetime | None = None, until: datetime | None = None
+    ) -> Iterator[TaskState]:
+        """Implement `Tasks.find`."""
+        statuses = statuses or get_args(Status)
+        if not set(statuses) <= set(get_args(Status)):
+            raise ConfigError(f"statuses={statuses!r} is not valid: pass some of {get_args(Status)}")
+
+        def is_selected(state: TaskState) -> bool:
+            has_name = name is None or f".{state.name}".endswith(f".{name}")
+            is_too_old = since is not None and state.time < since
+            is_too_new = until is not None and state.time >= until
+            return state.status in statuses and has_name and not is_too_old and not is_too_new
+
+        unfinished: list[TaskState] = []
+        if "READY" in statuses:
+            unfinished = list(self.topics.all_unfinished())
+        elif "RUNNING" in statuses:
+            unfinished = counting.running(self.topics)
+        unfinished.sort(key=attrgetter("time"))
+
+        finished = [self.topics.finished(status, since) for status in self.topics.results if status in statuses]
+        return filter(is_selected, heapq.merge(*finished, reversed(unfinished), key=attrgetter("time"), reverse=True))
+
+    def counts(self) -> dict[Status, int]:
+        """Implement `Tasks.counts`."""
+        return counting.counts(self.topics)
+
+    def is_responsive(self) -> bool:
+        """Return whether a lookup succeeds at once. If not, the store may be why a task has exceeded its timeout."""
+        deadline = Deadline(RESPONSE_SECONDS)
+        try:
+            self.unfinished("")
+        except KafkaliteError:
+            return False
+        return not deadline.passed()
+
+    def wait(self, task: Unfinished, seconds: float) -> None:
+        """Sleep until a task's state has changed, or the time is up."""
+        states = self.topics.states
+        with suppress(OffsetOutOfRangeError):
+            changes = states.read(0, key=key_of(task.state.id), start=task.offset + 1, until=None, timeout=seconds)
+            next(changes, None)
+
+    async def wait_async(self, task: Unfinished, seconds: float) -> None:
+        """Sleep until a task's state has changed, or the time is up."""
+        states = aio.Topic(self.astore, self.topics.states)
+        with suppress(OffsetOutOfRangeError):
+            changes = states.read(0, key=key_of(task.state.id), start=task.offset + 1, until=None, timeout=seconds)
+            await anext(changes, None)
+
+    # Transactions
+
+    def transaction(self) -> Transaction:
+        """Return a transaction for which old results make room in a full store."""
+        tx = self.store.transaction()
+        on_store_full(tx, partial(retention.make_room, self.topics, is_for_new_work=False))
+        return tx
 
     def atomically(self, change: Callable[[Transaction], T]) -> T:
         """Make a change in a transaction of its own, again if a key that it has read has changed."""
         while True:
-            with suppress(OffsetConflictError), self.store.transaction() as tx:
+            with suppress(OffsetConflictError), self.transaction() as tx:
                 return change(tx)
 
-    def add(self, state: TaskState, tx: Transaction | None = None, *, is_exempt: bool = False) -> str:
-        """Store a new task, and put it in its queue. Return its id, or that of the unique task that replaces it."""
+    # Enqueuing
+
+    def add(
+        self,
+        state: TaskState,
+        tx: Transaction | None = None,
+        *,
+        is_exempt: bool = False,
+        can_run: Callable[[TaskState], bool] = always,
+    ) -> TaskId:
+        """Store a new task, and put it in its queue, unless another one with its unique key stands in for it.
+
+        `is_exempt` disables back pressure. `can_run` is for `unique_keys.claim`.
+        """
         if tx is None:
-            return self.atomically(lambda own: self.add(state, own))
-        if existing := self._claim_key(tx, state):
-            return existing
+            with self.store.transaction() as own_tx:
+                return self.add(state, own_tx, is_exempt=is_exempt, can_run=can_run)
+
         if not is_exempt:
             tx.require_free_space(self.free_space)
-        if len(state.arguments) > MAX_INLINE_BYTES:
-            tx.send(self._arguments, bytes(state.arguments), key=_key(state.id), partition=0)
-            state = replace(state, arguments=NULL)
-        return self._enqueue(tx, state)
+            on_store_full(tx, partial(retention.make_room, self.topics, is_for_new_work=True))
 
-    def _enqueue(self, tx: Transaction, state: TaskState) -> str:
-        key, value = _key(state.id), f"{state.generation} {state.name}".encode()
-        sent = tx.send(self._queue_of(state), value, key=key, partition=0, deliver_at=state.run_after)
-        tx.send(self.states, encode(replace(state, schedule_id=sent.schedule_id or None)), key=key, partition=0)
-        return state.id
-
-    def _holders(self, tx: Transaction, state: TaskState) -> list[str]:
-        return value_of(tx.get(self.keys, _unique_key(state), partition=0), list[str]) or []
-
-    def _claim_key(self, tx: Transaction, state: TaskState) -> str | None:
-        """Add a task to the holders of its unique key, or return the id of one that has not started."""
+        task_id = TaskId(state.id)
         if state.unique is None:
-            return None
-        holders = self._holders(tx, state)
-        if holders and (last := self.unfinished(holders[-1], tx)) and not last.state.started_at:
-            return holders[-1]
-        tx.send(self.keys, encode([*filter(self.unfinished, holders), state.id]), key=_unique_key(state), partition=0)
-        return None
+            self._enqueue(tx, None, state)
+        else:
+            # Others use the same key all the time. A conflict on it must not make the caller repeat its own work.
+            write_at_commit(tx, partial(self._add_unique, state, task_id, can_run))
+        return task_id
 
-    def release_key(self, state: TaskState) -> None:
-        """Delete a finished task's unique key if it has no other holder. This only saves space.
+    def _add_unique(
+        self, state: TaskState, task_id: TaskId, can_run: Callable[[TaskState], bool], tx: Transaction
+    ) -> None:
+        holder = unique_keys.claim(self.topics, tx, state, can_run)
+        if holder is None:
+            task_id.value = state.id
+            self._enqueue(tx, None, state)
+            return
 
-        It is a commit of its own, because a conflict would otherwise make the task run again.
-        """
-        if state.unique is not None:
-            with suppress(KafkaliteError), self.store.transaction() as tx:
-                if not any(map(self.unfinished, self._holders(tx, state))):
-                    tx.send(self.keys, None, key=_unique_key(state), partition=0)
+        task_id.value = holder.id
+        if task_id.is_read:
+            # The id lasts as long as the holder's result, unless that task waits for longer than results are kept.
+            delay = timedelta(seconds=max(0, seconds_until_due(holder)))
+            self.topics.set_entry(tx, ("alias", state.id), holder.id, ttl=delay + 2 * self.topics.result_ttl)
 
-    def save(self, state: TaskState, offset: int) -> int:
-        """Replace the state that was read at an offset, and return the new offset. Raises `OffsetConflictError`."""
-        if not state.is_finished:
-            return self.states.append(encode(state), key=_key(state.id), partition=0, expected_key_offset=offset).offset
-        with self.store.transaction() as tx:
-            self.finish(tx, state, offset)
-        return -1
+    def add_finished(self, state: TaskState) -> None:
+        """Store a task that has got its final state before it was stored."""
+        with self.transaction() as tx:
+            if state.status == "SUCCESSFUL":
+                self.topics.delete_entry(tx, counting.BASELINE)  # It has fewer records than `counting` expects.
+            self._write(tx, None, state, None)
 
-    def finish(self, tx: Transaction, state: TaskState, offset: int) -> None:
-        """Add to a transaction the final state of the task that was read at an offset."""
-        key, deletion = _key(state.id), None
-        tx.send(self.states, None, key=key, partition=0, expected_key_offset=offset)
-        if state.schedule_id and not state.started_at:
-            tx.cancel(self._queue_of(state), state.schedule_id, missing_ok=True)
+    def _enqueue(self, tx: Transaction, previous: TaskState | None, state: TaskState) -> None:
+        key = key_of(state.id)
+        if len(state.arguments) > MAX_INLINE_BYTES:
+            tx.send(self.topics.arguments, bytes(state.arguments), key=key, partition=0)
+            state = replace(state, arguments=NULL)
+
+        value = f"{state.generation} {state.name}".encode()
+        delivery = tx.send(self.topics.queue_of(state), value, key=key, partition=0, deliver_at=state.run_after)
+        self._write(tx, previous, replace(state, schedule_id=delivery.schedule_id or None), None)
+
+    # Changing states
+
+    def save(self, task: Unfinished, state: TaskState, *, interrupts_worker: bool = False) -> Unfinished:
+        """Replace a task's state, unless it has changed since it was read. Raises `OffsetConflictError`."""
+        with self.transaction() as tx:
+            if state.status == "RUNNING" and task.state.status == "READY":
+                unique_keys.acquire(self.topics, tx, state)
+                self._slots.occupy(tx, state.id)
+            if state.is_canceled:
+                use_reserve(tx)
+            if interrupts_worker:
+                self.topics.set_entry(tx, INTERRUPTIONS, secrets.token_hex(8))
+            stored_state, delivery = self.save_in(tx, task, state)
+
+        self.clean_up_after(state)
+        return Unfinished(stored_state, delivery.result().offset)
+
+    def clean_up_after(self, state: TaskState) -> None:
+        """Free what a task no longer needs, now that this state is stored."""
+        if state.status != "RUNNING":
+            self._slots.release(state.id)
+        if state.is_finished:
+            unique_keys.release(self.topics, state)
+
+    def save_in(
+        self, tx: Transaction, task: Unfinished, state: TaskState
+    ) -> tuple[TaskState, Delivery[RecordMetadata]]:
+        """Replace a task's state when a transaction commits, unless it has changed. This ignores its unique key."""
+        if task.state.is_finished:
+            # This state is not valid, so someone else has written it, whom `counting` does not know.
+            self.topics.delete_entry(tx, counting.BASELINE)
+        return self._write(tx, task.state, state, task.offset)
+
+    def _write(
+        self, tx: Transaction, previous: TaskState | None, state: TaskState, expected_offset: int | None
+    ) -> tuple[TaskState, Delivery[RecordMetadata]]:
+        """Send a task's next record of `unfinished`. Return it, after the state as it will be stored."""
+        state = replace(state, marker_id=counting.record_change(self.topics, tx, previous, state))
+        value = None if state.is_finished else encode(state)
+        key = key_of(state.id)
+        delivery = tx.send(self.topics.states, value, key=key, partition=0, expected_key_offset=expected_offset)
+        if state.is_finished:
+            self._write_result(tx, state)
+        return state, delivery
+
+    def _write_result(self, tx: Transaction, state: TaskState) -> None:
+        key = key_of(state.id)
+        if state.schedule_id is not None and state.started_at is None:
+            tx.cancel(self.topics.queue_of(state), state.schedule_id, missing_ok=True)
+
+        deletion_id = None
         if state.arguments == NULL:
-            deletion = self._expire_arguments(tx, key, now_ms())
-        tx.send(self.results[state.status], encode(replace(state, schedule_id=deletion)), key=key, partition=0)
+            deletion_id = retention.expire_arguments(self.topics, tx, key, now_ms(), self.topics.result_ttl)
+        value = encode(replace(state, schedule_id=deletion_id))
+        tx.send(self.topics.results[state.status], value, key=key, partition=0)
 
-    def _expire_arguments(self, tx: Transaction, key: Any, since_ms: int) -> str | None:
-        due = EPOCH + timedelta(milliseconds=since_ms) + self.result_ttl
-        headers = {"finished_ms": b"%d" % since_ms}  # as its timestamp, this would cause a compaction at once
-        return tx.send(self._arguments, None, key=key, partition=0, headers=headers, deliver_at=due).schedule_id
+    def cancel(self, task_id: str, *, if_running: bool = True) -> bool:
+        """Cancel a task that is READY or RUNNING. Return whether this call did."""
+        while True:
+            task = self.unfinished(task_id)
+            if task is None or task.state.is_finished or task.state.is_canceled:
+                return False
+            if task.state.status == "RUNNING" and not if_running:
+                return False
 
-    def mark_timed_out(self, running: Unfinished, stack: str) -> None:
-        """Record that a task's worker is being killed for it, and so not for its other tasks."""
-        state = replace(running.state, is_timed_out=True)
-        with self.store.transaction() as tx:
-            tx.send(self.states, encode(state), key=_key(state.id), partition=0, expected_key_offset=running.offset)
-            self._send_note(tx, ["killed", state.worker_ids[-1]], b"true")
-            self._send_note(tx, ["stack", state.id, state.worker_ids[-1]], encode(stack))
-
-    def stack_at_timeout(self, state: TaskState) -> str:
-        """Return where a task hung before its worker was killed. It is empty if that is unknown."""
-        note = self.keys.get(encode(["stack", state.id, state.worker_ids[-1]]), partition=0)
-        return value_of(note, str) or ""
-
-    def excuse(self, worker_id: str) -> None:
-        """Record that a worker is stopping, so that its tasks are not at fault if it is killed."""
-        with self.store.transaction() as tx:
-            self._send_note(tx, ["killed", worker_id], b"true")
-
-    def is_excused(self, worker_id: str) -> bool:
-        """Return whether a worker was stopping, or was killed for a timeout, in the last day."""
-        return self.keys.get(encode(["killed", worker_id]), partition=0) is not None
-
-    def _send_note(self, tx: Transaction, key_parts: list[str], value: bytes) -> None:
-        """Store a value for one day."""
-        key = encode(key_parts)
-        tx.send(self.keys, value, key=key, partition=0)
-        tx.send(self.keys, None, key=key, partition=0, delay=timedelta(days=1))
-
-    def cancel(self, task_id: str) -> bool:
-        """Cancel a task that is READY. Return whether this call did."""
-        while (found := self.unfinished(task_id)) and found.state.status == "READY":
             with suppress(OffsetConflictError):
-                self.save(failed(found.state, TaskCanceledError("the task was canceled")), found.offset)
-                self.release_key(found.state)
+                if task.state.status == "READY":
+                    self.save(task, canceled(task.state))
+                else:
+                    self.save(task, replace(task.state, canceled_at=now()), interrupts_worker=True)
                 return True
-        return False
 
     def retry(self, task_id: str) -> str | None:
-        """Make a FAILED task READY. Return its id, that of the unique task that replaces it, or else None."""
-        for is_rescheduled in (False, True):  # by `apply_settings`; otherwise its arguments have expired
-            with suppress(NotScheduledError):
-                return self.atomically(partial(self._retry, task_id, is_rescheduled))
+        """Make a FAILED task READY. Return its id, that of the unique task that stands in for it, or else None."""
+        with suppress(NotScheduledError):
+            return self.atomically(partial(self._retry, task_id, is_rescheduled=False))
+        # The deletion of its arguments has been rescheduled for another `result_ttl`, or has just happened.
+        with suppress(NotScheduledError):
+            return self.atomically(partial(self._retry, task_id, is_rescheduled=True))
         return None
 
-    def _retry(self, task_id: str, is_rescheduled: bool, tx: Transaction) -> str | None:
-        old = self.get(task_id) if tx.get(self.results["FAILED"], _key(task_id), partition=0) else None
-        if not old or not self.arguments(old):
+    def _retry(self, task_id: str, tx: Transaction, *, is_rescheduled: bool) -> str | None:
+        key = key_of(task_id)
+        failed_topic = self.topics.results["FAILED"]
+        if tx.get(failed_topic, key, partition=0) is None:
             return None
+        previous = self.get(task_id)
+        if previous is None or self.arguments(previous) is None:
+            return None
+
         state = replace(
-            old, status="READY", run_after=None, started_at=None, finished_at=None, failures=0, lost_workers=0,
-            generation=old.generation + 1,
-        )  # fmt: skip
-        if existing := self._claim_key(tx, state):
-            return existing
-        if old.schedule_id:
-            ids = (one.schedule_id for one in self._arguments.scheduled() if one.key == _key(task_id))
-            tx.cancel(self._arguments, next(ids, old.schedule_id) if is_rescheduled else old.schedule_id)
-        tx.send(self.results["FAILED"], None, key=_key(task_id), partition=0)
-        return self._enqueue(tx, state)
+            previous,
+            status="READY",
+            generation=previous.generation + 1,
+            run_after=None,
+            started_at=None,
+            finished_at=None,
+            canceled_at=None,
+            failures=0,
+            lost_workers=0,
+        )
+        holder = unique_keys.claim(self.topics, tx, state, can_run=always)
+        if holder is not None:
+            return holder.id
 
+        deletion_id = previous.schedule_id
+        if is_rescheduled:
+            deletions = self.topics.arguments.scheduled()
+            deletion_id = next((deletion.schedule_id for deletion in deletions if deletion.key == key), deletion_id)
+        if deletion_id is not None:
+            tx.cancel(self.topics.arguments, deletion_id)
 
-class Connection:
-    """Opens a `TaskStore` on first use, without a lock, which a fork could leave held. It can be pickled."""
-
-    def __init__(self, location: str, config: ConfigMapping | None, prefix: str, result_ttl: timedelta) -> None:
-        is_path = not location.startswith("kafka://") and location != ":memory:"
-        self.location = os.path.join(os.path.abspath(""), location) if is_path else location  # noqa: PTH100, PTH118
-        self.config, self.prefix, self.result_ttl = config, prefix, result_ttl
-        self.is_pinned = False
-        self._opened: dict[None, TaskStore] = {}
-        self._threads = defaultdict[int, Threads](Threads)
-
-    @property
-    def threads(self) -> Threads:
-        """This process's threads for asyncio. In the loop's executor, an outage would also block name lookups."""
-        return self._threads[os.getpid()]
-
-    @property
-    def is_open(self) -> bool:
-        """Whether the store has been opened."""
-        return bool(self._opened)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        location = str(self.open().store.path) if self.location == ":memory:" else self.location
-        return Connection, (location, self.config, self.prefix, self.result_ttl)
-
-    def open(self) -> TaskStore:
-        """Return the open store."""
-        if not self._opened:
-            with ExitStack() as unused:
-                store = unused.enter_context(connect(self.location, config=self.config))
-                if self._opened.setdefault(None, TaskStore(store, self.prefix, self.result_ttl)).store is store:
-                    unused.pop_all()
-        return self._opened[None]
-
-    def close(self) -> None:
-        """Close the store if it is open."""
-        self._threads.pop(os.getpid(), Threads()).close()
-        if opened := self._opened.pop(None, None):
-            opened.threads.close()
-            opened.store.close()
-
-
-def id_of(record: Record[Any, Any]) -> str:
-    """Return the task id in the key of a record."""
-    return record.key.decode(errors="replace") if isinstance(record.key, bytes) else str(record.key)
-
-
-def _ttl(retention_ms: int) -> timedelta:
-    return timedelta(milliseconds=retention_ms) if 0 <= retention_ms < MAX_TTL.total_seconds() * 1000 else MAX_TTL
+        tx.send(failed_topic, None, key=key, partition=0)
+        self._enqueue(tx, previous, state)
+        return task_id

@@ -6,12 +6,13 @@ called for each of them in turn, with one transaction.
 
 import asyncio
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
 from kafkalite.model import Record
+from kafkalite.noop import always, do_nothing
 from kafkalite.system import clock
 from kafkalite.workers.failures import AttemptFailure
 from kafkalite.workers.memory import Seat
@@ -63,6 +64,10 @@ class Attempt:
     task: "asyncio.Task[Any] | None" = None
     stack_at_timeout: str = ""
     """Where its task was when a timeout canceled it."""
+    cancel_coroutine: Callable[[], object] = do_nothing
+    """Any thread may call this."""
+    may_continue: Callable[[], bool] = always
+    """Returns False once the pool is stopping."""
 
     @property
     def is_alone(self) -> bool:

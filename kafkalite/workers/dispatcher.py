@@ -15,7 +15,7 @@ from kafkalite.noop import always
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.workers.attempt import Attempt, Outcome
 from kafkalite.workers.executors import Executor
-from kafkalite.workers.failures import AttemptFailure, failure_of
+from kafkalite.workers.failures import AttemptFailure, PoolFailure, failure_of
 from kafkalite.workers.handler import Handler
 from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Ended, Job, MaxJobsReached, Ready, TurnEnded
@@ -45,6 +45,7 @@ class Dispatcher:
         self._forks = lifecycle.forks
         self.work: Work = job.make_work(store, self, job, link)
         link.on_hang_request = self._report_hang
+        link.on_cancel_request = self._cancel
 
     def run(self, handler: Handler, executor: Executor) -> None:
         """Process records until the worker is stopped, or reaches `max_jobs` or the end."""
@@ -126,6 +127,7 @@ class Dispatcher:
         seat = self._free_seats.pop()
         attempt.seat = seat
         attempt.max_call_seconds = self._job.max_call_seconds
+        attempt.may_continue = self._link.may_start
 
         takes_batches = self._job.handling.batch_size is not None
         seat.record_count = len(attempt.records) if takes_batches else 1
@@ -233,6 +235,8 @@ class Dispatcher:
 
     def _abandon(self, attempt: Attempt) -> None:
         self._link.abort()
+        if isinstance(attempt.exit_error, PoolFailure):
+            self._link.fail(str(attempt.exit_error))
         if attempt.exit_error is not None:
             self._exit_error = attempt.exit_error
             self.work.abandon(attempt, failure_of(attempt.exit_error))
@@ -251,3 +255,10 @@ class Dispatcher:
         for attempt in self._running.copy():
             if attempt.seat is seat:
                 self._link.send(describe_hang(attempt, seat_index))
+
+    def _cancel(self, seat_index: int) -> None:
+        """Act on a `CancelRequest`, in the listening thread."""
+        seat = self._link.seats[seat_index]
+        for attempt in self._running.copy():
+            if attempt.seat is seat:
+                attempt.cancel_coroutine()

@@ -12,6 +12,10 @@ _RETRY_SIGNALS: Final = (RetryAfter, Defer, DoNotRetry)
 """The exceptions with which a handler controls its retries."""
 
 
+class PoolFailure(SystemExit):
+    """A framework's handler raises this if no worker could do better. The pool stops with a `WorkerError`."""
+
+
 class AttemptFailure(NamedTuple):
     """An exception and its traceback, as text. The exception itself would keep the handler's objects alive."""
 

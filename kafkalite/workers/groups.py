@@ -174,6 +174,12 @@ class PooledShareGroup:
             self.laps = self._group._laps(self._member)
         return True
 
+    def change_topics(self, group: ShareGroup[Any, Any]) -> None:
+        """Give future workers the topics of another group with the same id."""
+        self._config = self._config._replace(sources=group._config.sources)
+        self._member = self.backend.share_member(self._config)
+        self.job = self.job._replace(subscription=self._config)
+
     def _records(self, is_wanted: Callable[[dict[str, Any]], bool]) -> dict[RecordId, TopicPartition]:
         """Return the records of some spans, each with its partition. A span is a range of records in one state."""
         records = {}

@@ -22,6 +22,9 @@ class Call(NamedTuple):
     limit_ms: int
     """The length of the `time_limit` that sets the deadline, or 0 if `job_timeout` does."""
     encoded_name: bytes
+    block_id: int = 0
+    block_began_ms: int = 0
+    is_canceled: bool = False
 
     @property
     def record(self) -> RecordId:
@@ -59,6 +62,9 @@ def read_calls(seats: Sequence[Seat], partitions: Mapping[int, TopicPartition], 
             continue  # The message that names the partition has not arrived yet.
 
         deadline_ms = seat.deadline_ms(max_call_seconds)
+        if seat.is_canceled():
+            deadline_ms = min(deadline_ms, seat.canceled_ms + seat.cancel_grace_ms)
+
         call = Call(
             began_ms=seat.began_ms,
             log_id=seat.log_id,
@@ -70,6 +76,9 @@ def read_calls(seats: Sequence[Seat], partitions: Mapping[int, TopicPartition], 
             deadline_ms=deadline_ms,
             limit_ms=seat.limit_ms if deadline_ms == seat.limit_end_ms else 0,
             encoded_name=seat.name,
+            block_id=seat.block_id,
+            block_began_ms=seat.block_began_ms,
+            is_canceled=seat.is_canceled(),
         )
         calls.append(call)
     return sorted(calls)

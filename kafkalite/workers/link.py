@@ -20,6 +20,7 @@ from kafkalite.system import signals
 from kafkalite.system.clock import Deadline
 from kafkalite.workers.memory import WorkerMemory
 from kafkalite.workers.messages import (
+    CancelRequest,
     EndsRequest,
     Failed,
     Handled,
@@ -67,6 +68,8 @@ class SupervisorLink:
         """The listening thread calls this when the supervisor stops or retires the worker. It must not block."""
         self.on_hang_request: Callable[[int], None] = do_nothing
         """The listening thread calls this with the index of a seat."""
+        self.on_cancel_request: Callable[[int], None] = do_nothing
+        """Like `on_hang_request`."""
 
         self._connection = connection
         self._send_lock = threading.Lock()
@@ -99,6 +102,8 @@ class SupervisorLink:
                 self.on_stop_message()
             case HangRequest(seat_index=seat_index):
                 self.on_hang_request(seat_index)
+            case CancelRequest(seat_index=seat_index):
+                self.on_cancel_request(seat_index)
             case _:
                 self._responses.put(message)
 

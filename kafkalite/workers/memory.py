@@ -52,7 +52,18 @@ class Seat(ctypes.Structure):
         ("limit_ms", ctypes.c_int64),  # the length of that limit
         ("thread_id", ctypes.c_uint64),  # of the thread that runs the user's code
         ("name", ctypes.c_char * MAX_NAME_BYTES),  # of the job, in UTF-8; empty without `name_of`
+        # `control` describes the other fields.
+        ("block_id", ctypes.c_int64),  # of the `cancelable` block that the call is in, or 0
+        ("block_began_ms", ctypes.c_int64),
+        ("cancel_grace_ms", ctypes.c_int64),  # how long that block may continue once it is canceled
+        ("canceled_block_id", ctypes.c_int64),  # the supervisor writes this field and the next
+        ("canceled_ms", ctypes.c_int64),
     )
+
+    def is_canceled(self) -> bool:
+        """Return whether the call is in a block that has been canceled."""
+        block_id: int = self.block_id
+        return block_id != 0 and block_id == self.canceled_block_id
 
     def deadline_ms(self, max_call_seconds: float) -> float:
         """Return when the call is overdue, by the pool's limit or by its own."""

@@ -245,3 +245,9 @@ class HangRequest(NamedTuple):
     """The call in this seat is overdue. The worker responds with a `Hang`, unless a handler holds the GIL."""
 
     seat_index: int
+
+
+class CancelRequest(NamedTuple):
+    """The call in this seat has been marked as canceled. If it is a coroutine, the worker cancels that."""
+
+    seat_index: int

@@ -5,6 +5,7 @@
     groups       what it does in each kind of group    dispatcher    the loop that starts each `attempt`
     suspects     what follows a crash                  work          its side of the group
     timeouts     what follows a timeout                handler       calls the user's function
+    control      lets other threads cancel calls       time_limits   cancels coroutines
 
 They communicate through `messages` and shared `memory`.
 """
@@ -26,6 +27,7 @@ from kafkalite.workers.arguments import (
     check_picklable,
     checked_handling,
 )
+from kafkalite.workers.control import PoolControl
 from kafkalite.workers.groups import AnyGroup, PooledConsumerGroup, PooledShareGroup
 from kafkalite.workers.lifetime import Lifetime
 from kafkalite.workers.messages import Handling
@@ -49,6 +51,7 @@ def run(
     on_timeout: Callable[[str, int, str], object] | None = None,
     on_excuse: Callable[[list[str], int], object] | None = None,
     max_crashes: int = 0,
+    control: PoolControl | None = None,
     **options: Unpack[HandlingOptions],
 ) -> PoolStatus:
     """Process a group's records in worker processes, until SIGTERM, Ctrl-C or `group.stop()`.
@@ -69,6 +72,7 @@ def run(
             is not their fault, usually because the pool has begun to stop.
         max_crashes: For a share group's handler that counts crashes and timeouts itself: after how many crashes it
             fails a job. The run that could be the last is then alone in its worker, and a timeout counts no delivery.
+        control: For `kafkalite.tasks`. This is internal, and can change without notice.
         **options: `concurrency`, `lifespan`, `backoff`, `job_timeout`, `max_jobs`, `until`, `transactional` and
             `ordering`, as in the group's `run`. With `max_records` and `max_wait`, this is its `run_batches`.
             `until` may also be a function that returns true to stop the pool. It is called about every 0.25 s while
@@ -104,7 +108,7 @@ def run(
 
         if not pooled.prepare(workers, until, lifetime.must_stop):
             return PoolStatus((), is_stopping=True)
-        hooks = Hooks(watch, watch_seconds, until, on_timeout, on_excuse)
+        hooks = Hooks(watch, watch_seconds, until, on_timeout, on_excuse, control or PoolControl())
         return Supervisor(pooled, workers, hooks, lifetime).run()
 
 

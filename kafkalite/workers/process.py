@@ -16,7 +16,7 @@ from kafkalite.workers import worker
 from kafkalite.workers.arguments import WORKER_NAME
 from kafkalite.workers.in_flight import Call, read_calls
 from kafkalite.workers.memory import WorkerMemory
-from kafkalite.workers.messages import Job, Retire, Stop
+from kafkalite.workers.messages import Job, RecordId, Retire, Stop
 from kafkalite.workers.stacks import StackDumps
 
 SENDER_EXIT_SECONDS: Final = 1.0
@@ -44,6 +44,8 @@ class WorkerProcess:
         """The dead letters that the supervisor has written for it."""
         self.recall_checked_ms = 0
         self.slow_job_logged_ms = 0
+        self.redelivered: set[RecordId] = set()
+        """Its records that other workers have received although it was alive, as after a restart of the server."""
 
         self._max_call_seconds = job.max_call_seconds
         self.memory = WorkerMemory(job.handling.concurrency)

@@ -35,6 +35,7 @@ from kafkalite.system import clock, descriptors, disk, init_process, process_tre
 from kafkalite.system.clock import Deadline
 from kafkalite.system.reaper import Reaper
 from kafkalite.workers import messages
+from kafkalite.workers.control import PoolControl
 from kafkalite.workers.groups import CALL_SECONDS, PooledConsumerGroup, PooledShareGroup, recording_signals
 from kafkalite.workers.history import PartitionHistory
 from kafkalite.workers.in_flight import Call
@@ -78,6 +79,7 @@ class Hooks(NamedTuple):
     until: object
     on_timeout: Callable[[str, int, str], object] | None
     on_excuse: Callable[[list[str], int], object] | None
+    control: PoolControl
 
 
 class Supervisor:
@@ -169,6 +171,7 @@ class Supervisor:
             self._kill_all()
             raise _interruption(self._signals[1])
 
+        self._change_topics()
         for slot in self._slots:
             self._fill(slot)
         self._update_reaper()
@@ -211,6 +214,17 @@ class Supervisor:
 
     # Starting workers
 
+    def _change_topics(self) -> None:
+        """Replace the workers if the pool has other topics now. A member's topics are fixed when it joins."""
+        group = self._hooks.control.take_next_group()
+        if group is None:
+            return
+        assert isinstance(self._group, PooledShareGroup)
+        self._group.change_topics(group)
+        self._job = self._job._replace(subscription=self._group.job.subscription)
+        for process in self._processes():
+            process.retire()
+
     def _fill(self, slot: Slot) -> None:
         """Start a process in a slot that has none, or only a retired one."""
         if slot.has_ended or self._is_stopping:
@@ -228,6 +242,7 @@ class Supervisor:
     def _start(self, slot: Slot) -> None:
         try:
             slot.current = WorkerProcess(slot.number, self._job_for(slot))
+            self._hooks.control.add_worker(slot.current)
         except FileNotFoundError:
             interrupts.reraise()
             self._fail("no worker can start, because the working directory was removed: restart the pool", None)
@@ -310,14 +325,16 @@ class Supervisor:
             process.retire()
 
         overdue = overdue_calls(calls)
-        if overdue and process not in self._verdicts:
+        if not overdue:
+            self._overdue.pop(process, None)  # A canceled call may have ended by itself.
+        elif process not in self._verdicts:
             self._check_overdue(process, calls, overdue)
 
     def _check_overdue(self, process: WorkerProcess, calls: list[Call], overdue: list[Call]) -> None:
         if process not in self._overdue:
             self._overdue[process] = OverdueWorker(process)
             process.retire()
-            if len(overdue) < len(calls):
+            if len(overdue) < len(calls) and not overdue[0].is_canceled:
                 text = f"{overdue[0].name} has exceeded {overdue[0].limit_text(self._job)}"
                 _log.warning("worker %d: %s; finishing its other jobs first", process.number, log_text(text))
 
@@ -398,7 +415,7 @@ class Supervisor:
                 self._histories[message.log_id].halve_batch(message.offset, message.record_count)
             case messages.FinishedAhead():
                 self._histories[message.log_id].finished_ahead = message.offsets
-            case messages.Hang():
+            case messages.Hang() if process in self._overdue:
                 self._overdue[process].record_hang(message)
             case messages.Handled():
                 assert self._laps is not None
@@ -416,8 +433,11 @@ class Supervisor:
         # A response depends on what the other workers have reported before, and on their deaths.
         deadline = Deadline(DEATH_SECONDS)
         for other in self._processes():
-            if any(_has_requested_records(other, request) for process, request in requests if process is not other):
-                other.join(deadline.left())
+            for process, request in requests:
+                if process is not other and _has_requested_records(other, request):
+                    other.join(deadline.left())
+                    if isinstance(request, TurnRequest):
+                        other.redelivered.add((request.log_id, request.offset))
             self._poll(other)
 
         for process, request in requests:
@@ -474,6 +494,8 @@ class Supervisor:
             # It has crashed, and the subprocesses of its calls would continue beside their next attempts.
             process_tree.kill(process.pid)
 
+        self._hooks.control.remove_worker(process)
+        was_canceled = process in self._verdicts and self._verdicts[process].is_cancellation
         description = self._account_for_calls(process)
         self._suspects.forget(process)
         process.close()
@@ -489,6 +511,8 @@ class Supervisor:
         has_drained = process.is_retired and not process.calls()
         if process.has_reached_max_jobs and not needs_no_successor:
             _log.info("worker %d has reached max_jobs=%d; replacing it", slot.number, self._job.handling.max_jobs)
+        elif was_canceled:
+            _log.info("worker %d was killed, because one of its jobs was canceled", slot.number)
         elif needs_no_successor or has_drained:
             _log.info("worker %d %s", slot.number, description)
         elif is_replaced:
@@ -507,7 +531,8 @@ class Supervisor:
             return "was killed"
 
         for call in overdue_calls(calls):
-            self._log_timeout(process, Timeout(call, ""))
+            if not call.is_canceled:
+                self._log_timeout(process, Timeout(call, ""))
         self._suspects.count_crash(process, calls)
 
         text = process.exit_text()
@@ -610,6 +635,8 @@ class Supervisor:
         for process in remaining:
             process.kill()
         for process in remaining:
+            process.join()
+            self._hooks.control.remove_worker(process)
             process.close()
             self._slot_of(process).remove(process)
         if remaining:
@@ -624,7 +651,7 @@ def _has_requested_records(process: WorkerProcess, request: Request) -> bool:
     offsets = [seat.offset for seat in seats if seat.log_id == request.log_id]
     if isinstance(request, HistoryRequest):
         return bool(offsets)  # The other worker has received the whole partition.
-    return request.offset in offsets
+    return request.offset in offsets and (request.log_id, request.offset) not in process.redelivered
 
 
 def _log_slow_job(process: WorkerProcess, oldest_call: Call) -> None:

@@ -4,17 +4,23 @@ A coroutine is canceled at its limit, and its attempt fails like any other. Bloc
 neither can a coroutine that ignores its cancellation, or leaves a thread or a subprocess running. Such a call becomes
 *overdue*. Its attempt never ends, even if the call returns later: it stays in its seat until the supervisor kills the
 worker. Both processes read the deadline from that seat, so they need no message to agree that it has passed.
+
+A `cancelable` block that is canceled (`control`) gets a limit at that moment. Unlike after a timeout, its attempt ends
+normally if the block ends before the kill.
 """
 
 import asyncio
 import gc
+import itertools
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
+from functools import partial
 from typing import Final, NamedTuple
 
 from kafkalite.errors import ConfigError
+from kafkalite.noop import do_nothing
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.workers import stacks
@@ -24,12 +30,15 @@ from kafkalite.workers.messages import Hang
 
 CANCEL_SECONDS: Final = 5.0
 """How long a coroutine may take to end after a timeout has canceled it."""
+BLOCKING_CANCEL_MS: Final = 250
+"""How long canceled blocking code may continue. If it is nearly done, that saves its worker."""
 LEFTOVER_POLL_SECONDS: Final = 0.02
 MAX_LIMIT_MS: Final = 2**62
 """A longer limit would not fit into a seat."""
 
 current_attempt: Final[ContextVar[Attempt | None]] = ContextVar("attempt", default=None)
 _limits_lock: Final = threading.Lock()
+_block_ids: Final = itertools.count(1)
 
 
 class Overdue(BaseException):
@@ -53,13 +62,19 @@ def time_limit(seconds: float | None) -> Iterator[None]:
     """
     if seconds is not None and not seconds > 0:
         raise ConfigError(f"seconds={seconds!r} is not valid: pass more than 0, or None for no limit")
+    with _limit(seconds, grace_seconds=0):
+        yield
+
+
+@contextmanager
+def _limit(seconds: float | None, grace_seconds: float) -> Iterator[None]:
     attempt = current_attempt.get()
     if seconds is None or attempt is None:
         yield
         return
 
     length_ms = max(1, round(min(1000 * seconds, MAX_LIMIT_MS)))
-    own_limit = (clock.awake_ms() + length_ms, length_ms)
+    own_limit = (clock.awake_ms() + length_ms + round(1000 * grace_seconds), length_ms)
     with _limits_lock:
         _publish_limits(attempt, (*attempt.limits, own_limit))
 
@@ -84,6 +99,30 @@ def _publish_limits(attempt: Attempt, limits: tuple[tuple[int, int], ...]) -> No
     seat.thread_id = threading.get_ident()
 
 
+@contextmanager
+def cancelable() -> Iterator[None]:
+    """Mark the part of a handler that `PoolControl.cancel` can stop. Outside a worker, this does nothing."""
+    attempt = current_attempt.get()
+    if attempt is None or attempt.seat.block_id:
+        yield
+        return
+
+    seat = attempt.seat
+    seat.block_began_ms = clock.awake_ms()
+    seat.cancel_grace_ms = BLOCKING_CANCEL_MS
+    seat.block_id = next(_block_ids)  # This comes last, because the supervisor reads the other fields from now on.
+    try:
+        yield
+    finally:
+        seat.block_id = 0
+
+
+def is_pool_stopping() -> bool:
+    """Return whether this is a handler in a pool that waits for it to end."""
+    attempt = current_attempt.get()
+    return attempt is not None and not attempt.may_continue()
+
+
 # Coroutines
 
 
@@ -93,7 +132,7 @@ class Awaited(NamedTuple):
     value: object
     error: BaseException | None
     is_timed_out: bool
-    """Whether it has exceeded its limit, even if it has suppressed the cancellation."""
+    """Whether it has exceeded its limit or was canceled, even if it has suppressed the cancellation."""
 
 
 async def await_within(seconds: float | None, start: Callable[[], Awaitable[object]]) -> Awaited:
@@ -104,7 +143,8 @@ async def await_within(seconds: float | None, start: Callable[[], Awaitable[obje
         attempt.task = asyncio.current_task()
         attempt.seat.thread_id = threading.get_ident()
 
-    if seconds is None:
+    is_cancelable = attempt is not None and attempt.seat.block_id != 0
+    if seconds is None and not is_cancelable:
         # Even a timer that never expires takes longer than a short handler.
         try:
             return Awaited(await start(), None, is_timed_out=False)
@@ -139,18 +179,31 @@ def await_in_loop(seconds: float | None, awaitable: Awaitable[object], loop: asy
     if attempt is not None:
         # `describe_hang` needs the loop even if that is blocked before the coroutine starts.
         attempt.loop = loop
-    return asyncio.run_coroutine_threadsafe(await_within(seconds, lambda: awaitable), loop).result()
+        attempt.seat.cancel_grace_ms = round(1000 * CANCEL_SECONDS)
+
+    # The worker is replaced only if the cancellation has no effect.
+    with _limit(seconds, CANCEL_SECONDS):
+        return asyncio.run_coroutine_threadsafe(await_within(seconds, lambda: awaitable), loop).result()
 
 
 class _CancelTimer:
     """Makes `timeout` expire by the awake clock. On Windows, the loop's own clock also counts suspended time."""
 
-    def __init__(self, seconds: float, attempt: Attempt | None) -> None:
+    def __init__(self, seconds: float | None, attempt: Attempt | None) -> None:
         self.timeout = asyncio.timeout(None)
         self._deadline = Deadline(seconds)
         self._attempt = attempt
         self._has_fired = False
-        self._schedule()
+        self._is_closed = False
+        self._handle: asyncio.TimerHandle | None = None
+        if seconds is not None:
+            self._schedule()
+
+        if attempt is not None and attempt.seat.block_id:
+            loop = asyncio.get_running_loop()
+            attempt.cancel_coroutine = partial(loop.call_soon_threadsafe, self._expire_if_canceled)
+            # The request may have arrived before the coroutine has started.
+            loop.call_soon(self._expire_if_canceled)
 
     def is_exceeded(self) -> bool:
         """Return whether a coroutine that has just ended was canceled, or has blocked the loop beyond its limit."""
@@ -162,17 +215,29 @@ class _CancelTimer:
         self._handle = asyncio.get_running_loop().call_later(self._deadline.left(), self._expire_if_due)
 
     def _expire_if_due(self) -> None:
-        if not self._deadline.passed():
+        if self._deadline.passed():
+            self._expire()
+        else:
             self._schedule()
-            return
 
+    def _expire_if_canceled(self) -> None:
+        if self._attempt is not None and self._attempt.seat.is_canceled():
+            self._expire()
+
+    def _expire(self) -> None:
+        if self._has_fired or self._is_closed:
+            return
         if self._attempt is not None and self._attempt.task is not None:
             self._attempt.stack_at_timeout = stacks.of_task(self._attempt.task)
         self._has_fired = True
         self.timeout.reschedule(0)
 
     def close(self) -> None:
-        self._handle.cancel()
+        self._is_closed = True
+        if self._handle is not None:
+            self._handle.cancel()
+        if self._attempt is not None:
+            self._attempt.cancel_coroutine = do_nothing
 
 
 def describe_hang(attempt: Attempt, seat_index: int) -> Hang:

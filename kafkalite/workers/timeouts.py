@@ -31,6 +31,8 @@ class Verdict(NamedTuple):
 
     timeouts: list[Timeout]
     is_crash: bool = False
+    is_cancellation: bool = False
+    """Whether all overdue calls were canceled, so that nothing has gone wrong."""
 
 
 class OverdueWorker:
@@ -75,6 +77,10 @@ class OverdueWorker:
 
     def verdict(self, calls: list[Call], overdue: list[Call]) -> Verdict:
         """Decide which calls are at fault. One may be late only because another has the event loop or the GIL."""
+        overdue = [call for call in overdue if not call.is_canceled]
+        if not overdue:
+            return Verdict([], is_cancellation=True)
+
         hangs = {call: self._hangs[call.seat_index] for call in overdue if call.seat_index in self._hangs}
         timeouts = [Timeout(call, hang.stack) for call, hang in hangs.items() if not hang.is_blocked]
         if timeouts:
@@ -85,7 +91,7 @@ class OverdueWorker:
             return Verdict([Timeout(overdue[0], self._process.dump_stack(overdue[0]))])
 
         # If only blocked calls are left, the attempt that has blocked them is over. Otherwise `suspects` must find it.
-        are_all_blocked = len(hangs) == len(calls)
+        are_all_blocked = all(call in hangs or call.is_canceled for call in calls)
         return Verdict([], is_crash=not are_all_blocked)
 
 

@@ -218,6 +218,7 @@ class DjangoOnKafkalite(DjangoQueue):
     @classmethod
     def settings(cls, directory: Path, *, durable: bool) -> dict[str, Any]:
         options = {"STORE": directory / "store.klite", "CONFIG": {"durability": "commit" if durable else "interval"}}
+        options["TASK_MODULES"] = ["tests.benchmarks.django_job"]
         backend = {"BACKEND": "kafkalite.contrib.django.KafkaliteBackend", "OPTIONS": options}
         return {"INSTALLED_APPS": ["kafkalite.contrib.django"], "TASKS": {"default": backend}}
 

@@ -5,7 +5,7 @@ Only `run` imports the application. The other commands cover every application i
 
 import heapq
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -21,9 +21,10 @@ from kafkalite.cli.commands.work import load_handler
 from kafkalite.cli.options import F, json_option, open_store, store_or_url_argument
 from kafkalite.cli.service import ServiceCommand
 from kafkalite.system import log_lines
-from kafkalite.tasks import Tasks
+from kafkalite.tasks import Tasks, display
 from kafkalite.tasks.state import Status, TaskState, now
 from kafkalite.tasks.task_store import TaskStore
+from kafkalite.tasks.topics import prefixes
 
 STATUS: Final = click.Choice(get_args(Status), case_sensitive=False)
 Found = tuple[TaskStore, TaskState]
@@ -73,7 +74,7 @@ def _filters(command: F) -> F:
 
 
 def _found(store: Store, status: Sequence[Status], prefix: str | None, **filters: Any) -> Iterator[Found]:
-    known = TaskStore.prefixes(store)
+    known = prefixes(store)
     if prefix not in (None, *known):
         raise CommandFailedError(f"{store.location} has no tasks with the prefix {prefix!r}: it has {known}")
     applications = [TaskStore(store, one) for one in known if prefix in (None, one)]
@@ -82,7 +83,7 @@ def _found(store: Store, status: Sequence[Status], prefix: str | None, **filters
 
 
 def _by_id(store: Store, task_id: str) -> Found:
-    for prefix in TaskStore.prefixes(store):
+    for prefix in prefixes(store):
         if state := (application := TaskStore(store, prefix)).get(task_id):
             return application, state
     raise CommandFailedError(f"there is no task {task_id!r} in {store.location}: its result may have expired")
@@ -99,7 +100,7 @@ def list_(store: str, *, limit: int | None, as_json: bool, **filters: Any) -> No
         found, state = _found(opened, **filters), None
         for application, state in islice(found, 50 if limit is None and output.is_terminal() else limit):
             if as_json:
-                output.print_json(application.describe(state))
+                output.print_json(display.describe(application, state))
             else:
                 line = f"{state.id}  {state.time:%Y-%m-%dT%H:%M:%SZ}  {state.status:10}  {state.name}  {state.reason}"
                 output.print_line(line.rstrip())
@@ -112,9 +113,9 @@ def list_(store: str, *, limit: int | None, as_json: bool, **filters: Any) -> No
 @click.argument("task_id", metavar="ID")
 @json_option
 def show(store: str, task_id: str, *, as_json: bool) -> None:
-    """Show a task's arguments, times and return value, and the traceback of each attempt."""
+    """Show a task's arguments, times and return value, what it is waiting for, and the traceback of each attempt."""
     with open_store(store) as opened:
-        fields = TaskStore.describe(*_by_id(opened, task_id))
+        fields = display.describe_fully(*_by_id(opened, task_id))
     if as_json:
         return output.print_json(fields)
     errors = {f"error {number}": one for number, one in enumerate(fields.pop("errors", ()), 1)}
@@ -128,7 +129,8 @@ def show(store: str, task_id: str, *, as_json: bool) -> None:
 @_filters
 def retry(store: str, ids: Sequence[str], **filters: Any) -> None:
     """Run failed tasks again, chosen by id or by filters. A canceled task is retried only by its id."""
-    _change(store, ids, filters, "FAILED", "retried")
+    _check_selection(ids, filters, ("FAILED",), "retried")
+    _change(store, ids, filters | {"status": ("FAILED",)}, _retry, "retried")
 
 
 @tasks.command(epilog=examples("kafkalite tasks cancel jobs.klite --name resize --since 1h"))
@@ -136,30 +138,72 @@ def retry(store: str, ids: Sequence[str], **filters: Any) -> None:
 @click.argument("ids", nargs=-1, metavar="[ID]...")
 @_filters
 def cancel(store: str, ids: Sequence[str], **filters: Any) -> None:
-    """Cancel tasks that are waiting, chosen by id or by filters."""
-    _change(store, ids, filters, "READY", "canceled")
+    """Cancel tasks, chosen by id or by filters. Filters select running tasks only with --status running.
+
+    A running task is stopped as after a timeout, and stays RUNNING until its code has stopped.
+    """
+    _check_selection(ids, filters, ("READY", "RUNNING"), "canceled")
+    statuses = filters["status"] or ("READY",)
+    if_running = bool(ids) or "RUNNING" in statuses
+    _change(store, ids, filters | {"status": statuses}, partial(_cancel, if_running=if_running), "canceled")
 
 
-def _change(store: str, ids: Sequence[str], filters: dict[str, Any], status: Status, done: str) -> None:
-    if bool(ids) == any(filters.values()) or set(filters.pop("status")) - {status}:
-        raise click.UsageError(f"pass either ids or filters; --status {status.lower()} selects all that can be {done}")
+def _check_selection(ids: Sequence[str], filters: dict[str, Any], statuses: Sequence[Status], done: str) -> None:
+    has_filters = any(filters.values())
+    if bool(ids) == has_filters or not set(filters["status"]) <= set(statuses):
+        options = " ".join(f"--status {status.lower()}" for status in statuses)
+        raise click.UsageError(f"pass either ids or filters; {options} selects all that can be {done}")
+
+
+def _retry(application: TaskStore, state: TaskState) -> str | None:
+    """Retry a task, or return why that is not possible."""
+    task_id = application.retry(state.id)
+    if task_id == state.id:
+        return None
+    if task_id is not None:
+        return f"task {task_id} has its unique key, and will run"
+    if state.status != "FAILED":
+        return f"it is {state.status}, not FAILED"
+    return "its arguments are gone, or someone else has just retried it"
+
+
+def _cancel(application: TaskStore, state: TaskState, *, if_running: bool) -> str | None:
+    """Cancel a task, or return why that is not possible."""
+    if application.cancel(state.id, if_running=if_running):
+        return None
+
+    current = application.get(state.id)
+    if current is not None and current.is_canceled:
+        return "it was canceled before"
+    if current is not None and not current.is_finished:
+        return "it has started; pass its id to stop it"
+    return "it has already finished"
+
+
+def _change(
+    store: str,
+    ids: Sequence[str],
+    filters: dict[str, Any],
+    change: Callable[[TaskStore, TaskState], str | None],
+    done: str,
+) -> None:
     with open_store(store, write=True) as opened:
-        chosen = [_by_id(opened, one) for one in dict.fromkeys(ids)]
-        chosen = chosen or [pair for pair in _found(opened, [status], **filters) if not pair[1].is_canceled][::-1]
-        count = 0
-        with output.progress(done, len(chosen)) as step:
+        if ids:
+            chosen = [_by_id(opened, task_id) for task_id in dict.fromkeys(ids)]
+        else:
+            chosen = [(application, state) for application, state in _found(opened, **filters) if not state.is_canceled]
+            chosen.reverse()
+
+        changed_count = 0
+        with output.progress(done, len(chosen)) as advance:
             for application, state in chosen:
-                outcome = application.retry(state.id) if status == "FAILED" else application.cancel(state.id)
-                if outcome in (True, state.id):
-                    count += 1
+                obstacle = change(application, state)
+                if obstacle is None:
+                    changed_count += 1
                 else:
-                    why = (
-                        f"task {outcome} has its unique key, and will run"
-                        if outcome
-                        else f"it is no valid {status} task"
-                    )
-                    output.print_message(f"{state} was not {done}: {why}")
-                step(1)
-    output.print_message(f"{output.plural(count, 'task')} {done}")
-    if ids and count < len(chosen):
+                    output.print_message(f"{state} was not {done}: {obstacle}")
+                advance(1)
+
+    output.print_message(f"{output.plural(changed_count, 'task')} {done}")
+    if ids and changed_count < len(chosen):
         raise SystemExit(1)

@@ -9,7 +9,8 @@ const TITLES = { FAILED: "Failed", READY: "Ready", RUNNING: "Running", SUCCESSFU
 const TONES = { FAILED: "bad", READY: "neutral", RUNNING: "warning" };
 const ACTIONS = {
   FAILED: { action: "retry", verb: "Retry", done: "Retried", effect: "Each runs again now, with the same arguments and all of its attempts." },
-  READY: { action: "cancel", verb: "Cancel", done: "Canceled", effect: "Each is marked as failed, unless it has started by then." },
+  READY: { action: "cancel", verb: "Cancel", done: "Canceled", effect: "Each is marked as failed. One that has started by then is stopped." },
+  RUNNING: { action: "cancel", verb: "Cancel", done: "Canceled", effect: "Each is stopped as after a timeout, and then marked as failed. Its transaction is not stored." },
 };
 const MAX_LISTED = 200;
 const MAX_SHOWN_CHARACTERS = 20000;
@@ -50,14 +51,18 @@ async function open(route, prefix, id) {
     h("h3", {}, title, h("span", { className: "last" }, copyButton(`Copy: ${title}`, () => text))),
     h("pre", { tabIndex: 0 }, text.length > MAX_SHOWN_CHARACTERS ? `${text.slice(0, MAX_SHOWN_CHARACTERS)}…` : text),
   ] : null);
+  const isStopping = task.status === "RUNNING" && task.canceled_at;
   const dialog = openDialog(task.name, "large",
     tiles({
       Status: badge(TITLES[task.status], TONES[task.status]), ID: id, Queue: task.queue_name, Enqueued: time(task.enqueued_at),
       Due: time(task.retry_at ?? task.run_after), Started: time(task.started_at), Finished: time(task.finished_at), Worker: task.worker_ids?.at(-1),
+      Canceled: time(task.canceled_at), Reruns: task.reruns,
     }, "facts"),
+    task.waiting_for && note(`It is waiting for ${task.waiting_for}`),
+    section("Reason of the last rerun", task.rerun_reason),
     section("Arguments", task.arguments), section("Return value", task.return_value), section("Why it cannot run", task.blocked_by?.traceback),
     task.errors?.map((one, index) => section(`Error ${index + 1}`, one.traceback)).reverse(),
-    route.about.write && ACTIONS[task.status] && h("div", { className: "buttons end" },
+    route.about.write && ACTIONS[task.status] && !isStopping && h("div", { className: "buttons end" },
       button(`${ACTIONS[task.status].verb} task`, async () => await change(route, prefix, task.status, [id]) && dialog.close(), "main")));
 }
 

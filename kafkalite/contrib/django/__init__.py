@@ -7,8 +7,15 @@ It is an adapter of `kafkalite.tasks`, which has the states and the retries. Fro
 
     startup    sets Django up in a worker
     compat     Django's task API and its backport, and their objects
-    backend    the interface that Django calls, enqueuing on commit, and the stores of tests
-    worker     the pool
+    options    a backend's `OPTIONS`
+    loading    which tasks workers may import
+    schedules  the option `CRON`
+    stores     the open stores of a process, and the temporary ones of tests
+    on_commit  tasks that wait for database transactions
+    testcases  tasks in the transactions of a `TestCase`
+    calling    how a runner calls a task, and sends Django's signals
+    backend    the interface that Django calls
+    worker     the command and its pool
 
 Workers import this package before Django is set up. So it loads the task API, which creates loggers, only on demand.
 """

@@ -14,34 +14,47 @@ from kafkalite.extras import Extra
 with Extra("kafkalite.contrib.django", "django", "django", error=ModuleNotFoundError):
     from django import apps, conf, setup
 
-loops: list[Callable[[], object]] = []
+WorkerLoop = Callable[[], object]
+
+_waiting_loops: list[WorkerLoop] = []
 """In a worker, its loop, until the script has reached the command."""
 
 
-def script() -> list[str]:
+def script_argv() -> list[str]:
     """Return the script that has started `kafkalite_worker` with its arguments, or nothing if there is none."""
-    is_script = sys.argv[1:2] == ["kafkalite_worker"] and sys.argv[0] in (given := sys.orig_argv[1:])
-    return [str(sys.modules["__main__"].__file__), *given[given.index(sys.argv[0]) + 1 :]] if is_script else []
+    # The script may have removed arguments of its own from `sys.argv`.
+    original = sys.orig_argv[1:]
+    if sys.argv[1:2] != ["kafkalite_worker"] or sys.argv[0] not in original:
+        return []
+
+    script = str(sys.modules["__main__"].__file__)
+    arguments = original[original.index(sys.argv[0]) + 1 :]
+    return [script, *arguments]
 
 
-def begin(argv: list[str]) -> Callable[[Callable[[], object]], None]:
-    """Return what runs a worker's loop: inside the pool's `script`, if it has one."""
+def begin(argv: list[str]) -> Callable[[WorkerLoop], None]:
+    """Return what runs a worker's loop: inside the script of `script_argv`, if the pool has one."""
 
-    def around(loop: Callable[[], object]) -> None:
-        loops.append(loop)
-        if argv and not conf.settings.configured:  # by the top level of the script, which has already run
+    def run_in_script(loop: WorkerLoop) -> None:
+        _waiting_loops.append(loop)
+
+        # The script's top level has already run in this worker. If that has configured Django, it is enough.
+        if argv and not conf.settings.configured:
             sys.argv = argv
-            multiprocessing.set_start_method(None, force=True)  # the script may set it, which is allowed only once
+            # The script may set the start method, which is allowed only once.
+            multiprocessing.set_start_method(None, force=True)
             runpy.run_path(argv[0], run_name="__main__")
         resume()
 
-    return around
+    return run_in_script
 
 
 def resume() -> None:
-    """Set Django up, unless it is. In a worker, then run its loop, and exit."""
+    """Set Django up if necessary. In a worker, then run its loop, and exit."""
     if not apps.apps.ready:
         setup()
-    if loops:
-        loops.pop()()
+
+    if _waiting_loops:
+        loop = _waiting_loops.pop()
+        loop()
         raise SystemExit

@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from enum import Enum
 from functools import lru_cache, partial
+from os import PathLike
+from pathlib import Path, PurePath
 from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
 
 import msgspec
@@ -26,6 +28,7 @@ from kafkalite.formats.serde.hints import (
     generic_of,
     is_constraint,
     is_model,
+    is_path,
     is_typed_class,
     is_typed_dict,
     is_union,
@@ -154,20 +157,29 @@ def _encode_numpy(value: Any) -> Any:
 
 
 def _encode_field(is_sorted: bool, value: Any) -> Any:
-    """Convert what msgspec does not know: models, subclasses of scalars, and NumPy's scalars."""
+    """Convert what msgspec does not know: models, paths, subclasses of scalars, and NumPy's scalars."""
     if isinstance(value, str):
         return str.__str__(value)  # the subclass may have its own
     if isinstance(value, int | float):
         return int(value) if isinstance(value, int) else float(value)
     if isinstance(value, datetime):
         return datetime.combine(value.date(), value.timetz())
+    if isinstance(value, PurePath):
+        return str(value)
     if not is_model(type(value)):
         return _encode_numpy(value)
     return msgspec.Raw(make_codec(type(value), True, is_sorted).encode(value))
 
 
+def path_of(cls: Any, text: str) -> Any:
+    """Create an instance of `os.PathLike`, or of a class of pathlib."""
+    return Path(text) if cls is PathLike else cls(text)
+
+
 def _decode_field(tp: Any, value: Any) -> Any:
     if not is_model(tp):
+        if is_path(class_of(tp)):
+            return path_of(class_of(tp), value)
         return value  # msgspec checks its class
     try:
         return make_codec(tp, True, False).decode(msgspec.json.encode(value))  # strict models accept dates only in JSON

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator, Mapping
 from operator import is_
+from os import PathLike
+from pathlib import PurePath
 from types import UnionType
 from typing import Annotated, Any, NewType, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -79,6 +81,11 @@ def is_typed_dict(cls: Any) -> bool:
 def is_model(cls: Any) -> bool:
     """Return whether `cls` is a model or a dataclass of Pydantic 2."""
     return isinstance(cls, type) and hasattr(cls, "__pydantic_validator__")
+
+
+def is_path(cls: Any) -> bool:
+    """Return whether `cls` is `os.PathLike` or a class of pathlib."""
+    return cls is PathLike or (isinstance(cls, type) and issubclass(cls, PurePath))
 
 
 def generic_of(cls: Any) -> Any:

@@ -11,7 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import TaskTimeoutError
-from kafkalite.tasks.task_store import new_state
+from kafkalite.tasks.state import new_state
 from tests.kit import procs
 from tests.kit.forks import until
 from tests.kit.replicas import replicas
@@ -81,14 +81,37 @@ def test_options_limit_the_queues_and_each_worker(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("options", ["", "--queue mail"])
-def test_a_queue_that_has_left_the_settings_is_drained(tmp_path: Path, options: str) -> None:
+@pytest.mark.parametrize(("queues", "options"), [(("default",), ""), (("default",), "--queue mail"), ((), "")])
+def test_a_queue_that_has_left_the_settings_is_drained(tmp_path: Path, queues: tuple[str, ...], options: str) -> None:
     with project(tmp_path) as backend:
         task_id = act.using(queue_name="mail").enqueue("return").id
-        write_project(tmp_path, tasks_setting(tmp_path / "tasks.klite", ("default",)))
+        write_project(tmp_path, tasks_setting(tmp_path / "tasks.klite", queues))
         with pool(tmp_path, "--burst", *options.split()) as command:
             command.succeed()
         assert backend.get_result(task_id).status == "SUCCESSFUL"
+
+
+@pytest.mark.full
+def test_two_pools_run_each_due_time_of_a_schedule_once(tmp_path: Path) -> None:
+    entry = {"TASK": site.double.module_path, "SCHEDULE": "* * * * * *", "ARGS": [21]}
+
+    with project(tmp_path, CRON={"often": entry}) as backend, pool(tmp_path), pool(tmp_path, "--queue", "mail"):
+        until(lambda: backend.task_store.counts()["SUCCESSFUL"] >= 3, "three runs")
+        results = [backend.get_result(state.id) for state in backend.task_store.find("SUCCESSFUL")]
+
+    assert {result.return_value for result in results} == {42}
+    assert len({result.task.run_after for result in results}) == len(results)
+
+
+@pytest.mark.full
+def test_check_reports_a_schedule_with_only_this_app_installed(tmp_path: Path) -> None:
+    setting = tasks_setting(tmp_path / "tasks.klite", CRON={"nightly": {"TASK": "gone.job", "SCHEDULE": "@daily"}})
+    write_project(tmp_path, setting, INSTALLED_APPS=["kafkalite.contrib.django"])
+
+    with procs.Child([sys.executable, "manage.py", "check"], cwd=tmp_path) as command:
+        command.wait()
+
+    assert "(kafkalite.E001) CRON['nightly']" in "".join(command.complaints)
 
 
 ENQUEUE_LATER = """
@@ -181,8 +204,8 @@ def test_workers_start_as_manage_py_does(tmp_path: Path) -> None:
 @pytest.mark.needs("signals")
 def test_reload_picks_up_a_new_task(tmp_path: Path) -> None:
     (tmp_path / "jobs.py").write_text("")
-    with project(tmp_path) as backend, pool(tmp_path, "--reload") as command:
-        task_id = backend.task_store.add(new_state("jobs.new", b"[[],{}]"))
+    with project(tmp_path, TASK_MODULES=["jobs"]) as backend, pool(tmp_path, "--reload") as command:
+        task_id = backend.task_store.add(new_state("jobs.new", b"[[],{}]")).read()
         until(lambda: backend.task_store.get(task_id).blocked_by, "the old code")
         (tmp_path / "jobs.py").write_text(f"from {compat.PACKAGE} import task\n@task\ndef new(): pass")
         until(lambda: backend.get_result(task_id).status == "SUCCESSFUL", "the new code")
@@ -227,7 +250,8 @@ class Simple(SimpleTestCase):
 
     def test_overridden(self):
         for store in (settings.TASKS["default"]["OPTIONS"]["STORE"], os.path.abspath("own.klite")):
-            with override_settings(TASKS=dict(default=dict(settings.TASKS["default"], OPTIONS=dict(STORE=store)))):
+            options = dict(STORE=store, TASK_MODULES=["test_site"])
+            with override_settings(TASKS=dict(default=dict(settings.TASKS["default"], OPTIONS=options))):
                 chain.enqueue(0)
 
 class Committing(TransactionTestCase):
@@ -286,7 +310,8 @@ def test_each_test_of_a_site_has_a_temporary_store(tmp_path: Path, runner: str) 
         pytest.importorskip("pytest_django")
     databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
     apps = [*APPS, "shop"]
-    write_project(tmp_path, tasks_setting(tmp_path / "tasks.klite"), DATABASES=databases, INSTALLED_APPS=apps)
+    setting = tasks_setting(tmp_path / "tasks.klite", TASK_MODULES=["test_site"])
+    write_project(tmp_path, setting, DATABASES=databases, INSTALLED_APPS=apps)
     (tmp_path / "test_site.py").write_text(SITE_TESTS)
     (tmp_path / "shop" / "migrations").mkdir(parents=True)
     for name in ("__init__", "models", "migrations/__init__", "migrations/0001"):

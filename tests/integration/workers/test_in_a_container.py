@@ -131,7 +131,8 @@ import os
 STORE = os.path.abspath("shop.klite")
 SECRET_KEY = "test"
 INSTALLED_APPS = ["kafkalite.contrib.django"]
-TASKS = {"default": {"BACKEND": "kafkalite.contrib.django.KafkaliteBackend", "OPTIONS": {"STORE": STORE}}}
+OPTIONS = {"STORE": STORE, "TASK_MODULES": ["site_tasks"]}
+TASKS = {"default": {"BACKEND": "kafkalite.contrib.django.KafkaliteBackend", "OPTIONS": OPTIONS}}
 """,
     "site_tasks.py": f"""
 from kafkalite.contrib.django.compat import tasks

@@ -73,7 +73,9 @@ def checked_outcomes(
     runs = defaultdict(list)
     for number, time_ns, _ in starts.read():
         runs[number].append(datetime.fromtimestamp(time_ns / 1e9, UTC))
-    finals = Counter(record.key.decode() for topic in backend.task_store.results.values() for record in topic.read())
+    finals = Counter(
+        record.key.decode() for topic in backend.task_store.topics.results.values() for record in topic.read()
+    )
     assert finals == Counter(one.id for one in enqueued)
     outcomes: Counter[str] = Counter()
     for number, result in enumerate(enqueued):

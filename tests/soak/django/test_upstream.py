@@ -240,7 +240,9 @@ def test_the_cases_of_the_immediate_backend_pass_on_a_backend_that_works_at_once
         (tmp_path / "tasks" / name).write_text(text.replace("django.tasks.backends.immediate", "at_once"), "utf-8")
     (tmp_path / "at_once.py").write_text(AT_ONCE)
     setting = {"default": {"BACKEND": "at_once.ImmediateBackend", "QUEUES": []}}
-    write_project(tmp_path, setting, DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
+    databases = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
+    # Django's runtests.py also installs each directory of tests as an app.
+    write_project(tmp_path, setting, DATABASES=databases, INSTALLED_APPS=[*APPS, "tasks"])
     with procs.Child([sys.executable, "manage.py", "test", "tasks"], cwd=tmp_path) as tests:
         tests.wait()
     print(output := "\n".join(tests.complaints))

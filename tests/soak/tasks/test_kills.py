@@ -124,7 +124,9 @@ def bank(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     with contextlib.closing(found.app):
         found.app.store.topic("ledger")
         found.app.store.topic("totals", key_index=True)
-        found.app.task_store.states.alter(cleanup_policy="delete", retention_ms=-1)  # `check_unique` reads the history
+        found.app.task_store.topics.states.alter(
+            cleanup_policy="delete", retention_ms=-1
+        )  # `check_unique` reads the history
         yield found
         assert found.app.store.check().ok
 
@@ -149,7 +151,7 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
                 if rng.random() < 0.1 and app.get_result(chosen := rng.choice(firsts[-3:])).cancel():
                     canceled.add(chosen)
                 if rng.random() < 0.3:
-                    end = app.task_store.states.end_offsets()[0]
+                    end = app.task_store.topics.states.end_offsets()[0]
                     indexed.append((end, bank.index.using(unique=str(rng.randrange(3))).enqueue().id))
             if number == RESTART:
                 pools[1].end_period()
@@ -173,7 +175,7 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
     check_unique(app, indexed)
     ticks = checked_due_times(list(app.find("SUCCESSFUL", name="tick")), pools[0].periods + pools[1].periods)
     lost = sum(one.lost_workers for one in states.values())
-    blocked = len({one.key for one in app.task_store.states.read() if b"has no task" in (one.value or b"")})
+    blocked = len({one.key for one in app.task_store.topics.states.read() if b"has no task" in (one.value or b"")})
     print(f"{app.counts()}: {len(canceled)} canceled, {lost} lost workers, {blocked} met old code, {ticks} cron runs")
     assert len(states) >= 20_000
     assert min(lost, blocked, len(canceled)) > 0

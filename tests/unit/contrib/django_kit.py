@@ -32,7 +32,8 @@ __all__ = ["compat", "site"]
 
 
 def tasks_setting(store: Path | str, queues: tuple[str, ...] = ("default", "mail"), **options: Any) -> dict[str, Any]:
-    return {"default": {"BACKEND": BACKEND, "QUEUES": list(queues), "OPTIONS": {"STORE": str(store), **options}}}
+    options = {"STORE": str(store), "TASK_MODULES": ["tests"], **options}
+    return {"default": {"BACKEND": BACKEND, "QUEUES": list(queues), "OPTIONS": options}}
 
 
 @contextlib.contextmanager

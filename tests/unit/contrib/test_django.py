@@ -20,10 +20,11 @@ import kafkalite
 from kafkalite.errors import ClosedError, RecordTooLargeError, StoreBusyError
 from tests.kit.manual_clock import ManualClock
 from tests.kit.table import check_each
-from tests.unit.contrib.django_kit import BACKEND, compat, configured, errors_of, site, tasks_setting
+from tests.unit.contrib.django_kit import APPS, BACKEND, compat, configured, errors_of, site, tasks_setting
 
 # isort: split
 from asgiref.sync import async_to_sync
+from django.apps import AppConfig
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
@@ -31,9 +32,10 @@ from django.db import connection, transaction
 from django.test import override_settings
 
 from kafkalite.contrib.django import TaskCanceledError, WorkerLostError, worker
-from kafkalite.contrib.django.backend import _uncommitted
+from kafkalite.contrib.django.on_commit import _pending
+from kafkalite.contrib.django.schedules import load_schedule
 from kafkalite.tasks.state import MAX_VALUE_BYTES
-from kafkalite.tasks.task_store import LEVELS
+from kafkalite.tasks.topics import LEVELS
 
 pytestmark = [pytest.mark.slow, pytest.mark.store("file")]
 
@@ -63,11 +65,11 @@ def backend(request: pytest.FixtureRequest, store: kafkalite.Store) -> Iterator[
 def work(backend: Any, *queues: str) -> None:
     """Handle the records that are due, as a pool does, but without its delays."""
     tasks = backend.task_store
-    topics = [tasks.queue(name, level) for level in LEVELS for name in queues or ["default", "mail"]]
+    topics = [tasks.topics.queue(name, level) for level in LEVELS for name in queues or ["default", "mail"]]
     with tasks.store.share_group(tasks.prefix, topics, priority=True) as group:
         for record in group.records(until="end"):
             try:
-                worker.handle(record, backend)
+                worker.handle(record, backend._runner())
             except kafkalite.Defer:
                 group.release(record)
 
@@ -75,13 +77,13 @@ def work(backend: Any, *queues: str) -> None:
 def deliver(backend: Any, result: Any) -> None:
     """Handle one delivery of a task, whatever its queue would do."""
     with suppress(kafkalite.Defer):
-        worker.handle(SimpleNamespace(key=result.id, delivery_count=1), backend)
+        worker.handle(SimpleNamespace(key=result.id, delivery_count=1), backend._runner())
     result.refresh()
 
 
 def forge(backend: Any, result: Any, **changes: Any) -> None:
-    state, offset = backend.task_store.unfinished(result.id)
-    backend.task_store.save(replace(state, **changes), offset)
+    task = backend.task_store.unfinished(result.id)
+    backend.task_store.save(task, replace(task.state, **changes))
 
 
 def finished(backend: Any, result: Any) -> Any:
@@ -100,10 +102,8 @@ def raising(error: BaseException) -> Callable[..., None]:
 @pytest.fixture
 def signals() -> Iterator[list[tuple[str, str]]]:
     """The signals that were sent, each with the status of its result."""
-    sent, names = (
-        [],
-        {getattr(compat.tasks.signals, f"task_{name}"): name for name in ("enqueued", "started", "finished")},
-    )
+    sent = []
+    names = {getattr(compat.tasks.signals, f"task_{name}"): name for name in ("enqueued", "started", "finished")}
 
     def receive(signal: Any, sender: type, task_result: Any, **_: object) -> None:
         assert f"{sender.__module__}.{sender.__name__}".replace(".backend", "") == BACKEND
@@ -228,21 +228,6 @@ def test_a_decorated_task_waits_for_code_that_takes_its_arguments(local: Any, na
     assert (result.status, result.attempts) == (status, status != "READY")
 
 
-def test_only_a_worker_imports_a_stored_name(tmp_path: Path, monkeypatch: Any, manual_clock: ManualClock) -> None:
-    (tmp_path / "exits.py").write_text(f"from {site.__name__} import calls\ncalls.append(1)\nraise SystemExit")
-    monkeypatch.syspath_prepend(tmp_path)
-    with configured(tasks_setting(tmp_path / "new.klite", MAX_BLOCKED_TIME=HOUR)) as backend:
-        forge(backend, result := site.note.enqueue(), name="exits.job")
-        assert (backend.get_result(result.id).task.module_path, site.calls) == ("exits.job", [])
-        with pytest.raises(compat.tasks.exceptions.TaskResultMismatch):
-            site.note.get_result(result.id)
-        deliver(backend, result)
-        assert (result.status, site.calls) == ("READY", [1])
-        manual_clock.advance(3601)
-        deliver(backend, result)
-        assert (result.status, errors_of(result)) == ("FAILED", [SystemExit])
-
-
 def test_a_malformed_state_affects_only_its_task(local: Any) -> None:
     first, second, last = (site.note.enqueue(number) for number in range(3))
     forge(local, first, status="RUNNING")
@@ -278,7 +263,141 @@ def test_results_expire_and_unfinished_tasks_do_not(store: kafkalite.Store, manu
         assert [finished(backend, one).status for one in waiting] == ["SUCCESSFUL"] * 2
         manual_clock.advance(2 * 3600)
         store.compact()
-        assert not [record for name in store.topics() for record in store.topic(name).read()]
+        remaining_keys = [record.key for name in store.topics() for record in store.topic(name).read()]
+        assert remaining_keys == [b'["baseline"]'], "only the one record for counting tasks remains"
+
+
+# Imports
+
+
+@pytest.fixture
+def exiting_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Modules that record their import in `site.calls`, and then exit."""
+    (tmp_path / "exit").mkdir()
+    for name in ("exits.py", "exit/__main__.py"):
+        (tmp_path / name).write_text(f"from {site.__name__} import calls\ncalls.append('imported')\nraise SystemExit")
+    monkeypatch.syspath_prepend(tmp_path)
+
+
+@pytest.mark.usefixtures("exiting_modules")
+def test_only_a_worker_imports_a_stored_name(store: kafkalite.Store, manual_clock: ManualClock) -> None:
+    with configured(tasks_setting(store.path, MAX_BLOCKED_TIME=HOUR, TASK_MODULES=["tests", "exits"])) as backend:
+        result = site.note.enqueue()
+        forge(backend, result, name="exits.job")
+
+        assert backend.get_result(result.id).task.module_path == "exits.job"
+        with pytest.raises(compat.tasks.exceptions.TaskResultMismatch):
+            site.note.get_result(result.id)
+        assert site.calls == []
+
+        deliver(backend, result)
+        assert result.status == "READY"
+        assert site.calls == ["imported"]
+
+        manual_clock.advance(3601)
+        deliver(backend, result)
+        assert result.status == "FAILED"
+        assert errors_of(result) == [SystemExit]
+
+
+@pytest.mark.usefixtures("exiting_modules")
+@pytest.mark.parametrize("name", ["exits.job", "exit.__main__.job", "exit.__main__.inner.job", "exit..exits.job"])
+def test_a_worker_never_imports_another_module(store: kafkalite.Store, manual_clock: ManualClock, name: str) -> None:
+    with configured(tasks_setting(store.path, MAX_BLOCKED_TIME=HOUR, TASK_MODULES=["tests", "exit"])) as backend:
+        result = site.note.enqueue()
+        forge(backend, result, name=name)
+
+        deliver(backend, result)
+        assert "TASK_MODULES" in backend.task_store.get(result.id).reason
+
+        manual_clock.advance(3601)
+        deliver(backend, result)
+        assert errors_of(result) == [ImportError]
+        assert site.calls == []
+
+
+def test_enqueue_refuses_a_task_that_workers_would_not_import(store: kafkalite.Store) -> None:
+    advice = f"add '{site.__name__}' to TASK_MODULES"
+
+    with configured(tasks_setting(store.path, TASK_MODULES=[])), pytest.raises(InvalidTask, match=advice):
+        site.note.enqueue()
+
+
+class LibraryConfig(AppConfig):  # type: ignore[misc]
+    name = "tests.unit.contrib"
+
+
+class ExtendingConfig(LibraryConfig):
+    """An app that extends a library with tasks, as `wagtail.search` does."""
+
+    name = "tests.kit"
+
+
+@pytest.mark.parametrize("app", ["tests.unit", f"{__name__}.LibraryConfig", f"{__name__}.ExtendingConfig"])
+def test_the_tasks_of_an_installed_app_need_no_option(store: kafkalite.Store, app: str) -> None:
+    setting = tasks_setting(store.path, TASK_MODULES=[])
+
+    with override_settings(INSTALLED_APPS=[*APPS, app]), configured(setting) as backend:
+        result = finished(backend, site.note.enqueue())
+
+    assert result.status == "SUCCESSFUL"
+
+
+# Cron
+
+DAILY_NOTE = {"TASK": site.note.module_path, "SCHEDULE": "@daily"}
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_each_schedule_of_a_task_has_its_arguments_and_time_zone(
+    store: kafkalite.Store, manual_clock: ManualClock, use_tz: bool
+) -> None:
+    entries = {
+        "local": {**DAILY_NOTE, "ARGS": ["Tokyo"]},
+        "abroad": {**DAILY_NOTE, "KWARGS": {"value": "Dubai"}, "TIME_ZONE": "Asia/Dubai"},
+    }
+    setting = tasks_setting(store.path, CRON=entries, TASK_MODULES=[])
+
+    with override_settings(TIME_ZONE="Asia/Tokyo", USE_TZ=use_tz), configured(setting) as backend:
+        assert checks.run_checks() == []
+        schedules = [load_schedule("default", backend._options, name) for name in entries]
+        utc_hours = [schedule.advance(backend.task_store).hour for schedule in schedules]
+
+        manual_clock.advance(24 * 3600)
+        for schedule in schedules:
+            schedule.advance(backend.task_store)
+        work(backend)
+
+    assert utc_hours == [15, 20]
+    assert site.calls == ["Tokyo", "Dubai"]
+
+
+def test_the_system_check_and_the_pool_name_an_invalid_schedule(store: kafkalite.Store) -> None:
+    def check(changes: dict[str, Any], reason: str) -> None:
+        with configured(tasks_setting(store.path, CRON={"nightly": DAILY_NOTE | changes})):
+            (message,) = {error.msg for error in checks.run_checks() if error.is_serious()}
+            with pytest.raises(kafkalite.errors.ConfigError) as refusal:
+                worker.run()
+
+        assert message.startswith("CRON['nightly'] of task backend 'default'")
+        assert reason in message
+        assert str(refusal.value) == message
+
+    rows = [
+        ({"TASK": None}, "dotted path"),
+        ({"TASK": "note"}, "dotted path"),
+        ({"TASK": "gone.job"}, "No module named 'gone'"),
+        ({"TASK": f"{site.__name__}.plain"}, "is not a task"),
+        ({"SCHEDULE": 60}, "SCHEDULE=60 is not valid"),
+        ({"SCHEDULE": "61 * * * *"}, "Bad minute"),
+        ({"TIME_ZONE": "Mars"}, "'Mars' is not valid"),
+        ({"ARGS": "a"}, "pass a list"),
+        ({"ARGS": [1, 2]}, "too many positional arguments"),
+        ({"ARGS": ["x" * MAX_VALUE_BYTES]}, "the limit is"),
+        ({"KWARGS": {"value": HOUR}}, "timedelta"),
+        ({"args": []}, "there is no option 'args'"),
+    ]
+    check_each(rows, check)
 
 
 # Order
@@ -344,10 +463,25 @@ def test_a_canceled_task_fails_without_running(backend: Any, store: kafkalite.St
     assert (site.calls, signals) == ([], [("enqueued", "READY")] * 3)
 
 
-def test_a_task_that_has_started_cannot_be_canceled(backend: Any) -> None:
-    site.during.append(lambda context: backend.cancel(context.task_result.id))
-    result = finished(backend, site.scripted.enqueue())
-    assert (result.return_value, backend.cancel(result.id)) == (False, False)
+def test_a_canceled_task_is_running_until_its_code_has_stopped(
+    backend: Any, signals: list[Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    result = site.scripted.enqueue()
+    site.during.append(lambda _: site.calls.extend([backend.cancel(result.id), status_of(result)]))
+
+    finished(backend, result)
+
+    assert site.calls == [True, "RUNNING"]
+    assert result.status == "FAILED"
+    assert errors_of(result) == [TaskCanceledError]
+    assert signals == [("enqueued", "READY"), ("started", "RUNNING")]
+    assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
+
+
+def test_a_finished_task_cannot_be_canceled(backend: Any) -> None:
+    result = finished(backend, site.note.enqueue())
+
+    assert backend.cancel(result.id) is False
     assert backend.get_result(result.id) == result
 
 
@@ -415,9 +549,13 @@ def test_a_task_is_stored_once_every_open_transaction_has_committed(backend: Any
         assert (status_of(nest(aliases.split(), depth)), backend.run_due()) == (None, 0)
     result = nest(aliases.split(), 0)
     assert signals == [("enqueued", "READY")]
-    if _uncommitted:  # a handled exception of the client may refer to the frame that has called the hook
+    assert backend.run_due() == 1
+    assert status_of(result) == "SUCCESSFUL"
+
+    if _pending:
+        # A handled exception of the client may refer to the frame that has called the hook.
         gc.collect()
-    assert (backend.run_due(), status_of(result), len(_uncommitted)) == (1, "SUCCESSFUL", 0)
+    assert not _pending
 
 
 @pytest.mark.real_time
@@ -527,10 +665,19 @@ def test_an_invalid_option_is_named() -> None:
             pass
 
     rows = {
-        "STORE": [None, "", 5], "CONFIG": ["a=b"], "RESULT_TTL": [60, timedelta(0)], "PATH": ["a"],
-        "MAX_ATTEMPTS": [0, 101, True, "3"], "PREFIX": ["", "a b", "é", "p" * 116],
-        "MAX_LOST_WORKERS": [0], "MAX_BLOCKED_TIME": [60], "ENQUEUE_ON_COMMIT": ["no"], "prefix": ["a"],
-    }  # fmt: skip
+        "STORE": [None, "", 5],
+        "CONFIG": ["a=b"],
+        "CRON": [["shop.job"], {"shop.job": "@daily"}],
+        "TASK_MODULES": ["shop", [""], ["shop.*"], [5]],
+        "RESULT_TTL": [60, timedelta(0)],
+        "MAX_ATTEMPTS": [0, 101, True, "3"],
+        "MAX_LOST_WORKERS": [0],
+        "MAX_BLOCKED_TIME": [60],
+        "ENQUEUE_ON_COMMIT": ["no"],
+        "PREFIX": ["", "a b", "é", "p" * 116],
+        "PATH": ["a"],
+        "prefix": ["a"],
+    }
     check_each([(name, value) for name, values in rows.items() for value in values], check)
 
 
@@ -553,7 +700,6 @@ def test_the_command_refuses_what_it_cannot_run(store: kafkalite.Store, monkeypa
         (usual, "-q mail -q post", "no queue 'post'"),
         (usual, "--job-timeout 0", "timeout=0.0 is not valid"),
         (usual, "--workers 0", "workers=0 is not valid"),
-        (tasks_setting(store.path, ()), "", "pass --queue"),
         (tasks_setting(":memory:"), "", "use a path"),
         ({"default": {"BACKEND": f"{compat.PACKAGE}.backends.dummy.DummyBackend"}}, "", "not a KafkaliteBackend"),
     ]

@@ -30,7 +30,7 @@ def test_a_full_backlog_drains_repeatedly(tmp_path: Path, manual_clock: ManualCl
                     task.enqueue(os.urandom(size).hex())
                     counts[cycle] += 1
             assert app.run_due() == counts[cycle] > 0.9 * counts[0]
-            queue = app.task_store.queue("default", "normal")
+            queue = app.task_store.topics.queue("default", "normal")
             queue.delete_records(before=queue.end_offsets())  # as the acknowledgements of a pool do
             manual_clock.advance(2)
 

@@ -111,10 +111,10 @@ def test_a_malformed_state_fails_only_its_task(app: Tasks) -> None:
     ]  # fmt: skip
     for change in changes:
         result = task.enqueue()
-        record = app.task_store.states.get(result.id.encode())
+        record = app.task_store.topics.states.get(result.id.encode())
         assert record
         data = change if isinstance(change, bytes) else json.dumps(json.loads(record.value) | change).encode()
-        app.task_store.states.append(data, key=record.key)
+        app.task_store.topics.states.append(data, key=record.key)
         assert (result.status, deliver(app, result), errors_of(result)) == ("FAILED", None, ["ValueError"])
     assert app.task_store.counts() == {"READY": 0, "RUNNING": 0, "SUCCESSFUL": 0, "FAILED": len(changes)}
 
@@ -191,7 +191,7 @@ def test_many_unknown_tasks_leave_a_worker_time_for_the_others(app: Tasks, manua
     results = [task.enqueue() for _ in range(200)]
     for _ in range(3):
         assert sum((deliver(old, one) or 0) < 3 for one in results) <= 150
-        ends.append(app.task_store.states.end_offsets())
+        ends.append(app.task_store.topics.states.end_offsets())
         manual_clock.advance(4)
     assert ends[1] == ends[2]
 
@@ -257,7 +257,7 @@ def test_the_kill_for_a_timeout_does_not_count_against_other_tasks(app: Tasks, m
     assert (errors_of(late), errors_of(other), other.status) == (["TaskTimeoutError"], [], "SUCCESSFUL")
     manual_clock.suspend(2 * 86400)
     manual_clock.advance(10)
-    assert not list(app.task_store.keys.items())
+    assert not list(app.task_store.topics.keys.items())
 
 
 @pytest.mark.parametrize("does_send_fail", [False, True])

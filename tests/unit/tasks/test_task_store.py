@@ -35,7 +35,7 @@ def test_a_unique_task_waits_for_the_one_that_has_started(app: Tasks) -> None:
     assert deliver(app, canceled, generation=1)
     deliver(app, second)
     assert app.run_due() == 4
-    assert not list(app.task_store.keys.items())
+    assert not list(app.task_store.topics.keys.items())
 
 
 def test_only_finished_tasks_expire_and_their_arguments_with_them(app: Tasks, manual_clock: ManualClock) -> None:
@@ -51,7 +51,7 @@ def test_only_finished_tasks_expire_and_their_arguments_with_them(app: Tasks, ma
             result.get()
     assert (tasks.retry(failed.id), tasks.counts()) == (None, {"READY": 2, "RUNNING": 0, "SUCCESSFUL": 0, "FAILED": 0})
     app.store.compact()
-    assert {one.key for one in tasks._arguments.read() if one.value} == {retried.id.encode(), waiting.id.encode()}
+    assert {one.key for one in tasks.topics.arguments.read() if one.value} == {retried.id.encode(), waiting.id.encode()}
     assert (app.run_due(), retried.get(), waiting.get()) == (2, 1000, 1000)
 
 
@@ -118,7 +118,7 @@ def test_a_pool_applies_its_ttl_and_compacts_early_only_in_a_bounded_store(app: 
     for bound, lag_ms in ((-1, 60_000), (16 << 20, 0)):
         app.store.alter(max_store_bytes=bound)
         tasks.apply_settings()
-        assert tasks.states.settings["min_compaction_lag_ms"] == lag_ms
+        assert tasks.topics.states.settings["min_compaction_lag_ms"] == lag_ms
     assert task_store.TaskStore(app.store).result_ttl == timedelta(seconds=5)
 
 
@@ -140,11 +140,11 @@ def test_arguments_expire_by_the_current_ttl(app: Tasks, manual_clock: ManualClo
     (tasks := task_store.TaskStore(app.store, result_ttl=timedelta(days))).apply_settings()
     assert tasks.retry(retried.id) == retried.id
     # An older timestamp would make each tombstone overdue for compaction.
-    assert [one.timestamp_ms - one.deliver_at_ms for one in tasks._arguments.scheduled()] == [0, 0]
+    assert [one.timestamp_ms - one.deliver_at_ms for one in tasks.topics.arguments.scheduled()] == [0, 0]
     for waited, count in ((4 if days < 7 else 8, kept), (30, 0)):
         manual_clock.suspend(waited * DAY)
         manual_clock.advance(10)
-        assert len(list(tasks._arguments.items())) == 1 + count
+        assert len(list(tasks.topics.arguments.items())) == 1 + count
     assert (app.run_due(), retried.get()) == (1, 1000)
 
 

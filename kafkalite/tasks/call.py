@@ -1,0 +1,81 @@
+"""Calls a task's function, plain or async, within its timeout."""
+
+import asyncio
+import os
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from kafkalite import Backoff
+from kafkalite.errors import TaskTimeoutError
+from kafkalite.system import descriptors
+from kafkalite.tasks.context import TaskContext
+from kafkalite.workers import AttemptFailure, time_limit
+from kafkalite.workers.time_limits import await_in_loop, cancelable
+
+_loops_by_pid: Final[dict[int, asyncio.AbstractEventLoop]] = {}
+
+
+class NotCalledError(Exception):
+    """Raised by an adapter if a task's function has refused its arguments, and so has not started."""
+
+
+class Call(NamedTuple):
+    """How the current code runs a task."""
+
+    function: Callable[[TaskContext], object]
+    encode: Callable[[Any], bytes]
+    """Converts the return value to JSON."""
+    retries: int
+    backoff: Backoff | None
+    """With None, only `RetryAfter` causes a retry."""
+    timeout: float | None
+
+    def max_attempts(self, failure: AttemptFailure) -> int:
+        """Return how many attempts a task has that fails in this way."""
+        may_retry = self.backoff is not None or failure.delay is not None
+        return self.retries + 1 if may_retry else 1
+
+    def timeout_text(self) -> str:
+        """Return the message of a `TaskTimeoutError`."""
+        if self.timeout is None:
+            return "the task exceeded its timeout"
+        return f"the task exceeded its timeout of {self.timeout:g} s"
+
+    def run(self, context: TaskContext) -> object:
+        """Return the function's value, or raise its exception. A coroutine that is stopped raises as for a timeout."""
+        with cancelable():
+            with time_limit(self.timeout):
+                value = self.function(context)
+            if not isinstance(value, Awaitable):
+                return value
+            value, error, is_timed_out = await_in_loop(self.timeout, value, _event_loop())
+
+        if is_timed_out:
+            # The cause of asyncio's `TimeoutError` is the cancellation, whose traceback shows where the task hung.
+            if error is not None and error.__cause__ is not None:
+                error = error.__cause__
+            raise TaskTimeoutError(self.timeout_text()) from error
+        if error is not None:
+            raise error
+        return value
+
+
+def _event_loop() -> asyncio.AbstractEventLoop:
+    """Return the loop that all async tasks of a process share, so that they can share clients."""
+    pid = os.getpid()
+    if pid not in _loops_by_pid:
+        descriptors.fill_standard()
+        loop = asyncio.new_event_loop()
+        if _loops_by_pid.setdefault(pid, loop) is loop:
+            threading.Thread(target=_run_forever, args=(loop,), name="kafkalite-tasks-loop", daemon=True).start()
+        else:
+            loop.close()  # Another thread was faster.
+    return _loops_by_pid[pid]
+
+
+def _run_forever(loop: asyncio.AbstractEventLoop) -> None:
+    while True:
+        with suppress(SystemExit, KeyboardInterrupt):  # An `asyncio.Task` that a task has created may raise these.
+            loop.run_forever()

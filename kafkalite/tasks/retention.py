@@ -1,0 +1,159 @@
+"""When results are deleted: after `result_ttl`, or earlier if the store is full.
+
+Applications with the same prefix share their topics, and so their retention. Each one that runs tasks records its
+`result_ttl` under the names of its tasks, and the longest one applies. A request lapses once all results that it can
+apply to have expired.
+"""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any, Final
+
+import msgspec
+
+from kafkalite import KafkaliteError, Record, Transaction
+from kafkalite.errors import NotScheduledError
+from kafkalite.tasks.logs import logger, rarely
+from kafkalite.tasks.state import EPOCH, MILLISECOND, TaskState, Time, decode, now
+from kafkalite.tasks.topics import MAX_TTL, TaskTopics, id_of, key_of
+
+REQUESTS: Final = ("result_ttl",)
+RENEWAL_PERIOD: Final = timedelta(hours=1)
+"""How often a pool repeats its request."""
+EVICTED_FRACTION: Final = 1 / 16
+"""About this part of a full store is freed at a time."""
+MAX_EVICTED_BYTES: Final = 16 << 20
+
+
+class Request(msgspec.Struct):
+    """The `result_ttl` of one task name."""
+
+    ttl: timedelta
+    requested_at: Time
+
+
+def request_ttl(topics: TaskTopics, tx: Transaction, names: Iterable[str]) -> dict[str, timedelta]:
+    """Record this application's `result_ttl`, and return those of all names."""
+    time = now()
+    requests = topics.entry(REQUESTS, dict[str, Request], tx) or {}
+    requests = {
+        name: request
+        for name, request in requests.items()
+        if time - request.requested_at - RENEWAL_PERIOD < request.ttl <= MAX_TTL
+    }
+    requests.update(dict.fromkeys(names, Request(topics.result_ttl, time)))
+    topics.set_entry(tx, REQUESTS, requests)
+    return {name: request.ttl for name, request in requests.items()}
+
+
+def apply_ttl(topics: TaskTopics, ttls: dict[str, timedelta]) -> None:
+    """Set the retention of the results to the longest of these, and of this application's."""
+    ttl = max([topics.result_ttl, *ttls.values()])
+    if ttl > topics.result_ttl:
+        logger.warning(
+            "results stay in the store for %s instead of result_ttl=%s, because %s has stored its own with that: give "
+            "each application a prefix other than %r",
+            ttl,
+            topics.result_ttl,
+            max(ttls, key=ttls.__getitem__),
+            topics.prefix,
+        )
+
+    previous_ttl = topics.retention()
+    if ttl < previous_ttl:
+        logger.warning("result_ttl has changed from %s to %s: older results will be deleted", previous_ttl, ttl)
+    if ttl // MILLISECOND != previous_ttl // MILLISECOND:
+        # This comes first, so that the next pool resumes it after a crash.
+        _reschedule_arguments(topics, ttl)
+
+    for topic in topics.results.values():
+        if topic.settings["retention_ms"] != ttl // MILLISECOND:
+            topic.alter(retention_ms=ttl // MILLISECOND)
+
+
+# Arguments that have a record of their own
+
+
+def expire_arguments(topics: TaskTopics, tx: Transaction, key: Any, finished_ms: int, ttl: timedelta) -> str | None:
+    """Schedule the deletion of a finished task's arguments, and return its schedule id."""
+    due = EPOCH + finished_ms * MILLISECOND + ttl
+    headers = {"finished_ms": b"%d" % finished_ms}  # As its timestamp, this would cause a compaction at once.
+    return tx.send(topics.arguments, None, key=key, partition=0, headers=headers, deliver_at=due).schedule_id
+
+
+def _reschedule_arguments(topics: TaskTopics, ttl: timedelta) -> None:
+    for deletion in list(topics.arguments.scheduled()):
+        # The record may have been delivered meanwhile, or someone else may have scheduled it.
+        with suppress(NotScheduledError, KeyError, ValueError, OverflowError), topics.store.transaction() as tx:
+            finished_ms = int(dict(deletion.headers)["finished_ms"] or b"")
+            tx.cancel(topics.arguments, deletion.schedule_id)
+            expire_arguments(topics, tx, deletion.key, finished_ms, ttl)
+
+
+# A full store
+
+
+def make_room(topics: TaskTopics, *, is_for_new_work: bool) -> bool:
+    """Delete the oldest successful results, with their arguments. Return whether there were any.
+
+    New work is refused instead if the results are small. The backlog then fills the store, and someone may still be
+    waiting for them.
+    """
+    try:
+        target_bytes = _bytes_to_free(topics)
+        records, size = _oldest_results(topics, target_bytes)
+        if not records or (is_for_new_work and size < target_bytes):
+            return False
+        topics.results["SUCCESSFUL"].delete_records(before={0: records[-1].offset + 1})
+    except KafkaliteError as error:
+        rarely.warning("the store is full, and no results could be deleted: %s", error)
+        return False
+
+    rarely.warning(
+        "the store is full: deleted the %d oldest successful results of %r to make room; raise max_store_bytes, "
+        "shorten result_ttl, or use discard_result=True",
+        len(records),
+        topics.prefix,
+    )
+    with suppress(KafkaliteError):  # Then they expire as scheduled.
+        _delete_arguments(topics, [_state_in(record) for record in records])
+    return True
+
+
+def _bytes_to_free(topics: TaskTopics) -> float:
+    max_store_bytes: int = topics.store.settings["max_store_bytes"]
+    if max_store_bytes <= 0:
+        return MAX_EVICTED_BYTES
+    return min(MAX_EVICTED_BYTES, EVICTED_FRACTION * max_store_bytes)
+
+
+def _oldest_results(topics: TaskTopics, target_bytes: float) -> tuple[list[Record[bytes, Any]], int]:
+    """Return results until they have this size together with their arguments, and the size that they have."""
+    records = []
+    size = 0
+    for record in topics.results["SUCCESSFUL"].read(0):
+        records.append(record)
+        size += len(record.value or b"")
+        if _state_in(record).schedule_id is not None:
+            arguments = topics.arguments.get(record.key, partition=0)
+            size += 0 if arguments is None else len(arguments.value)
+        if size >= target_bytes:
+            break
+    return records, size
+
+
+def _state_in(record: Record[bytes, Any]) -> TaskState:
+    return decode(id_of(record), record.value or b"", ("SUCCESSFUL",))
+
+
+def _delete_arguments(topics: TaskTopics, states: list[TaskState]) -> None:
+    deletions = {key_of(state.id): state.schedule_id for state in states if state.schedule_id is not None}
+    if not deletions:
+        return
+
+    # Outside a transaction, tombstones may use the reserve of a full store.
+    topics.arguments.append_many([None] * len(deletions), keys=list(deletions), partition=0)
+    with topics.store.transaction() as tx:
+        for schedule_id in deletions.values():
+            tx.cancel(topics.arguments, schedule_id, missing_ok=True)

@@ -1,0 +1,115 @@
+"""Tasks whose functions have decorators, which may supply arguments."""
+
+import functools
+from datetime import date
+from typing import Any
+
+import pytest
+
+from kafkalite.errors import (
+    SerializationError,
+)
+from kafkalite.tasks import TaskContext, Tasks
+from tests.unit.tasks.kit import declare
+
+DAY = date(2013, 1, 2)
+
+
+class Database:
+    """Has no JSON form."""
+
+
+def pass_through(function: Any) -> Any:
+    @functools.wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def first(function: Any) -> Any:
+    @functools.wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        return function(Database(), *args, **kwargs)
+
+    return wrapper
+
+
+def opaque_first(function: Any) -> Any:
+    @functools.wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        args = (Database(), *args)
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def by_keyword(function: Any) -> Any:
+    @functools.wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        return function(*args, database=Database(), **kwargs)
+
+    return wrapper
+
+
+def opaque_by_keyword(function: Any) -> Any:
+    @functools.wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        kwargs.setdefault("database", Database())
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def leading(database: Database, day: date, extra: int = 0) -> int:
+    return day.day + extra
+
+
+async def in_the_middle(day: date, database: Database, extra: int = 0) -> int:
+    return day.day + extra
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    "function",
+    [first(leading), opaque_first(leading), pass_through(by_keyword(in_the_middle)), opaque_by_keyword(in_the_middle)],
+)
+def test_a_decorator_supplies_an_argument(app: Tasks, function: Any) -> None:
+    task = declare(app, function)
+    results = [task.enqueue(DAY), task.enqueue(day=DAY), task.enqueue(DAY, extra=1)]
+
+    app._check_annotations()
+    app.run_due()
+
+    assert [result.get(0) for result in results] == [2, 2, 3]
+    with pytest.raises(SerializationError, match="'day'"):
+        task.enqueue("tomorrow")
+
+
+@pytest.mark.parametrize("decorator", [first, opaque_first])
+def test_a_decorator_works_with_a_context_and_cron(app: Tasks, decorator: Any) -> None:
+    def job(database: Database, context: TaskContext, day: date = DAY) -> int:
+        return context.attempt + day.day
+
+    task = declare(app, decorator(job), takes_context=True, cron="0 3 * * *")
+    results = [task.enqueue(), task.enqueue(date(2013, 1, 5))]
+
+    app.run_due()
+
+    assert [result.get(0) for result in results] == [3, 6]
+
+
+def test_a_pass_through_decorator_keeps_the_checks(app: Tasks) -> None:
+    task = declare(app, pass_through(lambda user, day: None))
+
+    with pytest.raises(SerializationError, match=r"missing .* 'day'"):
+        task.enqueue(7)
+
+
+def test_an_argument_that_an_opaque_decorator_does_not_supply_blocks_the_task(app: Tasks) -> None:
+    result = declare(app, opaque_first(leading)).enqueue()
+
+    app.run_due()
+
+    assert result.status == "READY"
+    assert "missing 1 required positional argument: 'day'" in result.state.reason
