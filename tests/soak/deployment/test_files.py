@@ -16,7 +16,8 @@ from tests.kit import workload
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_port
 from tests.kit.probes import get, scrape
-from tests.kit.procs import Child
+from tests.kit.procs import Child, python
+from tests.project.docs_kit import DOCS, blocks
 
 ROOT = Path(__file__).parents[3]
 DEPLOY = ROOT / "examples" / "deploy"
@@ -160,6 +161,39 @@ def test_the_unit_is_valid_and_its_command_serves(tmp_path: Path) -> None:
         server.succeed()
     with machine.start(command, {"KAFKALITE_SERVE_PROT": "1"}) as misconfigured:
         assert misconfigured.wait() == int(unit["Service"]["RestartPreventExitStatus"])
+
+
+TASK_WITH_SUBPROCESS = """
+import subprocess
+
+@app.task
+def convert() -> None:
+    subprocess.run("touch started; until [ -e finish ]; do sleep 0.05; done", shell=True, check=True)
+"""
+
+
+@pytest.mark.needs("systemd-analyze")
+def test_the_unit_for_tasks_is_valid_and_lets_a_subprocess_finish(tmp_path: Path) -> None:
+    files = {block.title: block.text for block in blocks((DOCS / "how-to" / "tasks.md").read_text())}
+    text = files["shop-tasks.service"].replace("/srv/shop/.venv/bin/kafkalite", f"{sys.executable} -m kafkalite")
+    (tmp_path / "shop-tasks.service").write_text(text)
+    (tmp_path / "shop.py").write_text(files["shop.py"] + TASK_WITH_SUBPROCESS)
+    unit = configparser.ConfigParser()
+    unit.read_string(text)
+
+    assert "shop-tasks.service" not in output_of("systemd-analyze", "verify", tmp_path / "shop-tasks.service")
+    assert unit["Service"]["KillMode"] == "mixed"
+
+    with (
+        Child(shlex.split(unit["Service"]["ExecStart"]), cwd=tmp_path) as pool,
+        python("import shop; shop.convert.enqueue().get()", cwd=tmp_path) as site,
+    ):
+        until((tmp_path / "started").exists)
+        pool.process.terminate()
+        until(lambda: any("stopping" in line.lower() for line in pool.complaints))
+        (tmp_path / "finish").touch()
+        pool.succeed()
+        site.succeed()
 
 
 def system_calls(name: str) -> set[str]:
