@@ -183,9 +183,9 @@ class GroupNotFoundError(UsageError, LookupError):
 
 
 class TaskNotFoundError(UsageError, LookupError):
-    """There is no task with this id."""
+    """There is no task with this id, or its result is gone."""
 
-    fix = "Check the id and the store. A result expires after `result_ttl`."
+    fix = "Check the id and the store. A result expires after `result_ttl`, or earlier in a full store."
 
 
 class QueryError(UsageError, ValueError):
@@ -489,7 +489,7 @@ class TaskFailedError(OperationalError):
 
 
 class TaskCanceledError(OperationalError):
-    """Among a task's stored errors: it was canceled while it was waiting for a worker."""
+    """Among a task's stored errors: it was canceled while it was waiting or running."""
 
     fix = "To run it after all, pass its id to `kafkalite tasks retry`."
 
@@ -497,7 +497,7 @@ class TaskCanceledError(OperationalError):
 class TaskTimeoutError(OperationalError, TimeoutError):
     """Among a task's stored errors: an attempt exceeded the task's timeout."""
 
-    fix = "Increase the task's `timeout`, or split it into steps."
+    fix = "Increase the task's `timeout`, or split it into several tasks."
 
 
 class WorkerLostError(OperationalError):

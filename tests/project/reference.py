@@ -451,6 +451,36 @@ LIMITS = (
         "s",
         "it restarts on demand",
     ),
+    Limit(
+        "arguments of a task, as JSON",
+        "kafkalite.tasks.state:MAX_VALUE_BYTES",
+        "bytes",
+        "`RecordTooLargeError`; a larger return value is not stored either",
+    ),
+    Limit(
+        "errors in a task's state",
+        "kafkalite.tasks.state:MAX_ERRORS",
+        "",
+        "the oldest are dropped",
+    ),
+    Limit(
+        "immediate reruns of a task after conflicts",
+        "kafkalite.tasks.runner:MAX_RERUNS",
+        "",
+        "the task stays READY, and runs again later",
+    ),
+    Limit(
+        "time that a task runs without a renewal of its lease",
+        "kafkalite.tasks.leases:LEASE_SECONDS",
+        "s",
+        "its pool kills its worker",
+    ),
+    Limit(
+        "time that other pools wait for the renewal of a task's lease",
+        "kafkalite.tasks.leases:TAKEOVER_SECONDS",
+        "s",
+        "another worker may start the task",
+    ),
 )
 
 
