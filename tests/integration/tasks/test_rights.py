@@ -47,7 +47,7 @@ UNIQUE = ENQUEUE | {"READ keys", "WRITE keys", "READ unfinished", "READ argument
 READ_RESULTS = OPEN | {"READ unfinished", "READ successful", "READ failed", "READ keys"}
 CANCEL = ENQUEUE | {"READ unfinished", "WRITE failed", "WRITE tally", "WRITE keys"}
 RETRY = ENQUEUE | {"READ unfinished", "READ successful", "READ failed", "READ arguments", "WRITE failed"}
-COUNT = OPEN | {"READ keys", "READ failed"}
+COUNT = OPEN | {"READ unfinished", "READ running", "READ keys", "READ failed"}
 MAKE_ROOM = ENQUEUE | {"READ successful", "READ arguments", "DELETE successful", "DESCRIBE_CONFIGS cluster"}
 WORK = {"READ *", "WRITE *", "CREATE *", "ALTER_CONFIGS *", "READ group"}
 
