@@ -142,16 +142,22 @@ def _count_by_reading(topics: TaskTopics) -> dict[Status, int]:
 
 
 def recount(topics: TaskTopics) -> None:
-    """Read all tasks, and store the correction. This has no effect if a task changes meanwhile, or is not indexed."""
+    """Read all tasks, and update the correction, unless a task changes meanwhile. Each needs its slot or marker."""
     end_offsets = topics.states.end_offsets()
     totals = _count_by_reading(topics)
     running_count = len(running_tasks(topics))
     correction = _uncorrected_ready_count(topics, running_count) - totals["READY"]
 
     are_all_indexed = running_count == totals["RUNNING"] and _failed_count(topics) >= totals["FAILED"]
-    if are_all_indexed and topics.states.end_offsets() == end_offsets and correction != stored_correction(topics):
-        with topics.store.transaction() as tx:
+    if topics.states.end_offsets() != end_offsets:
+        return
+
+    previous_correction = stored_correction(topics)
+    with topics.store.transaction() as tx:
+        if are_all_indexed and correction != previous_correction:
             topics.set_entry(tx, BASELINE, Baseline(correction, _topic_ids(topics)))
+        elif not are_all_indexed and previous_correction is not None:
+            topics.delete_entry(tx, BASELINE)
 
 
 def remove_expired_markers(topics: TaskTopics) -> None:

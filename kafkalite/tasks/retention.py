@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from kafkalite import KafkaliteError, Record, Transaction
-from kafkalite.errors import NotScheduledError
+from kafkalite.errors import NotScheduledError, StorePermissionError
 from kafkalite.tasks.logs import logger, rarely
 from kafkalite.tasks.state import EPOCH, MILLISECOND, TaskState, Time, decode, now
 from kafkalite.tasks.topics import MAX_TTL, TaskTopics, id_of, key_of
@@ -24,6 +24,8 @@ RENEWAL_PERIOD: Final = timedelta(hours=1)
 EVICTED_FRACTION: Final = 1 / 16
 """About this part of a full store is freed at a time."""
 MAX_EVICTED_BYTES: Final = 16 << 20
+DEFAULT_EVICTED_BYTES: Final = 512 << 10
+"""For a process that has no right to read the store's bound."""
 
 
 class Request(msgspec.Struct):
@@ -122,7 +124,10 @@ def make_room(topics: TaskTopics, *, is_for_new_work: bool) -> bool:
 
 
 def _bytes_to_free(topics: TaskTopics) -> float:
-    max_store_bytes: int = topics.store.settings["max_store_bytes"]
+    try:
+        max_store_bytes: int = topics.store.settings["max_store_bytes"]
+    except StorePermissionError:
+        return DEFAULT_EVICTED_BYTES
     if max_store_bytes <= 0:
         return MAX_EVICTED_BYTES
     return min(MAX_EVICTED_BYTES, EVICTED_FRACTION * max_store_bytes)

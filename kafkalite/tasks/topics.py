@@ -42,7 +42,7 @@ DELETE_RETENTION_MS: Final = 1000
 """Whoever waits for a task has this long to read its tombstone."""
 COMPACTION_LAG_MS: Final = 60_000
 """Most tasks are finished by then. Earlier compaction slows lookups, but a bounded store needs the space."""
-TALLY_RETENTION_MS: Final = 1000
+TALLY_RETENTION_MS: Final = 600_000
 PAGE_RECORDS: Final = 200
 
 
