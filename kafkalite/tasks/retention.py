@@ -97,7 +97,7 @@ def _reschedule_arguments(topics: TaskTopics, ttl: timedelta) -> None:
 
 
 def make_room(topics: TaskTopics, *, is_for_new_work: bool) -> bool:
-    """Delete the oldest successful results, with their arguments. Return whether there were any.
+    """Delete the oldest successful results, with their arguments. Return whether that has made room.
 
     New work is refused instead if the results are small. The backlog then fills the store, and someone may still be
     waiting for them.
@@ -120,6 +120,15 @@ def make_room(topics: TaskTopics, *, is_for_new_work: bool) -> bool:
     )
     with suppress(KafkaliteError):  # Then they expire as scheduled.
         _delete_arguments(topics, [_state_in(record) for record in records])
+
+    if is_for_new_work:
+        # Back pressure counts deleted records until the next cleaning, which a commit does not always wait for.
+        # Without one, the caller would be refused again and again, and would delete all results.
+        try:
+            topics.store.compact()
+        except KafkaliteError as error:
+            rarely.warning("the space of the deleted results is free only after the next cleaning: %s", error)
+            return False
     return True
 
 
