@@ -287,6 +287,9 @@ class Runner:
             started_at=task.state.started_at or time,
             last_attempted_at=time,
             retry_at=None,
+            # `blocked_since` remains, because `max_blocked_time` also limits runs that each end in an outage.
+            blocked_by=None,
+            blocked_at=None,
             worker_ids=[*task.state.worker_ids, self._id],
             has_lease=self._has_leases,
         )
