@@ -5,14 +5,15 @@ import contextlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite.errors import ConfigError
-from kafkalite.tasks import TaskContext, TaskFailedError, TaskNotFoundError, Tasks
+from kafkalite.tasks import TaskContext, TaskFailedError, TaskNotFoundError, Tasks, unique_keys
 from tests.unit.contract.kit import only
-from tests.unit.tasks.kit import declare, errors_of
+from tests.unit.tasks.kit import declare, deliver, errors_of
 
 pytestmark = [only("file", "served", "replicated"), pytest.mark.slow, pytest.mark.real_time]
 
@@ -123,3 +124,86 @@ def test_a_commit_wakes_those_who_wait(app: Tasks) -> None:
         for _ in range(2):  # Flask has an event loop for each request
             assert asyncio.run(wait()) == list(range(40))
         assert blocking_get.result() == 7
+
+
+@pytest.mark.parametrize("does_other_finish", [False, True])
+def test_others_may_use_a_unique_key_that_a_running_task_has_enqueued(app: Tasks, does_other_finish: bool) -> None:
+    index = declare(app, lambda source: source, "index").using(unique="a")
+    run_ids = []
+
+    @app.task(takes_context=True)
+    def edit(context: TaskContext) -> str:
+        run_ids.append(context.id)
+        own = index.using(transaction=context.transaction).enqueue("own")
+        other = index.enqueue("other")
+        if does_other_finish:
+            deliver(app, other)
+        return own.id
+
+    result = edit.enqueue()
+    app.run_due()
+
+    assert run_ids == [result.id]
+    assert index.get_result(result.get(0)).get(0) == ("own" if does_other_finish else "other")
+    assert app.counts()["READY"] == 0
+
+
+def test_a_holder_that_runs_just_before_the_commit_does_not_stand_in(
+    app: Tasks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task = declare(app, lambda number: number).using(unique="a")
+    holder = task.enqueue(1)
+    claim = unique_keys.claim
+
+    def claim_and_run_holder(*arguments: Any) -> Any:
+        substitute = claim(*arguments)
+        deliver(app, holder)
+        return substitute
+
+    monkeypatch.setattr(unique_keys, "claim", claim_and_run_holder)
+    with app.store.transaction() as tx:
+        result = task.using(transaction=tx).enqueue(2)
+        early_id = result.id
+
+    assert result.id == early_id
+    assert app.run_due() == 1
+    assert result.get(0) == 2
+
+
+def test_an_asyncio_transaction_resolves_a_unique_key_at_its_commit(app: Tasks) -> None:
+    task = declare(app, lambda number: number).using(unique="a")
+
+    async def enqueue_and_wait() -> None:
+        async with app.astore.transaction() as tx:
+            result = await task.using(transaction=tx).aenqueue(1)
+            alias = app.get_result(result.id)
+            holder = await task.aenqueue(2)
+
+        assert result.id == holder.id
+        with pytest.raises(TimeoutError, match=holder.id):
+            await alias.aget(0)
+
+        value, run_count = await asyncio.gather(alias.aget(), asyncio.to_thread(app.run_due))
+        assert value == 2
+        assert run_count == 1
+
+    asyncio.run(enqueue_and_wait())
+
+
+def test_a_task_that_is_canceled_while_it_runs_commits_nothing(app: Tasks) -> None:
+    ledger = app.store.topic("ledger")
+    ship = declare(app, lambda: None)
+
+    @app.task(takes_context=True)
+    def book(context: TaskContext) -> None:
+        context.transaction.send(ledger, b"booked")
+        ship.using(transaction=context.transaction, unique="a").enqueue()
+        (running,) = app.find("RUNNING")
+        app.get_result(running.id).cancel()
+
+    result = book.enqueue()
+    app.run_due()
+
+    assert errors_of(result) == ["TaskCanceledError"]
+    assert list(ledger.read()) == []
+    assert app.counts() == {"READY": 0, "RUNNING": 0, "SUCCESSFUL": 0, "FAILED": 1}

@@ -30,13 +30,15 @@ from kafkalite.storage.access import users
 from kafkalite.storage.index import index, ledger, secondary
 from kafkalite.storage.journal import frame
 from kafkalite.system import clock
+from kafkalite.tasks import Tasks
 from tests.conftest import OpenStore
 from tests.kit import independent_reader as reader
 from tests.kit import release_stores
-from tests.kit.manual_clock import until
+from tests.kit.manual_clock import ManualClock, until
 from tests.kit.release_stores import LAYOUTS, NOW_MS, RELEASES, SCHEMAS, contents, produce
 from tests.kit.wire_client import WireClient
 from tests.unit.tasks.kit import deliver, errors_of
+from tests.unit.tasks.workload import Workload
 
 CHECKSUMS = {
     "0.1.0-directory.json": "7d16c5ee7657571b63ff7cecd95304a9b415d251a029e3cf19eccecfc6fa1746",
@@ -294,3 +296,14 @@ def test_the_newest_golden_store_has_every_kind_of_record(tmp_path: Path, layout
     path = extract(VERSIONS[-1], "killed", layout, tmp_path)
     missing = set(kinds_in_the_code()) - {*kinds_in_the_journal(path), *kinds_in_the_index(path)}
     assert not missing, "add these to tests/kit/release_stores.py, and write a new set of stores"
+
+
+@pytest.mark.parametrize("version", ["0.1.0-2", "0.1.0-3"])
+def test_tasks_of_a_release_are_counted_while_they_change(
+    tmp_path: Path, manual_clock: ManualClock, seed: int, version: str
+) -> None:
+    manual_clock.suspend((NOW_MS - clock.now_ms()) / 1000 + 3 * 3600)
+
+    with closing(Tasks(extract(version, "closed", "file", tmp_path))) as app:
+        assert app.counts() == {"READY": 5, "RUNNING": 1, "SUCCESSFUL": 1, "FAILED": 2}
+        Workload(app, manual_clock, seed).run(200)

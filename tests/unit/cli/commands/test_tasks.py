@@ -10,7 +10,7 @@ import pytest
 from kafkalite.tasks import Tasks
 from tests.kit.manual_clock import ManualClock
 from tests.unit.cli.conftest import Run
-from tests.unit.tasks.kit import declare, throw
+from tests.unit.tasks.kit import declare, lose_worker, throw
 
 pytestmark = pytest.mark.slow
 
@@ -56,3 +56,34 @@ def test_retry_and_cancel(run: Run, path: Path, ids: dict[str, str]) -> None:
     assert run("tasks", "retry", path, ids["canceled"], ids["good"]).exit_code == 1
     assert run("tasks", "cancel", path, "--prefix", "tasks").stderr == "3 tasks canceled\n"
     assert listed(run, path, "--status ready") == "bad"
+
+
+def test_show_says_what_an_unfinished_task_is_waiting_for(run: Run, path: Path, ids: dict[str, str]) -> None:
+    assert "a worker for the queue 'default'" in run("tasks", "show", path, ids["ready"]).stdout
+    assert "waiting_for" in json.loads(run("tasks", "show", path, ids["ready"], "--json").stdout)
+    assert "waiting_for" not in json.loads(run("tasks", "show", path, ids["good"], "--json").stdout)
+
+
+@pytest.mark.parametrize(
+    ("selection", "is_canceled"), [("{id}", True), ("--status running", True), ("--name job", False)]
+)
+def test_a_running_task_is_canceled_only_by_its_id_or_status(
+    run: Run, path: Path, selection: str, is_canceled: bool
+) -> None:
+    with contextlib.closing(Tasks(path)) as app:
+        result = declare(app, lambda: 1).enqueue()
+        lose_worker(app, result)
+
+        command = run("tasks", "cancel", path, *selection.format(id=result.id).split())
+
+        assert command.exit_code == 0
+        assert result.state.is_canceled == is_canceled
+        assert ("its code has not stopped yet" in run("tasks", "list", path).stdout) == is_canceled
+
+
+def test_cancel_says_why_it_has_no_effect(run: Run, path: Path, ids: dict[str, str]) -> None:
+    command = run("tasks", "cancel", path, ids["good"], ids["canceled"])
+
+    assert command.exit_code == 1
+    assert f"{ids['good']} was not canceled: it has already finished" in command.stderr
+    assert f"{ids['canceled']} was not canceled: it was canceled before" in command.stderr

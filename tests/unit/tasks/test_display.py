@@ -1,0 +1,102 @@
+"""A `get` that has timed out, and `tasks show`, say what a task is waiting for."""
+
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from kafkalite import Defer, RetryAfter
+from kafkalite.tasks import TaskResult, Tasks, display
+from kafkalite.tasks.queues import Subscription
+from tests.unit.tasks.kit import declare, deliver, lose_worker, redeployed, throw
+
+pytestmark = pytest.mark.slow
+
+
+def waiting_for(app: Tasks, result: TaskResult[Any]) -> str:
+    cause: str = display.describe_fully(app.task_store, result.state)["waiting_for"]
+    with pytest.raises(TimeoutError) as timeout:
+        result.get(0)
+    assert str(timeout.value).endswith(f"is waiting for {cause}")
+    return cause
+
+
+@pytest.fixture
+def worker(app: Tasks) -> Iterator[None]:
+    """A member of the tasks' group, which reads only the default queue."""
+    with Subscription(app.task_store.topics, ["default"], finds_queues=False).group() as group:
+        group.poll(0)
+        yield
+
+
+def test_a_task_waits_for_a_worker(app: Tasks) -> None:
+    result = declare(app, lambda: 1).enqueue()
+    assert waiting_for(app, result).startswith("a worker for the queue 'default'")
+
+    lose_worker(app, result)
+    assert waiting_for(app, result).endswith("has died or lost its connection")
+
+
+@pytest.mark.usefixtures("worker")
+def test_a_task_waits_for_its_turn_only_if_its_queue_has_workers(app: Tasks) -> None:
+    task = declare(app, lambda: 1)
+
+    assert waiting_for(app, task.enqueue()).startswith("its turn in the queue 'default'")
+    assert waiting_for(app, task.using(queue_name="mail").enqueue()).startswith("a worker for the queue 'mail'")
+
+
+@pytest.mark.usefixtures("worker")
+def test_a_running_task_waits_for_its_code(app: Tasks) -> None:
+    result = declare(app, lambda: 1).enqueue()
+
+    lose_worker(app, result)
+    assert waiting_for(app, result) == f"its code to return in worker {result.state.worker_ids[0]}"
+
+    result.cancel()
+    assert waiting_for(app, result).startswith("its code to stop")
+
+
+def test_a_task_waits_for_its_time(app: Tasks) -> None:
+    result = declare(app, lambda: 1).using(run_after=timedelta(days=1)).enqueue()
+
+    assert waiting_for(app, result) == f"its run_after time, {result.state.run_after:%Y-%m-%d %H:%M:%S} UTC"
+
+
+@pytest.mark.parametrize("error", [RetryAfter(60), Defer(60)])
+def test_a_task_waits_for_its_retry(app: Tasks, error: Exception) -> None:
+    result = declare(app, lambda: throw(error)).enqueue()
+
+    deliver(app, result)
+
+    assert f"{result.state.retry_at:%H:%M:%S} UTC, after {type(error).__name__}" in waiting_for(app, result)
+
+
+def test_a_task_waits_for_code_that_can_run_it(app: Tasks) -> None:
+    result = declare(app, lambda: 1).enqueue()
+
+    deliver(redeployed(app), result)
+
+    assert "the last one could not: LookupError: this worker has no task 'job'" in waiting_for(app, result)
+
+
+def test_a_task_that_has_started_since_is_no_longer_blocked(app: Tasks) -> None:
+    result = declare(app, lambda: 1).enqueue()
+    deliver(redeployed(app), result)
+
+    lose_worker(app, result)
+    assert result.state.reason == ""
+
+    deliver(app, result)
+    assert result.state.reason.startswith("WorkerLostError")
+    assert waiting_for(app, result).startswith("a worker for the queue")
+
+
+def test_a_task_waits_for_its_unique_key(app: Tasks) -> None:
+    task = declare(app, lambda: 1).using(unique="a")
+    holder = task.enqueue()
+    lose_worker(app, holder)
+
+    cause = waiting_for(app, task.enqueue())
+
+    assert cause == f"task job {holder.id}, which has the same unique key 'a' and is RUNNING"

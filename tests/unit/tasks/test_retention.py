@@ -1,0 +1,260 @@
+"""Results expire after `result_ttl`, and make room earlier in a full store."""
+
+import os
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from datetime import timedelta
+from itertools import pairwise
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from kafkalite import StoreFullError
+from kafkalite.errors import StorePermissionError
+from kafkalite.tasks import TaskContext, TaskNotFoundError, Tasks
+from kafkalite.tasks.task_store import TaskStore
+from kafkalite.tasks.topics import id_of
+from tests.kit.manual_clock import ManualClock
+from tests.unit.tasks.kit import DAY, LARGE_TEXT, declare, deliver, lose_worker, random_text
+
+
+def pass_days(clock: ManualClock, days: int) -> None:
+    clock.suspend(days * DAY)
+    clock.advance(10)
+
+
+def apply_ttl(app: Tasks, name: str, days: int) -> TaskStore:
+    """Do what the pool of an application with one task does when it starts."""
+    tasks = TaskStore(app.store, result_ttl=timedelta(days))
+    tasks.apply_settings([name])
+    return tasks
+
+
+@pytest.mark.slow
+def test_only_finished_tasks_expire_and_their_arguments_with_them(app: Tasks, manual_clock: ManualClock) -> None:
+    tasks = app.task_store
+    task = declare(app, lambda text: text.count("x"))
+    done, failed, retried, waiting = (task.enqueue(LARGE_TEXT) for _ in range(4))
+    assert deliver(app, done) is None
+    assert failed.cancel()
+    assert retried.cancel()
+
+    manual_clock.suspend(6 * DAY)
+    assert tasks.retry(retried.id) == retried.id
+    assert done.get() == 1000
+    assert tasks.retry(done.id) is None
+
+    pass_days(manual_clock, 2)
+    for result in (done, failed):
+        with pytest.raises(TaskNotFoundError):
+            result.get()
+    assert tasks.retry(failed.id) is None
+    assert tasks.counts() == {"READY": 2, "RUNNING": 0, "SUCCESSFUL": 0, "FAILED": 0}
+
+    app.store.compact()
+    assert {id_of(record) for record in tasks.topics.arguments.read() if record.value} == {retried.id, waiting.id}
+    assert app.run_due() == 2
+    assert retried.get() == waiting.get() == 1000
+
+
+@pytest.mark.parametrize(("ttl_days", "waited_days", "kept_count"), [(1, 4, 1), (30, 8, 3)])
+@pytest.mark.slow
+def test_arguments_expire_by_the_current_ttl(
+    app: Tasks, manual_clock: ManualClock, ttl_days: int, waited_days: int, kept_count: int
+) -> None:
+    task = declare(app, lambda text: text.count("x"))
+    retried, *others = (task.enqueue(LARGE_TEXT) for _ in range(3))
+    for result in (retried, *others):
+        assert result.cancel()
+
+    tasks = apply_ttl(app, "job", ttl_days)
+    arguments = tasks.topics.arguments
+    assert tasks.retry(retried.id) == retried.id
+    # An older timestamp would make each tombstone overdue for compaction.
+    assert [deletion.timestamp_ms - deletion.deliver_at_ms for deletion in arguments.scheduled()] == [0, 0]
+
+    pass_days(manual_clock, waited_days)
+    assert len(list(arguments.items())) == kept_count
+
+    pass_days(manual_clock, 30)
+    assert len(list(arguments.items())) == 1
+    assert app.run_due() == 1
+    assert retried.get() == 1000
+
+
+def test_a_shorter_ttl_does_not_delete_the_results_of_another_application(
+    app: Tasks, manual_clock: ManualClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    result = declare(app, lambda _text: 1, "invoice").enqueue(LARGE_TEXT)
+    app.run_due()
+
+    apply_ttl(app, "thumbnail", days=1)
+    pass_days(manual_clock, 6)
+    app.store.compact()
+
+    assert result.get() == 1
+    assert app.task_store.arguments(result.state) is not None
+    assert "because invoice has stored its own" in caplog.text
+
+
+def test_a_longer_ttl_lapses_with_its_last_result(app: Tasks, manual_clock: ManualClock) -> None:
+    apply_ttl(app, "invoice", days=30)
+
+    manual_clock.suspend(30 * DAY)
+    assert apply_ttl(app, "thumbnail", days=1).topics.retention() == timedelta(30)
+
+    manual_clock.suspend(DAY)
+    assert apply_ttl(app, "thumbnail", days=1).topics.retention() == timedelta(1)
+
+
+def test_an_application_shortens_its_own_ttl_with_a_warning(app: Tasks, caplog: pytest.LogCaptureFixture) -> None:
+    apply_ttl(app, "invoice", days=30)
+
+    apply_ttl(app, "invoice", days=1)
+
+    assert TaskStore(app.store).topics.result_ttl == timedelta(1)
+    assert "older results will be deleted" in caplog.text
+
+
+# A full store
+
+MAX_DELETED_PER_WRITE = 24
+"""Eight of these tests' results are deleted at a time, and the store holds about 70."""
+
+
+def largest_drop(counts: list[int]) -> int:
+    return max(before - after for before, after in pairwise(counts))
+
+
+@pytest.fixture
+def bounded(layout: Path | str) -> Iterator[Tasks]:
+    with closing(Tasks(layout, config={"max_store_bytes": 16 << 20, "durability": "none"})) as app:
+        yield app
+
+
+def fill(app: Tasks) -> None:
+    """Use the remaining space for a topic that has nothing to do with tasks."""
+    filler = app.store.topic("filler")
+    for size in (100_000, 3000, 100):
+        with suppress(StoreFullError):
+            while True:
+                filler.append(os.urandom(size))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("uses_transaction", [False, True])
+def test_the_oldest_results_make_room_for_new_ones(
+    bounded: Tasks, caplog: pytest.LogCaptureFixture, uses_transaction: bool
+) -> None:
+    ledger = bounded.store.topic("ledger")
+    run_ids = []
+
+    def render(context: TaskContext) -> str:
+        run_ids.append(context.id)
+        if uses_transaction:
+            context.transaction.send(ledger, b"rendered")
+        return random_text(100_000)
+
+    task = declare(bounded, render, takes_context=True)
+    failed, *results = (task.enqueue() for _ in range(90))
+    failed.cancel()
+
+    kept_counts = []
+    for result in results:
+        assert deliver(bounded, result) is None
+        kept_counts.append(bounded.counts()["SUCCESSFUL"])
+
+    assert run_ids == [result.id for result in results]
+    assert 0 < largest_drop(kept_counts) < MAX_DELETED_PER_WRITE
+    assert results[-1].get()
+    assert failed.status == "FAILED"
+    assert "oldest successful results" in caplog.text
+    with pytest.raises(TaskNotFoundError, match=r"its result is gone.*full store"):
+        results[0].get()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("argument_bytes", "result_bytes"), [(0, 100_000), (100_000, 0)])
+@pytest.mark.parametrize("is_like_large_store", [False, True])
+def test_the_oldest_results_make_room_for_new_tasks(
+    bounded: Tasks, monkeypatch: pytest.MonkeyPatch, argument_bytes: int, result_bytes: int, is_like_large_store: bool
+) -> None:
+    if is_like_large_store:
+        monkeypatch.setattr("kafkalite.storage.cleaner.cleaner.MAX_INLINE_BOUND", 0)
+        monkeypatch.setattr("kafkalite.storage.cleaner.cleaner.MAX_INLINE_ROWS", 0)
+    task = declare(bounded, lambda _text: random_text(result_bytes))
+
+    kept_counts = []
+    for _ in range(100):
+        assert deliver(bounded, task.enqueue(random_text(argument_bytes))) is None
+        kept_counts.append(bounded.counts()["SUCCESSFUL"])
+
+    assert 0 < largest_drop(kept_counts) < MAX_DELETED_PER_WRITE
+
+
+@pytest.mark.slow
+def test_a_client_that_may_not_clean_does_not_delete_all_results(bounded: Tasks) -> None:
+    task = declare(bounded, lambda _text: 1)
+
+    with patch.object(type(bounded.store), "compact", side_effect=StorePermissionError), suppress(StoreFullError):
+        for _ in range(100):
+            deliver(bounded, task.enqueue(random_text(100_000)))
+
+    assert bounded.counts()["SUCCESSFUL"] > 40
+
+
+@pytest.mark.slow
+def test_large_arguments_make_room_for_a_result(bounded: Tasks) -> None:
+    result = declare(bounded, lambda: random_text(100_000), "render").enqueue()
+    task = declare(bounded, lambda _text: 1)
+    for _ in range(36):
+        deliver(bounded, task.enqueue(random_text(100_000)))
+    fill(bounded)
+
+    assert deliver(bounded, result) is None
+
+    assert 36 - MAX_DELETED_PER_WRITE < bounded.counts()["SUCCESSFUL"] < 36
+
+
+@pytest.mark.slow
+def test_tasks_can_be_canceled_in_a_full_store_without_results(bounded: Tasks) -> None:
+    task = declare(bounded, lambda: 1)
+    ready, running = (task.enqueue() for _ in range(2))
+    lose_worker(bounded, running)
+    fill(bounded)
+
+    assert ready.cancel()
+    assert running.cancel()
+
+    assert deliver(bounded, running) is None
+    assert bounded.counts()["FAILED"] == 2
+
+
+@pytest.mark.slow
+def test_small_results_are_not_deleted_for_a_backlog(bounded: Tasks) -> None:
+    task = declare(bounded, lambda _text: 1)
+    result = task.enqueue("")
+    deliver(bounded, result)
+
+    with suppress(StoreFullError):
+        while True:
+            task.enqueue(random_text(100_000))
+
+    assert result.get() == 1
+
+
+@pytest.mark.slow
+def test_a_stopping_pool_does_not_wait_for_space(
+    bounded: Tasks, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def render() -> str:
+        fill(bounded)
+        return random_text(1_000_000)
+
+    monkeypatch.setattr("kafkalite.tasks.runner.is_pool_stopping", lambda: True)
+    result = declare(bounded, render).enqueue()
+
+    assert deliver(bounded, result)
+    assert not result.state.is_finished
+    assert "is dropped, because the store is full" in caplog.text
