@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 import kafkalite
 from kafkalite.errors import ClosedError, RecordTooLargeError, StoreBusyError
+from kafkalite.tasks.running import remove_idle_slots
 from tests.kit.manual_clock import ManualClock
 from tests.kit.table import check_each
 from tests.unit.contrib.django_kit import APPS, BACKEND, compat, configured, errors_of, site, tasks_setting
@@ -261,6 +262,7 @@ def test_results_expire_and_unfinished_tasks_do_not(store: kafkalite.Store, manu
         assert [backend.get_result(one.id) for one in waiting] == waiting
         manual_clock.advance(2 * 3600)
         assert [finished(backend, one).status for one in waiting] == ["SUCCESSFUL"] * 2
+        remove_idle_slots(backend.task_store.topics)  # A pool does this every minute.
         manual_clock.advance(2 * 3600)
         store.compact()
         remaining_keys = [record.key for name in store.topics() for record in store.topic(name).read()]
