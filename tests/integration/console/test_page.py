@@ -20,9 +20,10 @@ from kafkalite.backup import Uploader
 from kafkalite.model import utc_time
 from kafkalite.tasks import Tasks
 from tests.conftest import require
+from tests.kit import do_nothing
 from tests.kit.apache_kafka import apache_kafka
 from tests.kit.manual_clock import until
-from tests.unit.tasks.kit import declare, throw
+from tests.unit.tasks.kit import declare, deliver, lose_worker, throw
 
 pytest.importorskip("playwright", reason="the page needs a browser")
 
@@ -648,3 +649,41 @@ def test_failed_tasks_show_their_tracebacks_and_can_be_retried(site: Site) -> No
         click(page, "Cancel 1 task")
         page.get_by_text("There are no ready tasks").wait_for()
         assert results[79].state.is_canceled
+
+
+def test_a_task_shows_what_it_waits_for_and_can_be_canceled_while_it_runs(site: Site) -> None:
+    if site.backend == "kafka":
+        pytest.skip("tasks need a kafkalite store")
+
+    with contextlib.closing(Tasks(site.store.location)) as app:
+        result = declare(app, do_nothing, "flights.export").enqueue()
+        with site.open("#tasks") as page:
+            dialog = page.locator("dialog")
+            page.get_by_role("link", name="Ready").click()
+            row(page, "flights.export").locator("b").click()
+            expect(dialog).to_contain_text("It is waiting for a worker for the queue 'default'")
+            page.keyboard.press("Escape")
+
+            # A member of the share group stands in for the worker's process.
+            with site.store.share_group("tasks", ["tasks.queue.default.normal"]) as worker:
+                until(lambda: worker.poll(timeout=1))
+                lose_worker(app, result)
+                page.get_by_role("link", name="Running").click()
+                row(page, "flights.export").locator("b").click()
+                expect(dialog).to_contain_text("It is waiting for its code to return")
+
+                click(page, "Cancel task")
+                click(page, "Cancel 1 task")
+                expect(dialog).to_have_count(0)
+                assert result.status == "RUNNING"
+                assert result.state.is_canceled
+
+                row(page, "canceled, and its code has not stopped yet").locator("b").click()
+                expect(dialog).to_contain_text("It is waiting for its code to stop")
+                expect(dialog.get_by_role("button", name="Cancel task")).to_have_count(0)
+                site.picture(page, "canceled-task")
+                page.keyboard.press("Escape")
+
+            deliver(app, result)
+            page.get_by_text("There are no running tasks").wait_for()
+            assert result.status == "FAILED"

@@ -90,9 +90,9 @@ def print_processes() -> None:
 
 
 def print_worker_name() -> None:
-    from kafkalite.tasks.runner import process_name
+    from kafkalite.tasks.worker_notes import own_id
 
-    print("name", process_name(os.getpid()))
+    print("name", own_id())
     wait_for_kill()
 
 
