@@ -29,4 +29,6 @@ def act(context, action, number=0, log=None):
         raise kafkalite.Defer(0.05)
     if action in ("hang", "slow"):
         time.sleep(3600 if action == "hang" else 0.01)
+    if action == "long":
+        time.sleep(2)
     return number

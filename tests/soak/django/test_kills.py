@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.integration.tasks.kit import check_counts, was_canceled_while_running
 from tests.kit import procs
 from tests.kit.forks import until
 from tests.unit.contrib.django_kit import configured, errors_of, tasks_setting, write_project
@@ -22,7 +23,7 @@ from kafkalite.contrib.django import TaskCanceledError, WorkerLostError
 from tests.integration.contrib.django_actions import act
 
 KILLS, TASKS_PER_KILL = 50, 400
-ACTIONS = {"return": 8000, "fail": 1000, "slow": 400, "retry": 300, "defer": 300, "crash once": 2}
+ACTIONS = {"return": 8000, "fail": 1000, "slow": 400, "retry": 300, "defer": 300, "long": 10, "crash once": 2}
 """With their weights."""
 BYTES_BETWEEN_KILLS = 3000
 """About 100 starts. Killing at the first start would always hit the same redelivered task, until it has failed."""
@@ -82,14 +83,21 @@ def checked_outcomes(
         result.refresh()
         action, errors, times = result.args[0], errors_of(result), runs[number]
         own = [one for one in errors if one not in (WorkerLostError, RetryAfter)]
+        reruns = backend.task_store.get(result.id).reruns
         if result.id in canceled:
             assert (result.status, own) == ("FAILED", [TaskCanceledError])
-            assert not times or (action in ("retry", "defer") and max(times) < canceled[result.id])
+            # A task that was RUNNING may reach its first line after the cancellation, but never after it is FAILED.
+            assert all(time < result.finished_at for time in times)
+            assert not times or result.last_attempted_at < canceled[result.id]
+            if was_canceled_while_running(backend.task_store.get(result.id)):
+                outcomes["canceled while running"] += 1
+            else:
+                assert not times or action in ("retry", "defer") or result.errors[:-1] or reruns
         elif action == "fail":
             assert (result.status, own, bool(times)) == ("FAILED", [ValueError], True)
         else:
             assert (result.return_value, own, bool(times)) == (number, [], True)
-        assert len(times) <= result.attempts + (action == "defer"), "it ran again without a recorded reason"
+        assert len(times) <= result.attempts + reruns, "it ran again without a recorded reason"
         assert all(time >= (result.task.run_after or time) - timedelta(milliseconds=1) for time in times)
         outcomes.update(["canceled" if result.id in canceled else result.status.value])
         outcomes.update(["lost attempts"] * errors.count(WorkerLostError))
@@ -124,6 +132,10 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
                             canceled[chosen.id] = datetime.now(UTC)
                         else:
                             refused += 1
+                    if rng.random() < 0.01:
+                        for state in backend.task_store.find("RUNNING"):
+                            if rng.random() < 0.5 and backend.cancel(state.id):
+                                canceled[state.id] = datetime.now(UTC)
                 while not pool.kill(victim):
                     for _ in range(10):
                         enqueue("slow", None)
@@ -139,6 +151,7 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
                 command.close()
 
         outcomes = checked_outcomes(backend, enqueued, canceled, starts)
+        check_counts(backend.task_store)
         store.compact()
         assert len(queues) == 6
         assert [one.beginning_offsets() for one in queues] == [one.end_offsets() for one in queues]
@@ -147,4 +160,4 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
         assert not list(store.topic("django.default.unfinished").items())
         assert store.check().ok
     print(f"{len(enqueued)} tasks: {dict(outcomes)}, {refused} cancellations refused; killed: {dict(Counter(victims))}")
-    assert min(outcomes["canceled"], outcomes["lost attempts"], refused) > 0
+    assert min(outcomes["canceled"], outcomes["canceled while running"], outcomes["lost attempts"], refused) > 0

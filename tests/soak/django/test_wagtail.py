@@ -1,12 +1,18 @@
-"""Wagtail, unchanged. It enqueues tasks of the backport inside transactions, to update its search index."""
+"""Wagtail, unchanged. It enqueues tasks of the backport inside transactions, to update its search index.
 
+Running tasks are canceled at random, and retried afterward.
+"""
+
+import random
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 import kafkalite
 from kafkalite.tasks.task_store import TaskStore
+from tests.integration.tasks.kit import check_counts, was_canceled_while_running
 from tests.kit import procs
 from tests.kit.forks import until
 from tests.unit.contrib.django_kit import tasks_setting
@@ -31,8 +37,26 @@ print(sum(f"/page-{{n}}/" in Client().get(f"/search/?query=Zebra{{n}}x").text fo
 """
 
 
+def cancel_at_random(tasks: TaskStore, publisher: procs.Child, rng: random.Random) -> set[str]:
+    """Cancel about a third of the tasks that are seen running, until all are finished. Return their ids."""
+    seen = set()
+    canceled = set()
+    deadline = time.monotonic() + 300
+
+    while publisher.is_running() or any(tasks.find("READY", "RUNNING")):
+        assert time.monotonic() < deadline, tasks.counts()
+        for state in tasks.find("RUNNING"):
+            if state.id not in seen and rng.random() < 1 / 3 and tasks.cancel(state.id):
+                canceled.add(state.id)
+            seen.add(state.id)
+        time.sleep(0.005)
+    return canceled
+
+
 @pytest.mark.parametrize(("atomic_requests", "workers"), [(False, "1"), (True, "1"), (False, "2")])
-def test_every_published_page_is_found_by_search(tmp_path: Path, atomic_requests: bool, workers: str) -> None:
+def test_every_published_page_is_found_by_search(
+    tmp_path: Path, atomic_requests: bool, workers: str, seed: int
+) -> None:
     pytest.importorskip("wagtail")
 
     def python(*arguments: str) -> list[str]:
@@ -51,12 +75,28 @@ def test_every_published_page_is_found_by_search(tmp_path: Path, atomic_requests
         kafkalite.connect(tmp_path / "tasks.klite") as store,
     ):
         until(lambda: "is running" in "".join(pool.complaints), "the workers")
-        python("manage.py", "shell", "-c", PUBLISH)
         tasks = TaskStore(store, "django.default")
+        with procs.Child([sys.executable, "manage.py", "shell", "-c", PUBLISH], cwd=tmp_path) as publisher:
+            canceled = cancel_at_random(tasks, publisher, random.Random(seed))
+            publisher.succeed()
+
+        assert canceled
+        assert {state.id for state in tasks.find() if was_canceled_while_running(state)} == canceled
+        check_counts(tasks)
+
+        for task_id in canceled:
+            assert tasks.retry(task_id) == task_id
         until(lambda: not any(tasks.find("READY", "RUNNING")), "the tasks")
-        print(counts := tasks.counts())
+        check_counts(tasks)
+        counts = tasks.counts()
+        print(f"{counts}: {len(canceled)} canceled while running")
         errors = [error.message for one in tasks.find() for error in one.errors]
+
+    other_errors = [error for error in errors if not error.startswith("TaskCanceledError")]
+    assert len(errors) - len(other_errors) == len(canceled)
     # On SQLite, Wagtail looks for an index entry and then inserts it, so two workers may both insert that of one page.
-    assert [one for one in errors if workers == "1" or "UNIQUE constraint failed: wagtailsearch" not in one] == []
+    if workers != "1":
+        other_errors = [error for error in other_errors if "UNIQUE constraint failed: wagtailsearch" not in error]
+    assert other_errors == []
     assert counts["SUCCESSFUL"] > PAGES
     assert python("manage.py", "shell", "-v", "0", "-c", SEARCH) == [str(PAGES)]

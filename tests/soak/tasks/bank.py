@@ -1,5 +1,6 @@
 """The application of `test_kills`. Each version has one more kind of step than the previous one."""
 
+import asyncio
 import os
 import time
 
@@ -7,6 +8,8 @@ from kafkalite import DoNotRetry
 from kafkalite.tasks import TaskContext, Tasks
 
 STEPS, KEYS = 4, 7
+LONG_SECONDS = 4
+"""A task that takes this long is stopped by a cancellation. A step usually returns first."""
 app = Tasks(os.environ["BANK_STORE"], max_lost_workers=20)
 
 
@@ -39,6 +42,18 @@ steps = [
 @app.task(name="index", takes_context=True, priority=1)
 async def index(context: TaskContext) -> None:
     book(context, "index")
+
+
+@app.task(name="audit", takes_context=True, priority=1)
+def audit(context: TaskContext) -> None:
+    book(context, "audit")
+    time.sleep(LONG_SECONDS)
+
+
+@app.task(name="download", takes_context=True, priority=1)
+async def download(context: TaskContext) -> None:
+    book(context, "download")
+    await asyncio.sleep(LONG_SECONDS)
 
 
 @app.task(name="tick", takes_context=True, priority=1, cron="*/2 * * * * *")

@@ -5,13 +5,13 @@ and then the other one.
 """
 
 import contextlib
+import json
 import math
 import os
 import random
 import re
 import runpy
 import signal
-import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -24,7 +24,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.tasks import TaskState
+from kafkalite.tasks import Tasks, TaskState
+from tests.integration.tasks.kit import KAFKALITE, check_counts, was_canceled_while_running
 from tests.kit import procs
 from tests.kit.forks import until
 from tests.kit.ports import reserve_port
@@ -35,7 +36,6 @@ DEPLOYS = {12: 0, 17: 1, 32: 1, 37: 0}
 RESTART = 25
 COMMIT_SECONDS = 1.0
 """How long after a due time a pool must still be up, and how long before it the previous run must have ended."""
-KAFKALITE = [sys.executable, "-m", "kafkalite"]
 
 
 class Pool:
@@ -73,6 +73,12 @@ class Pool:
         return self.start()
 
 
+def cancel_some_running(app: Tasks, rng: random.Random) -> set[str]:
+    """Cancel about half of the running tasks, and return their ids. Some belong to workers that were killed."""
+    chosen = [state.id for state in app.find("RUNNING") if state.name not in ("tick", "index") and rng.random() < 0.5]
+    return {task_id for task_id in chosen if app.get_result(task_id).cancel()}
+
+
 def check_steps(bank: Any, states: dict[str, TaskState], firsts: list[str], canceled: set[str]) -> None:
     store = bank.app.store
     finals = Counter(record.key.decode() for record in store.read(["tasks.successful", "tasks.failed"]))
@@ -81,13 +87,22 @@ def check_steps(bank: Any, states: dict[str, TaskState], firsts: list[str], canc
     assert Counter(one.key for one in ledger) == Counter(
         one.id for one in states.values() if one.status == "SUCCESSFUL"
     )
-    lengths = [0 if first in canceled else 2 if chain % 50 == 2 else bank.STEPS for chain, first in enumerate(firsts)]
+
+    # A chain ends before its step that fails or is canceled.
+    failing_chains = set(range(2, len(firsts), 50))
+    lengths = [2 if chain in failing_chains else bank.STEPS for chain in range(len(firsts))]
+    for task_id in canceled:
+        if states[task_id].name.startswith("step"):
+            arguments = json.loads(bank.app.task_store.arguments(states[task_id]))[1]
+            lengths[arguments["chain"]] = arguments["number"]
+            failing_chains.discard(arguments["chain"])
+
     expected = Counter(f"step {chain} {number}" for chain, length in enumerate(lengths) for number in range(length))
     assert Counter(one.value for one in ledger if one.value.startswith("step")) == expected
     totals = {int(one.key): int(one.value) for one in store.topic("totals").items()}
     assert totals == Counter(chain % bank.KEYS for chain, length in enumerate(lengths) if length == bank.STEPS)
     assert {one.id for one in states.values() if one.is_canceled} == canceled
-    assert sum(one.status == "FAILED" for one in states.values()) == len(canceled) + lengths.count(2)
+    assert sum(one.status == "FAILED" for one in states.values()) == len(canceled) + len(failing_chains)
 
 
 def check_unique(app: Any, indexed: list[tuple[int, str]]) -> None:
@@ -124,9 +139,8 @@ def bank(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     with contextlib.closing(found.app):
         found.app.store.topic("ledger")
         found.app.store.topic("totals", key_index=True)
-        found.app.task_store.topics.states.alter(
-            cleanup_policy="delete", retention_ms=-1
-        )  # `check_unique` reads the history
+        # The checks read the history of the states.
+        found.app.task_store.topics.states.alter(cleanup_policy="delete", retention_ms=-1)
         yield found
         assert found.app.store.check().ok
 
@@ -145,6 +159,7 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
         server = stack.enter_context(procs.Child(serve))
         pools = [Pool(stack, app.store.location), Pool(stack, f"kafka://127.0.0.1:{port}")]
         for number in range(KILLS):
+            rng.choice([bank.audit, bank.download]).enqueue()
             for _ in range(CHAINS_PER_KILL):
                 task = bank.steps[(number + 10) // 20].using(run_after=rng.choice([None, None, timedelta(0, 2)]))
                 firsts.append(task.enqueue(len(firsts), 0, "x" * rng.choice([0, 0, 1000])).id)
@@ -153,6 +168,7 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
                 if rng.random() < 0.3:
                     end = app.task_store.topics.states.end_offsets()[0]
                     indexed.append((end, bank.index.using(unique=str(rng.randrange(3))).enqueue().id))
+            canceled |= cancel_some_running(app, rng)
             if number == RESTART:
                 pools[1].end_period()
                 server.kill()
@@ -163,6 +179,7 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
             if number in DEPLOYS:
                 pools[DEPLOYS[number]].version += 1
                 pools[DEPLOYS[number]].kill("supervisor", signal.SIGTERM)
+            canceled |= cancel_some_running(app, rng)
             time.sleep(rng.uniform(0, 2))
         until(lambda: time.sleep(1) or not backlog(), "the last task", timeout=600)  # type: ignore[func-returns-value]
         for pool in pools:
@@ -173,9 +190,13 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
     states = {one.id: one for one in app.find("SUCCESSFUL", "FAILED")}
     check_steps(bank, states, firsts, canceled)
     check_unique(app, indexed)
+    check_counts(app.task_store)
     ticks = checked_due_times(list(app.find("SUCCESSFUL", name="tick")), pools[0].periods + pools[1].periods)
     lost = sum(one.lost_workers for one in states.values())
     blocked = len({one.key for one in app.task_store.topics.states.read() if b"has no task" in (one.value or b"")})
     print(f"{app.counts()}: {len(canceled)} canceled, {lost} lost workers, {blocked} met old code, {ticks} cron runs")
+    stopped = Counter(state.name.rstrip("012") for state in states.values() if was_canceled_while_running(state))
+    print(f"canceled while running: {dict(stopped)}")
+    assert stopped.keys() == {"step", "audit", "download"}
     assert len(states) >= 20_000
     assert min(lost, blocked, len(canceled)) > 0
