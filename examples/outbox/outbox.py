@@ -15,7 +15,13 @@ from kafkalite import Store, Transaction, errors
 Payload = dict[str, Any]
 Publish = Callable[[Transaction, str, Payload], None]
 
-STORE_FAILURES = (errors.TransientError, errors.IndeterminateError, errors.ConflictError, errors.OperationalError)
+STORE_FAILURES = (
+    errors.TransientError,
+    errors.IndeterminateError,
+    errors.ConflictError,
+    errors.OperationalError,
+    errors.ClosedError,
+)
 
 logger = logging.getLogger(__name__)
 table = sa.Table(

@@ -1070,3 +1070,8 @@ def on_store_full(transaction: Transaction, make_room: Callable[[], bool]) -> No
 def use_reserve(transaction: Transaction) -> None:
     """Let a commit use as much of a full store's reserve as a dead letter may. A server ignores this."""
     transaction._uses_reserve = True
+
+
+def limit_blocking(transaction: Transaction, seconds: float) -> None:
+    """Lower `max_block_ms` for one transaction."""
+    transaction._max_block = min(transaction._max_block, seconds)

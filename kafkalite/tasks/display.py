@@ -52,7 +52,9 @@ def waiting_for(tasks: TaskStore, state: TaskState) -> str:
 
     worker_count = _worker_count(tasks, state)
     if worker_count:
-        return f"its turn in the queue {state.queue_name!r}, whose workers ({worker_count}) are busy"
+        return (
+            f"its turn in the queue {state.queue_name!r}, whose workers ({worker_count}) are busy or wait for the store"
+        )
     return f"a worker for the queue {state.queue_name!r}: is a worker running that queue?"
 
 
@@ -62,7 +64,7 @@ def _waiting_while_running(tasks: TaskStore, state: TaskState) -> str:
         return f"a worker for the queue {state.queue_name!r}, because {worker} has died or lost its connection"
     if state.is_canceled:
         return f"its code to stop in {worker}, because it was canceled"
-    return f"its code to return in {worker}"
+    return f"its code to return in {worker}, or for the store to accept its outcome"
 
 
 def _worker_count(tasks: TaskStore, state: TaskState) -> int | None:

@@ -10,6 +10,8 @@ after a restart, or if the connection is lost, while the task may still be runni
 
 The start counts as the first renewal, so a short task writes no lease. Each side measures with its own clock. The pool
 does this instead of the worker, because a task may hold the GIL.
+
+A full store refuses renewals. Such a refusal counts as one, because others count only the time in which they can write.
 """
 
 from contextlib import suppress
@@ -17,7 +19,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kafkalite import OffsetConflictError
+from kafkalite import OffsetConflictError, StoreFullError
 from kafkalite.system import clock
 from kafkalite.tasks.logs import logger
 from kafkalite.tasks.running import running_tasks
@@ -34,6 +36,8 @@ MAX_START_SECONDS: Final = 5.0
 TAKEOVER_SECONDS: Final = 20.0
 """This exceeds the lease by more than the start, and by more than the 5 s by which a worker can outlive its pool."""
 OBSERVE_SECONDS: Final = 2.0
+PROBE: Final = ("probe",)
+"""Writing this entry shows that the store has room for a renewal."""
 
 LeaseKey = tuple[str, str, str]
 
@@ -60,7 +64,7 @@ class PoolLeases:
         if not keys and not self._renewed_ms:
             return
 
-        with self._tasks.transaction() as tx:
+        with suppress(StoreFullError), self._tasks.brief_transaction() as tx:
             for key in keys:
                 self._tasks.topics.set_entry(tx, key, now())
             for key in self._renewed_ms.keys() - keys:
@@ -120,9 +124,10 @@ class LeaseObserver:
             return _Observation(version, 0)
 
         unchanged_seconds = previous.unchanged_seconds + OBSERVE_SECONDS
-        if unchanged_seconds >= TAKEOVER_SECONDS:
-            with self._tasks.transaction() as tx:
-                if topics.entry(key, str, tx) == renewed_at:
-                    self._tasks.save_in(tx, task, replace(task.state, has_lease=False))
-                    topics.delete_entry(tx, key)
+        with self._tasks.brief_transaction() as tx:
+            if unchanged_seconds < TAKEOVER_SECONDS:
+                topics.set_entry(tx, PROBE, now())
+            elif topics.entry(key, str, tx) == renewed_at:
+                self._tasks.save_in(tx, task, replace(task.state, has_lease=False))
+                topics.delete_entry(tx, key)
         return _Observation(version, unchanged_seconds)

@@ -96,14 +96,17 @@ def _reschedule_arguments(topics: TaskTopics, ttl: timedelta) -> None:
 # A full store
 
 
-def make_room(topics: TaskTopics, *, is_for_new_work: bool) -> bool:
+def make_room(topics: TaskTopics, new_task: TaskState | None = None) -> bool:
     """Delete the oldest successful results, with their arguments. Return whether that has made room.
 
-    New work is refused instead if the results are small. The backlog then fills the store, and someone may still be
-    waiting for them.
+    A new task is refused instead if the results are small. The backlog then fills the store, and someone may still be
+    waiting for them. So is a task that is so large that it might not fit even without them.
     """
+    is_for_new_work = new_task is not None
     try:
         target_bytes = _bytes_to_free(topics)
+        if new_task is not None and len(new_task.arguments) > 2 * target_bytes:
+            return False
         records, size = _oldest_results(topics, target_bytes)
         if not records or (is_for_new_work and size < target_bytes):
             return False

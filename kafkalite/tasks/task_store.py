@@ -23,7 +23,7 @@ from typing import Final, TypeVar, get_args
 from msgspec.structs import replace
 
 from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction, aio
-from kafkalite.api.transaction import on_store_full, use_reserve, write_at_commit
+from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve, write_at_commit
 from kafkalite.errors import ConfigError, NotScheduledError, OffsetOutOfRangeError, StoreFullError
 from kafkalite.noop import always
 from kafkalite.system.clock import Deadline, now_ms
@@ -39,6 +39,7 @@ MAX_INLINE_BYTES: Final = 512
 """Smaller arguments are part of the state: a record of their own, its lookup and its deletion would cost more."""
 FREE_SPACE: Final = 0.5
 """The fraction of a bounded store that enqueuing leaves free, so that the backlog can drain."""
+BRIEF_SECONDS: Final = 8.0
 RESPONSE_SECONDS: Final = 1.0
 INTERRUPTIONS: Final = ("interruptions",)
 """This entry changes whenever a task is taken from a worker, so that pools need not poll each of their tasks."""
@@ -187,7 +188,13 @@ class TaskStore:
     def transaction(self) -> Transaction:
         """Return a transaction for which old results make room in a full store."""
         tx = self.store.transaction()
-        on_store_full(tx, partial(retention.make_room, self.topics, is_for_new_work=False))
+        on_store_full(tx, partial(retention.make_room, self.topics))
+        return tx
+
+    def brief_transaction(self) -> Transaction:
+        """Return a `transaction` for a background thread. In an outage, closing the store waits for its commit."""
+        tx = self.transaction()
+        limit_blocking(tx, BRIEF_SECONDS)
         return tx
 
     def atomically(self, change: Callable[[Transaction], T]) -> T:
@@ -216,7 +223,7 @@ class TaskStore:
 
         if not is_exempt:
             tx.require_free_space(self.free_space)
-            on_store_full(tx, partial(retention.make_room, self.topics, is_for_new_work=True))
+            on_store_full(tx, partial(retention.make_room, self.topics, new_task=state))
 
         task_id = TaskId(state.id)
         if state.unique is None:
@@ -310,7 +317,9 @@ class TaskStore:
 
         deletion_id = None
         if state.arguments == NULL:
-            deletion_id = retention.expire_arguments(self.topics, tx, key, now_ms(), self.topics.result_ttl)
+            # The task may belong to another application, which keeps its results for longer.
+            ttl = max(self.topics.result_ttl, self.topics.retention())
+            deletion_id = retention.expire_arguments(self.topics, tx, key, now_ms(), ttl)
         value = encode(replace(state, schedule_id=deletion_id))
         tx.send(self.topics.results[state.status], value, key=key, partition=0)
 

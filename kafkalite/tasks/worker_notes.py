@@ -83,7 +83,7 @@ def mark_timed_out(tasks: TaskStore, ids: WorkerIds, name: str, pid: int, stack:
     if not tasks.is_responsive():
         return  # An outage may be the reason for the timeout.
 
-    with suppress(KafkaliteError), tasks.transaction() as tx:
+    with suppress(KafkaliteError), tasks.brief_transaction() as tx:
         worker_id = ids.of(pid)
         task = running_task(tasks, name, worker_id)
         if task is not None:
@@ -94,7 +94,7 @@ def mark_timed_out(tasks: TaskStore, ids: WorkerIds, name: str, pid: int, stack:
 
 def excuse(tasks: TaskStore, ids: WorkerIds, _names: list[str], pid: int) -> None:
     """Record that the tasks of a worker are not at fault if it is killed."""
-    with suppress(KafkaliteError), tasks.transaction() as tx:
+    with suppress(KafkaliteError), tasks.brief_transaction() as tx:
         use_reserve(tx)  # A full store may be why the pool is being stopped.
         tasks.topics.set_entry(tx, ("killed", ids.of(pid)), value=True, ttl=NOTE_TTL)
 

@@ -111,6 +111,19 @@ def test_a_long_outage_kills_a_task_and_its_pool_runs_it_again_afterward(site: S
 
 
 @pytest.mark.full
+def test_a_pool_can_be_stopped_during_an_outage(site: Site) -> None:
+    result = site.jobs.block.enqueue()
+    server = site.start_server()
+    pool = site.start_pool(site.url)
+    pid = site.wait_for_call(result)
+
+    server.kill()
+    stop(pool)
+
+    assert not procs.is_running(pid)
+
+
+@pytest.mark.full
 def test_a_local_pool_waits_until_an_outage_has_killed_the_remote_copy(site: Site) -> None:
     result = site.jobs.block.enqueue()
     server = site.start_server()

@@ -51,7 +51,7 @@ def test_a_running_task_waits_for_its_code(app: Tasks) -> None:
     result = declare(app, lambda: 1).enqueue()
 
     lose_worker(app, result)
-    assert waiting_for(app, result) == f"its code to return in worker {result.state.worker_ids[0]}"
+    assert waiting_for(app, result).startswith(f"its code to return in worker {result.state.worker_ids[0]}, or")
 
     result.cancel()
     assert waiting_for(app, result).startswith("its code to stop")

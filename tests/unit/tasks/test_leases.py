@@ -1,12 +1,13 @@
 """A pool stops a task whose lease it cannot renew, before another pool may start it."""
 
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, patch
 
 import pytest
 
-from kafkalite import KafkaTimeoutError
+from kafkalite import KafkaTimeoutError, StoreFullError
 from kafkalite.system import clock
 from kafkalite.tasks import Tasks
 from kafkalite.tasks.leases import (
@@ -94,6 +95,20 @@ def test_a_failed_renewal_does_not_extend_the_lease(app: Tasks, pools: Pools) ->
     pools.run(OBSERVE_SECONDS, is_connected=False)
 
     assert pools.control.kill.called
+
+
+@pytest.mark.parametrize("full_rounds", [9, 10, 15])
+def test_a_full_store_ends_no_lease(app: Tasks, pools: Pools, full_rounds: int) -> None:
+    with patch.object(app.task_store, "transaction", side_effect=StoreFullError):
+        for _ in range(full_rounds):
+            with suppress(StoreFullError):
+                pools.run(OBSERVE_SECONDS, is_connected=True)
+
+    # The observer is the first to write once there is room.
+    pools.run(OBSERVE_SECONDS, is_connected=False)
+
+    assert not pools.control.kill.called
+    assert pools.result.state.has_lease
 
 
 def test_a_slow_renewal_counts_from_its_start(app: Tasks, pools: Pools) -> None:

@@ -98,6 +98,15 @@ def test_a_shorter_ttl_does_not_delete_the_results_of_another_application(
     assert "because invoice has stored its own" in caplog.text
 
 
+def test_a_task_keeps_its_arguments_if_another_application_cancels_it(app: Tasks, manual_clock: ManualClock) -> None:
+    result = declare(app, lambda _text: 1).enqueue(LARGE_TEXT)
+
+    TaskStore(app.store, result_ttl=timedelta(days=1)).cancel(result.id)
+    pass_days(manual_clock, 2)
+
+    assert result.retry() is not None
+
+
 def test_a_longer_ttl_lapses_with_its_last_result(app: Tasks, manual_clock: ManualClock) -> None:
     apply_ttl(app, "invoice", days=30)
 
@@ -258,3 +267,17 @@ def test_a_stopping_pool_does_not_wait_for_space(
     assert deliver(bounded, result)
     assert not result.state.is_finished
     assert "is dropped, because the store is full" in caplog.text
+
+
+@pytest.mark.slow
+def test_a_task_that_cannot_fit_deletes_no_results(tmp_path: Path) -> None:
+    with closing(Tasks(tmp_path / "jobs.klite", config={"max_store_bytes": 8 << 20})) as app:
+        task = declare(app, lambda _text: random_text(100_000))
+        for _ in range(10):
+            task.enqueue("")
+        app.run_due()
+
+        with pytest.raises(StoreFullError):
+            task.enqueue(random_text(3_000_000))
+
+        assert app.counts()["SUCCESSFUL"] == 10

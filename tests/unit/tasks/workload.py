@@ -153,7 +153,7 @@ class Workload:
             task.is_delayed = False
 
     def evict(self) -> None:
-        retention.make_room(self.app.task_store.topics, is_for_new_work=False)
+        retention.make_room(self.app.task_store.topics)
         self.tasks = [task for task in self.tasks if task.status != "SUCCESSFUL"]
 
     def maintain(self) -> None:
