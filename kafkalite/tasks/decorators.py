@@ -1,10 +1,8 @@
 """Finds out which arguments the decorators of a task supply.
 
 `functools.wraps` gives a wrapper the signature of the function inside it, even if callers must pass fewer arguments.
-The usual wrapper shows the difference in its source:
-
-    def wrapper(*args, **kwargs):
-        return function(database, *args, log=log, **kwargs)
+The usual wrapper shows the difference in its source. It takes `*args` and `**kwargs`, and uses them only in a call such
+as `function(database, *args, log=log, **kwargs)`.
 
 Any other wrapper is *opaque*: it may supply any argument, and only calling it tells whether one is missing.
 """

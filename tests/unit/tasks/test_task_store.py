@@ -23,7 +23,6 @@ def test_arguments_are_written_once(app: Tasks) -> None:
     assert len(copies) == 1
 
 
-@pytest.mark.slow
 def test_listing_filters_and_reads_no_more_than_it_needs(
     app: Tasks, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
