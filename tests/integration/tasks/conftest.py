@@ -13,7 +13,7 @@ from tests.integration.tasks.kit import MODULE, Site, check_counts
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     monkeypatch.setenv("JOBS_STORE", str(tmp_path / "jobs.klite"))
     monkeypatch.setenv("JOBS_QUEUES", "reports")
-    jobs = SimpleNamespace(**runpy.run_module(MODULE))
+    jobs = SimpleNamespace(**runpy.run_path(str(Path(__file__).with_name("jobs.py")), run_name=MODULE))
 
     with closing(jobs.app):
         with ExitStack() as commands:
