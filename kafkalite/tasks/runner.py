@@ -201,7 +201,7 @@ class Runner:
         elif worker_id == self._id:
             self._requeue(task, "its worker could not store its start or its outcome")
         elif worker_notes.is_excused(self.tasks, state):
-            self._requeue(task, f"worker {worker_id} was ended for another task, or because its pool was stopping")
+            self._requeue(task, f"worker {worker_id} was ended for another task, or by the shutdown of its pool")
         else:
             self._count_lost_worker(task)
 

@@ -40,7 +40,7 @@ LOGIN = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "shop", "sasl.p
 LARGE_TEXT = "x" * 1000
 """As an argument, this gets a record of its own."""
 
-# A right is an operation, and "group" or a topic's name without the prefix.
+# A right is an operation, and "group", "cluster", or a topic's name without the prefix.
 OPEN = {"DESCRIBE *", "DESCRIBE_CONFIGS *"}
 ENQUEUE = OPEN | {"WRITE queue.*", "WRITE unfinished", "WRITE arguments"}
 UNIQUE = ENQUEUE | {"READ keys", "WRITE keys", "READ unfinished", "READ arguments"}
@@ -48,13 +48,15 @@ READ_RESULTS = OPEN | {"READ unfinished", "READ successful", "READ failed", "REA
 CANCEL = ENQUEUE | {"READ unfinished", "WRITE failed", "WRITE tally", "WRITE keys"}
 RETRY = ENQUEUE | {"READ unfinished", "READ successful", "READ failed", "READ arguments", "WRITE failed"}
 COUNT = OPEN | {"READ unfinished", "READ running", "READ keys", "READ failed"}
-MAKE_ROOM = ENQUEUE | {"READ successful", "READ arguments", "DELETE successful"}
+MAKE_ROOM = ENQUEUE | {"READ successful", "READ arguments", "DELETE successful", "ALTER cluster"}
 WORK = {"READ *", "WRITE *", "CREATE *", "ALTER_CONFIGS *", "READ group"}
 
 
 def acl_of(right: str) -> kafkalite.Acl:
     operation: Any
     operation, resource = right.split()
+    if resource == "cluster":
+        return kafkalite.Acl("User:shop", operation, "CLUSTER", "kafka-cluster")
     if resource == "group":
         return kafkalite.Acl("User:shop", operation, "GROUP", "tasks")
     if resource.endswith("*"):

@@ -130,7 +130,7 @@ def test_deploys_that_end_with_a_kill_count_against_no_task(shop: Any, tmp_path:
         with pool(tmp_path, "--workers", "2") as command:
             until(lambda deploy=deploy: call_count(tmp_path) == 2 * deploy, "both tasks")
             command.signal(signal.SIGTERM)
-            until(lambda command=command: any("stopping" in line for line in command.complaints), "the stop")
+            until(lambda command=command: any("stopping:" in line for line in command.complaints), "the stop")
             os.killpg(command.pid, procs.KILL)
 
     assert [task.state.lost_workers for task in long_tasks] == [0, 0]
