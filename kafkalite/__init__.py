@@ -57,6 +57,7 @@ from kafkalite.version import __version__
 
 if TYPE_CHECKING:
     from kafkalite import aio as aio
+    from kafkalite import interceptors as interceptors
     from kafkalite import reports as reports
     from kafkalite import stats as stats
     from kafkalite.api.consumer_group import ConsumerGroup
@@ -148,7 +149,7 @@ _LAZY = {
     "serve": "kafkalite.network.server.server",
 }
 """Names that are imported on first use (PEP 562): importing groups and maintenance would double the import time."""
-_LAZY_MODULES = ("aio", "reports", "stats")
+_LAZY_MODULES = ("aio", "interceptors", "reports", "stats")
 """Public modules that are imported on first use, so that `import kafkalite` is enough to reach them."""
 _ALIASES = {"check": "check_store"}
 """The names that lazily imported objects have in their own modules, where these differ from the public names."""

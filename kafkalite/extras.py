@@ -27,6 +27,8 @@ MIN_VERSIONS: Final = {
     "django": {"django": "5.2", "django-tasks": "0.12"},
     "dlt": {"dlt": "1.31"},
     "eventsourcing": {"eventsourcing": "9.5.6"},
+    "opentelemetry": {"opentelemetry-api": "1.27"},
+    "sentry": {"sentry-sdk": "2.20"},
 }
 """The oldest supported version of each package, by extra.
 

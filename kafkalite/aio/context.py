@@ -15,7 +15,7 @@ from kafkalite.errors import ClosedError
 from kafkalite.local.files import local_engine
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
-from kafkalite.system.loop.threads import READS, DedicatedThread, Threads, outcome
+from kafkalite.system.loop.threads import READS, DedicatedThread, Threads, in_this_context, outcome
 from kafkalite.system.loop.waiting import LogWatcher
 from kafkalite.system.wakeup import Interest, Sleeper
 
@@ -90,7 +90,7 @@ class Context:
     async def look_up(self, work: Callable[[], T]) -> T:
         """Run a function that reads the catalog or the index and takes no other lock, without blocking the loop."""
         if self._engine is None:
-            return await outcome(self.lookup_thread.begin(work))
+            return await outcome(self.lookup_thread.begin(in_this_context(work)))
 
         if not self._engine.can_read_now():
             await self.wait_until_readable()

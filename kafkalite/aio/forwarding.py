@@ -10,7 +10,7 @@ import functools
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec, TypeAlias, TypeVar
 
-from kafkalite.system.loop.threads import COMMITS, DedicatedThread, outcome
+from kafkalite.system.loop.threads import COMMITS, DedicatedThread, in_this_context, outcome
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -26,7 +26,7 @@ def in_thread(method: Blocking[P, T], pool: str = COMMITS) -> Forwarded[P, T]:
 
 def in_own_thread(method: Blocking[P, T]) -> Forwarded[P, T]:
     """Run the method in a new thread, because it may take any amount of time."""
-    return _forwarded(method, lambda _, work: outcome(DedicatedThread().begin(work)))
+    return _forwarded(method, lambda _, work: outcome(DedicatedThread().begin(in_this_context(work))))
 
 
 def as_lookup(method: Blocking[P, T]) -> Forwarded[P, T]:

@@ -22,6 +22,7 @@ from kafkalite.api.display import plural
 from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.writing.delays import scheduled_records
 from kafkalite.backend import Commit
+from kafkalite.common.interception import send_hooks
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
@@ -172,6 +173,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         encoder = self._sync._encoder
         raw_value = encoder.serialize_value(value)
         raw_key = None if key is None else encoder.serialize_key(key)
+        if send_hooks:
+            headers = encoder.intercepted(headers)
         # A plain tuple, for speed. Both the C module and `_prepare_append` expect its items in this order.
         record = (raw_value, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset)
 

@@ -23,7 +23,7 @@ from kafkalite.api.writing.delivery import Delivery
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.scalars import accepts_numpy
-from kafkalite.system.loop.threads import shielded_outcome
+from kafkalite.system.loop.threads import in_this_context, shielded_outcome
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -276,8 +276,8 @@ class Transaction:
                 Expected offsets are checked when they are scheduled. The timestamp defaults to the due time.
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.
             validate: Whether to check for oversized records, missing keys in a compacted topic, and negative or future
-                timestamps. Pass `False` to copy records that another topic has accepted. A broker still applies its own
-                checks.
+                timestamps. Pass `False` to copy records that another topic has accepted, which also bypasses
+                interceptors. A broker still applies its own checks.
 
         Returns:
             A future for the records' offsets by partition, which completes when the transaction ends. Scheduled records
@@ -345,7 +345,7 @@ class Transaction:
             TransactionStateError: The transaction is not open.
         """
         self._check_open()
-        return await self._call_queue.call(partial(self._sync.apply, function))
+        return await self._call_queue.call(in_this_context(partial(self._sync.apply, function)))
 
     async def _add(self, method: Callable[..., T], topic: Any, *args: Any, **kwargs: Any) -> T:
         """Call a method that adds to the blocking transaction's buffer: in the event loop, unless it could block."""
@@ -354,7 +354,7 @@ class Transaction:
 
         # A connection may have to look up the topic. A call that is running, such as a `get`, holds the transaction.
         if self._context.is_remote or not self._call_queue.is_idle:
-            return await self._call_queue.call(partial(method, handle, *args, **kwargs))
+            return await self._call_queue.call(in_this_context(partial(method, handle, *args, **kwargs)))
 
         if not self._context.can_read_now():
             await self._context.wait_until_readable()

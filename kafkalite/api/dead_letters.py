@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.producer import Producer
 from kafkalite.api.store import Store
-from kafkalite.api.topic import Topic
+from kafkalite.api.topic import Topic, without_interceptors
 from kafkalite.api.transaction import Transaction
 from kafkalite.common.topic_state import check_name
 from kafkalite.errors import (
@@ -436,7 +436,7 @@ class _Resender:
             )
 
         headers = [(key, value) for key, value in record.headers if not key.startswith(HEADER_PREFIX)]
-        transaction.send(self._destination(name), record.value, key=record.key, headers=headers)
+        transaction.send(without_interceptors(self._destination(name)), record.value, key=record.key, headers=headers)
         return name
 
 

@@ -48,6 +48,7 @@ from kafkalite.api.writing.delivery import (
 )
 from kafkalite.common import calls
 from kafkalite.common.encoder import TopicEncoder, checked_column, header_tuple
+from kafkalite.common.interception import send_hooks
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState
@@ -340,6 +341,9 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             timestamp_ms = clock.wall_ns() // 1_000_000
         else:
             timestamp_ms = target.encoder.checked_timestamp(timestamp_ms, due_ms, self._max_block)
+
+        if send_hooks:
+            headers = target.encoder.intercepted(headers)
 
         # Only unusual records need the full check. Apache Kafka's client cannot send a timestamp of 0.
         header_pairs = header_tuple(headers) if headers else None

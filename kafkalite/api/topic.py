@@ -46,6 +46,7 @@ from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
 from kafkalite.backend import Backend, Commit, KeyRange, Range, Reader, Source
 from kafkalite.common import calls
 from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.interception import send_hooks
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState, check_partitions
@@ -290,6 +291,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         raw_key: Any = key
         if key is not None and (type(key) is not bytes or not encoder.takes_bytes_as_key):
             raw_key = encoder.serialize_key(key)
+        if send_hooks:
+            headers = encoder.intercepted(headers)
 
         # The accelerator unpacks this tuple in C. It does the whole append, or returns None to leave it to Python.
         record = (raw_value, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset)
@@ -1068,6 +1071,12 @@ def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
     return topic._encoder
 
 
+def without_interceptors(topic: Topic[K, V]) -> Topic[K, V]:
+    """Hide from interceptors what is sent through a handle, such as copies. Returns the same handle."""
+    topic._encoder.is_intercepted = False
+    return topic
+
+
 def transaction_encoder_of(topic: object, handle: Handle, deadline: Deadline) -> TopicEncoder[Any, Any]:
     """Like `encoder_of`, but also accept a topic of another connection to the same cluster.
 
@@ -1086,6 +1095,7 @@ def transaction_encoder_of(topic: object, handle: Handle, deadline: Deadline) ->
     if state.topic_id != topic._state.topic_id:
         raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again: get it again with store.topic()")
     encoder = TopicEncoder(state, topic.key_serde, topic.value_serde, partial(_refresh_state, backend), is_remote=True)
+    encoder.is_intercepted = topic._encoder.is_intercepted
     return handle.adopted_encoders.add(topic._encoder, encoder)
 
 

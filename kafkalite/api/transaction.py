@@ -38,6 +38,7 @@ from kafkalite.api.writing.topic_view import TopicView
 from kafkalite.backend import Backend, Commit, GroupOffsets, MemberOffsets, Source, Writer
 from kafkalite.common import calls
 from kafkalite.common.encoder import RawColumns, TopicEncoder, header_tuple, missing_key
+from kafkalite.common.interception import send_hooks
 from kafkalite.common.offsets import check_offsets
 from kafkalite.common.operation import Append, Cancellation, Expectation, Priority
 from kafkalite.common.scheduled import SUFFIX, new_id
@@ -532,6 +533,8 @@ class Transaction:
                 encoder.check_formats((raw_key,), (raw_value,), self._max_block)
             if raw_key is None and state.is_compacted:
                 raise missing_key(state)
+            if send_hooks:
+                headers = encoder.intercepted(headers)
             header_pairs = header_tuple(headers) if headers else None
 
             due_ms = None
@@ -624,8 +627,8 @@ class Transaction:
                 Expected offsets are checked when they are scheduled. The timestamp defaults to the due time.
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.
             validate: Whether to check for oversized records, missing keys in a compacted topic, and negative or future
-                timestamps. Pass `False` to copy records that another topic has accepted. A broker still applies its own
-                checks.
+                timestamps. Pass `False` to copy records that another topic has accepted, which also bypasses
+                interceptors. A broker still applies its own checks.
 
         Returns:
             A future for the records' offsets by partition, which completes when the transaction ends. Scheduled records

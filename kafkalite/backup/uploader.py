@@ -260,7 +260,7 @@ class Uploader:
     def _report(self, error: Exception) -> None:
         self._failures += 1
         if self._error is not None:
-            log().critical("the backup has stopped: %s", str(error))  # see `system.health`
+            log().critical("the backup has stopped: %s", error, exc_info=error)  # see `system.health`
         elif self._stopping.is_set():
             log().warning("the backup %s lacks the last commits: %s", self._bucket.url, str(error))
         else:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from typing import Any, Final, Generic, TypeVar
 
-from kafkalite.common import calls
+from kafkalite.common import calls, interception
 from kafkalite.common.operation import NO_RECORD, Expectation
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState
@@ -172,6 +172,8 @@ class TopicEncoder(Generic[K, V]):
         self._is_remote = is_remote
         self._past_ms = 0
         """A time that has passed. Timestamps up to it are accepted without reading the clock."""
+        self.is_intercepted = not state.name.startswith("_")
+        """Whether interceptors may add headers. As in Kafka, a leading underscore marks an internal topic."""
 
         self.serialize_key = key.serialize
         self.serialize_value = value.serialize
@@ -214,6 +216,15 @@ class TopicEncoder(Generic[K, V]):
         self.accepting_settings = accepting_settings
         self._plan = (accepting_settings, self.state.max_record_bytes, attributes, codec)
         return self._plan
+
+    def intercepted(self, headers: Headers) -> HeaderTuple:
+        """Return one record's headers, followed by those that the interceptors add."""
+        return interception.with_additions(header_tuple(headers), self._added_headers(1))
+
+    def _added_headers(self, record_count: int) -> list[HeaderTuple]:
+        if not self.is_intercepted or not record_count:
+            return []
+        return interception.headers_for(interception.SendInfo(self.state.name, record_count))
 
     def check_formats(self, keys: Sequence[Raw], values: Sequence[Raw], max_block: float | None = None) -> None:
         """Raise `TopicSettingsError` unless the topic accepts the formats of these serialized keys and values now."""
@@ -483,7 +494,7 @@ class TopicEncoder(Generic[K, V]):
 
         # The fast path is for values that are bytes already, and all go to one partition.
         has_only_values = keys is None and headers is None and timestamps_ms is None and due_ms is None
-        if has_only_values and partition is not None and not self.state.is_compacted:
+        if has_only_values and partition is not None and not self.state.is_compacted and not interception.send_hooks:
             if not isinstance(values, list | tuple):
                 values = list(checked_column(values))
             batch = self._try_seal_bytes(values)
@@ -540,8 +551,8 @@ class TopicEncoder(Generic[K, V]):
 
         With `due_ms`, the records get schedule ids. Unless it is 0, their timestamp defaults to it.
 
-        Without `validate`, the topic's rules for keys, timestamps and sizes are skipped, as a mirror needs. A timestamp
-        may then be negative, but must still be a 64-bit int.
+        Without `validate`, the records are copies, as a mirror's are. The interceptors and the topic's rules for keys,
+        timestamps and sizes are then skipped. A timestamp may be negative, but must still be a 64-bit int.
         """
         if not isinstance(values, list | tuple):
             values = list(checked_column(values))
@@ -559,6 +570,10 @@ class TopicEncoder(Generic[K, V]):
         header_column = None
         if headers is not None:
             header_column = [header_tuple(pairs) for pairs in _column_of_length(headers, count, "headers")]
+        if interception.send_hooks and validate:
+            additions = self._added_headers(count)
+            own_headers = header_column or repeat(NO_HEADERS, count)
+            header_column = [interception.with_additions(pairs, additions) for pairs in own_headers]
 
         timestamp_column = None
         if timestamps_ms is not None:

@@ -89,7 +89,7 @@ class QueryRunner:
             except Exception as error:  # noqa: BLE001  (raised after the other queries have caught up)
                 errors.append(error)
                 if len(errors) > 1:
-                    log.error("the query %r has failed: %s", definition.name, error)
+                    log.error("the query %r has failed: %s", definition.name, error, exc_info=error)
         if errors:
             raise errors[0]
 
@@ -160,7 +160,7 @@ class _Worker:
             except Exception as error:  # noqa: BLE001  (reported, and tried again)
                 if self._failures and not self.stopping.is_set():
                     text = f"the query {self.definition.name!r} has failed: {error}"
-                    self._outage.record(ERROR, text, not isinstance(error, KafkaliteError))
+                    self._outage.record(ERROR, text, error)
                 self.error = error if self._failures and not getattr(error, "retriable", False) else None
                 self.stopping.wait(RETRY_SECONDS[min(self._failures, len(RETRY_SECONDS) - 1)])
                 self._failures += 1

@@ -19,6 +19,8 @@ def describe(tasks: TaskStore, state: TaskState) -> dict[str, Any]:
     shown_state = replace(state, arguments=NULL, return_value=NULL, schedule_id=None, marker_id=None, has_lease=False)
     fields.update(msgspec.to_builtins(shown_state))
 
+    if state.headers:
+        fields["headers"] = {name: (value or b"").decode(errors="replace") for name, value in state.headers}
     if state.status == "SUCCESSFUL":
         fields["return_value"] = bytes(state.return_value).decode(errors="replace")
     arguments = tasks.arguments(state) or b""

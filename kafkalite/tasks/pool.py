@@ -60,6 +60,7 @@ def run(
             on_excuse=partial(worker_notes.excuse, tasks, monitor.ids),
             control=monitor.control,
             stores_own_sends=True,
+            intercepted=False,  # The runner intercepts each run of a task, and not each delivery of its record.
             **options,
         )
 

@@ -29,6 +29,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from kafkalite import Backoff, Defer, KafkaliteError, OffsetConflictError, ShareRecord, Transaction, errors
+from kafkalite.common import interception
+from kafkalite.common.interception import AttemptInfo, Interception
 from kafkalite.common.unstored_sends import temporary_barrier
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -138,7 +140,7 @@ class Runner:
             # Waiting would not help, and each try could run the task again.
             raise PoolFailure(f"the state of task {task_id} cannot be read or stored: {error}") from None
         except KafkaliteError as error:
-            rarely.error("the state of task %s cannot be read or stored: %s", task_id, error)
+            rarely.error("the state of task %s cannot be read or stored: %s", task_id, error, exc_info=error)
             raise Defer(MAX_WAIT_SECONDS) from None
         finally:
             del self._records_by_id[task_id]
@@ -232,7 +234,7 @@ class Runner:
         # The worker may only be suspended, so its pool is told to check on it.
         if state.lost_workers >= limit:
             final = self._save(task, failed(state, error), interrupts_worker=True)
-            self._on_finished(final.state, error)
+            self._report_finished(final.state, error)
             return
         self._save(task, with_error(state, error), interrupts_worker=True)
         logger.warning("%s runs again: %s", state, error)
@@ -332,29 +334,36 @@ class Runner:
     def _run(self, task: Unfinished, call: Call, rerun_count: int) -> Exception | None:
         """Call a task, and store its outcome. If it must run again at once instead, return the reason."""
         context = TaskContext(self.tasks, task.state)
+        blocks = Interception(_attempt_info(task.state, context.attempt))
         try:
             # A finished task never runs again, so what it has sent with a producer must be stored before its result.
-            with temporary_barrier(f"task {context.id}") as sends:
+            with blocks, temporary_barrier(f"task {context.id}") as sends:
                 value = call.run(context)
                 sends.flush()
         except BaseException as error:  # noqa: BLE001  (as in Django, `sys.exit()` fails only the task)
             self._reraise_if_fatal(error)
-            is_timeout = isinstance(error, errors.TaskTimeoutError)
-            may_rerun = rerun_count < MAX_ERROR_RERUNS and not is_timeout and not failure_of(error).is_final
-
-            if isinstance(error, NotCalledError):
-                self._block(task, unstarted(task.state), error)
-            elif _is_outage(error) or (is_timeout and not self.tasks.is_responsive()):
-                self._block_after_run(task, error)
-            elif may_rerun and context._has_outdated_reads():
-                return OutdatedReadError(f"a key that the task had read has changed, and it raised {error!r:.200}")
-            else:
-                self._fail(task, call, error)
-            return None
+            return blocks.follow_up(self._handle_error, task, call, context, error, rerun_count)
         else:
-            return self._succeed(task, call, value, context._transaction)
+            return blocks.follow_up(self._succeed, task, call, value, context._transaction)
         finally:
             context._close()
+
+    def _handle_error(
+        self, task: Unfinished, call: Call, context: TaskContext, error: BaseException, rerun_count: int
+    ) -> Exception | None:
+        """Store the outcome of a run that has raised. If the task must run again at once instead, return the reason."""
+        is_timeout = isinstance(error, errors.TaskTimeoutError)
+        may_rerun = rerun_count < MAX_ERROR_RERUNS and not is_timeout and not failure_of(error).is_final
+
+        if isinstance(error, NotCalledError):
+            self._block(task, unstarted(task.state), error)
+        elif _is_outage(error) or (is_timeout and not self.tasks.is_responsive()):
+            self._block_after_run(task, error)
+        elif may_rerun and context._has_outdated_reads():
+            return OutdatedReadError(f"a key that the task had read has changed, and it raised {error!r:.200}")
+        else:
+            self._fail(task, call, error)
+        return None
 
     def _reraise_if_fatal(self, error: BaseException) -> None:
         """Raise an exception again if it ends an overdue attempt, a test, or a child that the task has forked."""
@@ -380,7 +389,7 @@ class Runner:
         except Exception as error:  # noqa: BLE001  (the task's work is done, so a retry would only repeat it)
             self._finish(task, failed(task.state, error), error)
         else:
-            self._on_finished(final, None)
+            self._report_finished(final, None)
         return None
 
     def _fail(self, task: Unfinished, call: Call, error: BaseException) -> None:
@@ -402,9 +411,9 @@ class Runner:
             logger.info("%s was deferred, and runs again in %g s", state, seconds)
         else:
             self._save(task, replace(with_error(released(state), error), failures=attempt))
-            logger.warning(
-                "%s failed, attempt %d of %d: %s; retrying in %g s", state, attempt, max_attempts, failure.text, seconds
-            )
+            what = f"{state} failed, attempt {attempt} of {max_attempts}"
+            exc_info = error if failure.lines else None  # A plain `RetryAfter` has no traceback worth showing.
+            logger.warning("%s: %s; retrying in %g s", what, failure.text, seconds, exc_info=exc_info)
         raise _defer_until_due(state)
 
     def _block_after_run(self, task: Unfinished, error: BaseException) -> None:
@@ -428,9 +437,9 @@ class Runner:
             self.tasks.save(task, state)
 
         if state.reruns > task.state.reruns:
-            logger.warning("%s stays READY, and runs again later: %s", state, state.reason)
+            logger.warning("%s stays READY, and runs again later: %s", state, state.reason, exc_info=error)
         else:
-            rarely.warning("%s cannot run here now, and stays READY: %s", state, state.reason)
+            rarely.warning("%s cannot run here now, and stays READY: %s", state, state.reason, exc_info=error)
         raise self._check_later(time - since)
 
     def _check_later(self, waited: timedelta) -> Defer:
@@ -442,6 +451,13 @@ class Runner:
 
     def _finish(self, task: Unfinished, final: TaskState, error: BaseException | None) -> None:
         self._save(task, final)
+        self._report_finished(final, error)
+
+    def _report_finished(self, final: TaskState, error: BaseException | None) -> None:
+        if final.status == "FAILED":
+            # A task whose stored state is invalid has failed without an exception.
+            cause = error or errors.TaskFailedError(f"{final} failed: {final.reason}")
+            interception.report_failure(_attempt_info(final, max(1, final.failures)), cause)
         self._on_finished(final, error)
 
     def _finish_canceled(self, task: Unfinished) -> None:
@@ -455,6 +471,10 @@ class Runner:
 
 class OutdatedReadError(Exception):
     """The reason of a rerun: the task's exception may be due to keys that it has read at different times."""
+
+
+def _attempt_info(state: TaskState, number: int) -> AttemptInfo:
+    return AttemptInfo(state.queue_name, number, task_name=state.name, task_id=state.id, task_headers=state.headers)
 
 
 def _is_outage(error: BaseException) -> bool:
@@ -483,8 +503,8 @@ def _defer_until_due(state: TaskState) -> Defer:
     return Defer(min(max(0, seconds_until_due(state)), MAX_DEFERRAL_SECONDS))
 
 
-def _log_finished(state: TaskState, _: BaseException | None) -> None:
+def _log_finished(state: TaskState, error: BaseException | None) -> None:
     if state.status == "FAILED":
-        logger.error("%s failed: %s", state, state.errors[-1].traceback.rstrip())
+        logger.error("%s failed: %s", state, state.reason, exc_info=error)
     else:
         logger.info("%s succeeded", state)

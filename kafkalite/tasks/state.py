@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Meta, Raw
 from msgspec.structs import replace
 
+from kafkalite.common import interception
 from kafkalite.errors import RecordTooLargeError, TaskCanceledError, text_of
 from kafkalite.system import clock
 
@@ -83,6 +84,7 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
         schedule_id: The scheduled record that puts it in its queue, or that deletes its arguments once it has expired.
         marker_id: The scheduled record by which a FAILED task is counted.
         has_lease: Whether its worker is connected to a server, and may still be running it without that connection.
+        headers: Pairs of name and value that interceptors added when it was enqueued, such as its trace context.
     """
 
     id: str
@@ -114,6 +116,7 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
     schedule_id: Id | None = None
     marker_id: Id | None = None
     has_lease: bool = False
+    headers: tuple[tuple[str, bytes | None], ...] = ()
 
     def __str__(self) -> str:
         return f"task {self.name} {self.id}"
@@ -163,7 +166,13 @@ def new_state(name: str, arguments: bytes, **options: Any) -> TaskState:
     run_after = options.get("run_after")
     if run_after is not None:
         options["run_after"] = EPOCH + timedelta(seconds=run_after.timestamp())
-    return TaskState(secrets.token_hex(16), name, now(), arguments=limited(arguments, "the arguments"), **options)
+    state = TaskState(secrets.token_hex(16), name, now(), arguments=limited(arguments, "the arguments"), **options)
+    if not interception.send_hooks:
+        return state
+
+    # The headers are part of the state, so every attempt has them, also in a test and after `retry`.
+    send = interception.SendInfo(state.queue_name, task_name=name, task_id=state.id)
+    return replace(state, headers=interception.with_additions((), interception.headers_for(send)))
 
 
 def decode(task_id: str, data: bytes, statuses: tuple[Status, ...]) -> TaskState:

@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from kafkalite import Record, Store, Topic, Transaction, interrupts
+from kafkalite.api.topic import without_interceptors
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError
 from kafkalite.tasks.state import MILLISECOND, NULL, UNFINISHED, Status, TaskState, decode, encode, now
 
@@ -86,9 +87,12 @@ class TaskTopics:
         return self._open("running", key_index=True, cleanup_policy="compact", delete_retention_ms=DELETE_RETENTION_MS)
 
     def _open(self, name: str, **settings: Any) -> Topic[bytes, Any]:
-        with suppress(TopicSettingsError):  # An operator may have changed them.
-            return self.store.topic(f"{self.prefix}.{name}", **settings)
-        return self.store.topic(f"{self.prefix}.{name}", create=False)
+        try:
+            topic = self.store.topic(f"{self.prefix}.{name}", **settings)
+        except TopicSettingsError:  # An operator may have changed them.
+            topic = self.store.topic(f"{self.prefix}.{name}", create=False)
+        # Interceptors see a task once, in `new_state`, and not each of its records.
+        return without_interceptors(topic)
 
     # Settings
 

@@ -46,6 +46,7 @@ class HandlingOptions(TypedDict, total=False):
     name_of: Callable[[Any], str] | None
     begin: Callable[[], object] | None
     stores_own_sends: bool
+    intercepted: bool
     transactional: bool
     ordering: Literal["partition", "key"]
     max_records: int | None
@@ -64,6 +65,7 @@ def checked_handling(
     name_of: Callable[[Any], str] | None = None,
     begin: Callable[[], object] | None = None,
     stores_own_sends: bool = False,
+    intercepted: bool = True,
     transactional: bool = False,
     ordering: Literal["partition", "key"] = "partition",
     max_records: int | None = None,
@@ -99,6 +101,7 @@ def checked_handling(
         name_of=name_of,
         begin=begin,
         stores_own_sends=stores_own_sends,
+        is_intercepted=intercepted,
         is_transactional=transactional,
         orders_by_key=ordering == "key",
         batch_size=max_records,

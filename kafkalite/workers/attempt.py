@@ -7,6 +7,7 @@ called for each of them in turn, with one transaction.
 import asyncio
 import math
 from collections.abc import Callable, Sequence
+from contextvars import Context
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
@@ -14,7 +15,7 @@ from typing import Any
 from kafkalite.model import Record
 from kafkalite.noop import always, do_nothing
 from kafkalite.system import clock
-from kafkalite.workers.failures import AttemptFailure
+from kafkalite.workers.failures import AttemptFailure, failure_of
 from kafkalite.workers.memory import Seat
 from kafkalite.workers.messages import Turn
 from kafkalite.workers.transactions import AttemptTransaction
@@ -53,6 +54,10 @@ class Attempt:
     """The number of records for which the handler has returned."""
     outcome: Outcome | AttemptFailure | None = None
     """None until the attempt has ended. An overdue attempt never does."""
+    error: BaseException | None = None
+    """The exception behind a failure. It keeps the handler's objects alive, so it is dropped once it is reported."""
+    context: Context | None = None
+    """With interceptors: the context variables that its last call has left, in which its outcome is applied."""
     exit_error: BaseException | None = None
     """The `SystemExit` or similar exception with which the handler has ended its worker."""
 
@@ -73,6 +78,14 @@ class Attempt:
     def is_alone(self) -> bool:
         """Whether no other attempt may run in the worker at the same time."""
         return self.turn is not None and self.turn.is_alone
+
+    def failure_of(self, error: BaseException) -> AttemptFailure:
+        """Describe this attempt's exception, and keep it for the report, without the frame that caught it."""
+        failure = failure_of(error)
+        if error.__traceback__ is not None:
+            BaseException.with_traceback(error, error.__traceback__.tb_next or error.__traceback__)
+        self.error = error
+        return failure
 
     def is_overdue(self) -> bool:
         """Return whether the current call has exceeded a limit for which the supervisor kills the worker."""

@@ -35,7 +35,7 @@ from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.workers.attempt import Attempt
 from kafkalite.workers.burst import Burst
-from kafkalite.workers.failures import NO_EXCEPTION, AttemptFailure, failure_of, failure_with_stack
+from kafkalite.workers.failures import NO_EXCEPTION, AttemptFailure, failure_with_stack
 from kafkalite.workers.history import NO_HISTORY, BatchLimit, History, PartitionHistory
 from kafkalite.workers.key_order import WINDOW_RECORDS, KeyOrder
 from kafkalite.workers.link import SupervisorLink
@@ -51,9 +51,10 @@ from kafkalite.workers.messages import (
 )
 from kafkalite.workers.order import Ends, Order, Taken
 from kafkalite.workers.partition_order import PartitionOrder
+from kafkalite.workers.reporting import fail_pool, give_up, log_failure
 from kafkalite.workers.suspects import MAX_CRASHES
 from kafkalite.workers.transactions import Transactions
-from kafkalite.workers.work import POLL_SECONDS, RunningAttempts, retry_or_discard
+from kafkalite.workers.work import POLL_SECONDS, RunningAttempts, log_retry, retry_or_discard
 
 NO_POLL_LIMIT_MS: Final = 2**31 - 1
 MAX_CONFLICTS: Final = 10
@@ -449,7 +450,7 @@ class ConsumerWork:
             return decode_batch(taken.fetched)
         except errors.DeserializationError as error:
             if len(offsets) == 1:
-                self._discard(taken, undecodable(error), 0)
+                self._discard(taken, undecodable(error), 0, error=error)
                 return None
             # The error names no record if the user's serde has refused a column, but accepted each of its entries.
             valid_count = 0 if error.record is None else bisect_left(offsets, error.record.offset)
@@ -536,7 +537,7 @@ class ConsumerWork:
         if isinstance(error, _CONFLICTS):
             self._handle_conflict(attempt, error)
         elif isinstance(error, _REFUSED_RECORDS) or may_fit_in_halves:
-            self._fail_records(attempt, attempt.handled_count, failure_of(error))
+            self._fail_records(attempt, attempt.handled_count, attempt.failure_of(error))
         elif isinstance(error, (errors.FencedMemberError, errors.UnknownTopicError, *_OUTAGES)):
             self._link.log(logging.WARNING, f"a transaction was not committed, and its records run again: {error}")
             state = self._state_of(self._taken[attempt])
@@ -544,7 +545,7 @@ class ConsumerWork:
             self._delay(self._end(attempt), _due_ms(OUTAGE_BACKOFF.delay(state.refused_commits)))
         elif isinstance(error, errors.UsageError | errors.StorePermissionError):
             # Every record would fail in the same way, and must not become a dead letter for that.
-            self._link.fail(f"a transaction cannot be committed: {error}")
+            fail_pool(self._link, f"a transaction cannot be committed: {error}", error)
             self.put_back(attempt)
         elif isinstance(error, errors.ProducerFencedError):
             # Apache Kafka does this after a transaction's timeout. The worker's successor claims the id again.
@@ -579,7 +580,7 @@ class ConsumerWork:
 
         if state.conflicts > MAX_CONFLICTS:
             if attempt.handled_count > 1 or not attempt.transaction.has_outdated_reads():
-                self._fail_records(attempt, attempt.handled_count, failure_of(error))
+                self._fail_records(attempt, attempt.handled_count, attempt.failure_of(error))
                 return
             name = self._job.handling.name(attempt.first_record)
             self._link.log(logging.WARNING, f"{name} keeps running again, because the keys that it reads keep changing")
@@ -627,10 +628,10 @@ class ConsumerWork:
             return
 
         record = attempt.first_record
-        text = f"a batch of {count} records from {position_text(record[:3])} failed: {failure.text}"
+        what = f"a batch of {count} records from {position_text(record[:3])} failed"
         seconds = self._requested_delay(attempt, record, failure)
         if seconds is None:
-            self._link.log(logging.INFO, f"{text}; running its halves")
+            self._link.log(logging.INFO, f"{what}: {failure.text}; running its halves")
             state.history.halve_batch(record.offset, count)
             self._link.send(BatchFailed(state.log_id, record.offset, count))
             self.put_back(attempt)
@@ -638,7 +639,7 @@ class ConsumerWork:
 
         if not failure.is_deferred:
             self._link.header.retried += 1
-            self._link.log(logging.WARNING, f"{text}; retrying in {round(seconds, 2):g} s")
+            log_retry(self._link, what, attempt, failure, seconds)
         self.retry(attempt, seconds, is_counted=False)
 
     def retry(self, attempt: Attempt, seconds: float, *, is_counted: bool) -> None:
@@ -664,9 +665,16 @@ class ConsumerWork:
 
     def discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
         reason = f"failed {attempt.number} times, most recently with {failure.text}"
-        self._discard(self._end(attempt), reason, attempt.number, failure)
+        self._discard(self._end(attempt), reason, attempt.number, failure, attempt.error)
 
-    def _discard(self, taken: Taken, reason: str, attempts: int, failure: AttemptFailure = NO_EXCEPTION) -> None:
+    def _discard(
+        self,
+        taken: Taken,
+        reason: str,
+        attempts: int,
+        failure: AttemptFailure = NO_EXCEPTION,
+        error: BaseException | None = None,
+    ) -> None:
         """Apply `on_error` to the first record: skip it, send it to the dead letter topic, or stop the pool."""
         link = self._link
         letter_topic = self._job.settings["dead_letter"]
@@ -676,13 +684,17 @@ class ConsumerWork:
             name = self._job.handling.name(decode_batch(taken.fetched.part(0, 1))[0])
         text = f"{name} {reason}"
 
+        # The failure is reported only once it is certain that the record does not run again.
+        attempt_info = self._job.attempt_info(position, max(1, attempts))
+        report = partial(give_up, self._job, attempt_info, text, failure, error)
+
         if self._job.settings["on_error"] == "skip":
-            link.log(logging.ERROR, f"{text}; skipped{failure.lines}")
+            log_failure(link, logging.ERROR, f"{text}; skipped", report(), failure.lines)
             self._finish(taken, 1)
             self._commit_positions()  # The supervisor forgets the record's history, so a crash must not repeat it.
             return
         if letter_topic is None:
-            link.fail(f"{text}; there is no dead letter topic", position, failure.lines)
+            fail_pool(link, f"{text}; there is no dead letter topic", report(), failure.lines, position)
             self._finish(taken, 0)
             return
 
@@ -691,15 +703,16 @@ class ConsumerWork:
         except errors.FencedMemberError:
             link.log(logging.WARNING, f"{text}; another worker owns it now")
             self._delay(taken, _due_ms(OUTAGE_SECONDS))
-        except errors.TransientError as error:
-            link.log(logging.WARNING, f"{text}; it runs again, because its dead letter was not stored: {error}")
+        except errors.TransientError as refusal:
+            link.log(logging.WARNING, f"{text}; it runs again, because its dead letter was not stored: {refusal}")
             self._delay(taken, _due_ms(LETTER_RETRY_SECONDS))
-        except errors.RecordTooLargeError as error:
-            link.fail(f"{text}; it does not fit the dead letter topic: {error}", position, failure.lines)
+        except errors.RecordTooLargeError as refusal:
+            text += f"; it does not fit the dead letter topic: {refusal}"
+            fail_pool(link, text, report(), failure.lines, position)
             self._finish(taken, 0)
         else:
             link.header.letters += 1
-            link.log(logging.ERROR, f"{text}; sent to {letter_topic!r}{failure.lines}")
+            log_failure(link, logging.ERROR, f"{text}; sent to {letter_topic!r}", report(), failure.lines)
             self._finish(taken, 1)
 
     def _send_dead_letter(self, taken: Taken, message: str, attempts: int) -> None:

@@ -15,10 +15,11 @@ from kafkalite.noop import always
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.workers.attempt import Attempt, Outcome
 from kafkalite.workers.executors import Executor
-from kafkalite.workers.failures import AttemptFailure, PoolFailure, failure_of
+from kafkalite.workers.failures import AttemptFailure, PoolFailure
 from kafkalite.workers.handler import Handler
 from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Ended, Job, MaxJobsReached, Ready, TurnEnded
+from kafkalite.workers.reporting import fail_pool, stand_in
 from kafkalite.workers.time_limits import describe_hang
 from kafkalite.workers.work import POLL_SECONDS, Work
 
@@ -63,7 +64,7 @@ class Dispatcher:
                 self._process()
         except DeliveryError as error:
             # A new worker would fail in the same way, and use up the attempts of its records.
-            link.fail(str(error))
+            fail_pool(link, str(error), error)
             raise
 
         link.report_handled()
@@ -209,6 +210,16 @@ class Dispatcher:
         self._running.remove(attempt)
         self._running_bytes -= attempt.size_bytes
         self._needs_checkpoint = True
+        if attempt.context is None:
+            self._act_on_outcome(attempt)
+        else:
+            attempt.context.run(self._act_on_outcome, attempt)
+
+        # Both refer to the attempt, and the cycles would keep its records and the handler's objects in memory.
+        attempt.error = None
+        attempt.context = None
+
+    def _act_on_outcome(self, attempt: Attempt) -> None:
         outcome = attempt.outcome
         if outcome is Outcome.ABANDONED:
             self._abandon(attempt)
@@ -222,11 +233,12 @@ class Dispatcher:
             self.work.put_back(attempt)
 
         if outcome is Outcome.NOT_AWAITED:
-            self._link.fail(
+            text = (
                 f"the handler returned an awaitable for {self._job.handling.name(attempt.first_record)}, so its work "
                 "was not done: define the handler, and any decorator's wrapper, with `async def`, and await the call "
                 "there"
             )
+            fail_pool(self._link, text, stand_in(text))
 
         attempt.seat.is_claimed = False
         self._free_seats.append(attempt.seat)
@@ -236,10 +248,10 @@ class Dispatcher:
     def _abandon(self, attempt: Attempt) -> None:
         self._link.abort()
         if isinstance(attempt.exit_error, PoolFailure):
-            self._link.fail(str(attempt.exit_error))
+            fail_pool(self._link, str(attempt.exit_error), attempt.exit_error)
         if attempt.exit_error is not None:
             self._exit_error = attempt.exit_error
-            self.work.abandon(attempt, failure_of(attempt.exit_error))
+            self.work.abandon(attempt, attempt.failure_of(attempt.exit_error))
 
     def abandon_all(self) -> None:
         self._link.abort()

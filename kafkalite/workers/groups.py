@@ -41,6 +41,7 @@ from kafkalite.system.member_file import new_pool_id
 from kafkalite.workers import recall
 from kafkalite.workers.consumer_work import ConsumerWork
 from kafkalite.workers.failed_jobs import dead_letter_topic
+from kafkalite.workers.in_flight import Call
 from kafkalite.workers.link import log_id_of
 from kafkalite.workers.messages import Handling, Job, RecordId
 from kafkalite.workers.process import WorkerProcess
@@ -128,6 +129,10 @@ class PooledConsumerGroup:
 
     def prepare_kill(self, process: WorkerProcess, timeouts: Sequence[Timeout]) -> None:
         """Do nothing: the worker removes its own marks, and its successor finds the timeouts in the history."""
+
+    def archives_after_crash(self, _call: Call) -> bool:
+        """Return False: the worker's successor decides what becomes of the record."""
+        return False
 
 
 class PooledShareGroup:
@@ -256,6 +261,10 @@ class PooledShareGroup:
             if timeout.call.record in locked and not counts_own_attempts:
                 acknowledgements[timeout.call.record] = self._failed_delivery(timeout)
         self._acknowledge(process, locked, acknowledgements)
+
+    def archives_after_crash(self, call: Call) -> bool:
+        """Return whether a crash during this call has used up its record's last delivery."""
+        return call.attempt >= self._config.max_delivery_count
 
     def _failed_delivery(self, timeout: Timeout) -> Acknowledgement:
         job = self.job

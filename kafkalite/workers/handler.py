@@ -12,13 +12,15 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final
 
+from kafkalite.common import interception
+from kafkalite.common.interception import Interception
 from kafkalite.model import Record
 from kafkalite.system import clock
 from kafkalite.workers import recall
 from kafkalite.workers.attempt import Attempt, Outcome
-from kafkalite.workers.failures import AttemptFailure, failure_of, failure_with_stack
+from kafkalite.workers.failures import AttemptFailure, failure_with_stack
 from kafkalite.workers.link import SupervisorLink
-from kafkalite.workers.messages import Handling
+from kafkalite.workers.messages import Job
 from kafkalite.workers.time_limits import Overdue, await_within, current_attempt
 
 TRANSACTION_MS: Final = 100
@@ -32,12 +34,13 @@ _ENDED_TRANSACTION: Final = AttemptFailure(
 class Handler:
     """The user's function, with the lifespan's value and context. Create it right after the lifespan's startup."""
 
-    def __init__(self, handling: Handling, state: tuple[object, ...], link: SupervisorLink) -> None:
+    def __init__(self, job: Job, state: tuple[object, ...], link: SupervisorLink) -> None:
         self.ended: SimpleQueue[Attempt] = SimpleQueue()
         """The attempts that have an outcome, for the member's thread."""
         self.is_abandoning = False
         """Whether the worker has canceled its tasks, whose failures then say nothing about their records."""
-        self._handling = handling
+        self._job = job
+        self._handling = job.handling
         self._state = state
         """The handler's arguments after the record."""
         self._link = link
@@ -74,17 +77,35 @@ class Handler:
         outcome: Outcome | AttemptFailure = Outcome.HANDLED
         try:
             for argument in self._arguments(attempt):
-                result = context.copy().run(function, argument, *self._state)
+                if interception.installed and self._handling.is_intercepted:
+                    result = context.copy().run(self._call_intercepted, attempt, function, argument)
+                else:
+                    result = context.copy().run(function, argument, *self._state)
                 if result is not None and inspect.isawaitable(result):
                     outcome = _not_awaited(result)
                     break
         except (Exception, Overdue) as error:  # noqa: BLE001  (a handler may raise anything)
-            outcome = failure_of(error)
+            outcome = attempt.failure_of(error)
         except BaseException as error:
             attempt.exit_error = error
             self.end(attempt, Outcome.ABANDONED)
             raise
         self.end(attempt, outcome)
+
+    def _call_intercepted(self, attempt: Attempt, function: Any, argument: object) -> object:
+        blocks = self._interception_of(attempt, argument)
+        try:
+            with blocks:
+                return function(argument, *self._state)
+        finally:
+            attempt.context = blocks.context
+
+    def _interception_of(self, attempt: Attempt, argument: Any) -> Interception:
+        """Return the interceptors' blocks for the call that gets this record or batch."""
+        records = (argument,) if self._handling.batch_size is None else argument
+        # In a transaction, the records after the first have had no attempt yet.
+        number = 1 if attempt.handled_count else attempt.number
+        return Interception(self._job.attempt_info(records[0][:3], number, records))
 
     async def run_async(self, attempt: Attempt) -> None:
         """Run an attempt with an `async def` handler, in a task whose context is from `new_context`."""
@@ -94,7 +115,7 @@ class Handler:
 
         outcome: Outcome | AttemptFailure = Outcome.HANDLED
         for argument in self._arguments(attempt):
-            call = self._call_async(attempt, partial(function, argument, *self._state))
+            call = self._call_async(attempt, function, argument)
             if attempt.transaction is None:
                 outcome = await call
             else:
@@ -107,9 +128,20 @@ class Handler:
             outcome = Outcome.ABANDONED
         self.end(attempt, outcome)
 
-    async def _call_async(self, attempt: Attempt, start: Any) -> Outcome | AttemptFailure:
+    async def _call_async(self, attempt: Attempt, function: Any, argument: object) -> Outcome | AttemptFailure:
+        blocks = None
+        if interception.installed and self._handling.is_intercepted:
+            blocks = self._interception_of(attempt, argument)
+            blocks.begin()
+
         timeout = self._handling.timeout
-        result, error, is_timed_out = await await_within(timeout, start)
+        result, error, is_timed_out = await await_within(timeout, partial(function, argument, *self._state))
+
+        if blocks is not None:
+            # A coroutine that has suppressed its cancellation has no exception, but has failed all the same.
+            blocks.end(TimeoutError() if is_timed_out and error is None else error)
+            attempt.context = blocks.context
+
         if not isinstance(error, Exception | asyncio.CancelledError | Overdue | None):
             attempt.exit_error = error
             raise error
@@ -118,9 +150,9 @@ class Handler:
             text = f"a timeout after job_timeout={timeout:g} s"
             if error is None:
                 return failure_with_stack(text, attempt.stack_at_timeout)
-            return failure_of(error)._replace(text=text, is_deferred=False)
+            return attempt.failure_of(error)._replace(text=text, is_deferred=False)
         if error is not None:
-            return failure_of(error)
+            return attempt.failure_of(error)
         if inspect.iscoroutine(result):
             return _not_awaited(result)
         return Outcome.HANDLED

@@ -22,13 +22,11 @@ from kafkalite.workers.memory import WorkerMemory
 from kafkalite.workers.messages import (
     CancelRequest,
     EndsRequest,
-    Failed,
     Handled,
     HangRequest,
     Joined,
     LogMessage,
     Reads,
-    RecordPosition,
     Request,
     Retire,
     Stop,
@@ -50,7 +48,9 @@ def log_id_of(topic: str, partition: int, topic_id: bytes = b"") -> int:
 class SupervisorLink:
     """The pipe and the shared memory. Any thread may send and stop; only the member's thread makes requests."""
 
-    def __init__(self, connection: Pipe, memory: WorkerMemory) -> None:
+    def __init__(self, connection: Pipe, memory: WorkerMemory, number: int) -> None:
+        self.number = number
+        """What the log calls this worker."""
         self.header = memory.header
         self.seats = memory.seats
 
@@ -172,11 +172,6 @@ class SupervisorLink:
     def log(self, level: int, text: str) -> None:
         """Have the supervisor write a line to the log."""
         self.send(LogMessage(level, text))
-
-    def fail(self, text: str, position: RecordPosition | None = None, lines: str = "") -> None:
-        """Stop the whole pool with a `WorkerError`."""
-        self.send(Failed(text, position, lines))
-        self.abort()
 
     def identify(self, member_id: str) -> None:
         """Report the member's id if it has changed."""

@@ -4,12 +4,13 @@ A *log id* is an integer for a partition that is the same in all processes of a 
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from kafkalite.backend import MAX_DELIVERY_COUNT, Backend, ShareConfig, Subscription
 from kafkalite.common.backoff import Backoff
+from kafkalite.common.interception import AttemptInfo
 from kafkalite.model import Record, TopicPartition
 from kafkalite.workers.memory import MAX_NAME_BYTES
 
@@ -44,6 +45,8 @@ class Handling(NamedTuple):
     """A worker calls this before it imports the handler."""
     stores_own_sends: bool = False
     """Whether the handler waits for its sends and deals with their failures, as the runner of tasks does."""
+    is_intercepted: bool = True
+    """False if the handler runs the interceptors itself, as the runner of tasks does."""
     is_transactional: bool = False
     orders_by_key: bool = False
     batch_size: int | None = None
@@ -87,6 +90,13 @@ class Job(NamedTuple):
     """With until="end": the end offsets, in the pool's current lap, of the partitions that had records."""
     compacted_topics: frozenset[str] = frozenset()
     """With until="end": the topics whose handled records the worker reports."""
+
+    def attempt_info(
+        self, position: RecordPosition, number: int, records: Sequence[Record[Any, Any]] = ()
+    ) -> AttemptInfo:
+        """Describe an attempt for the interceptors."""
+        topic, partition, offset = position
+        return AttemptInfo(topic, number, self.group_id, partition, offset, records)
 
     def attempt_text(self, number: int) -> str:
         """Name an attempt for the log."""
@@ -213,7 +223,9 @@ class Failed(NamedTuple):
 
     text: str
     position: RecordPosition | None
-    lines: str = ""
+    lines: str
+    is_logged: bool
+    """Whether the worker has written it to its own log."""
 
 
 class MaxJobsReached(NamedTuple):

@@ -6,6 +6,7 @@
     suspects     what follows a crash                  work          its side of the group
     timeouts     what follows a timeout                handler       calls the user's function
     control      lets other threads cancel calls       time_limits   cancels coroutines
+                                                       reporting     logs failures
 
 They communicate through `messages` and shared `memory`.
 """
@@ -80,6 +81,7 @@ def run(
             `name_of(record)` for the job's name in the log and the status, of which 250 bytes are kept.
             If `begin` returns a function, that gets the rest of the worker's life as a function to call.
             `stores_own_sends=True` says that the handler waits for its producers itself, so the group does not.
+            `intercepted=False` keeps interceptors from seeing its calls and its failures.
 
     Returns:
         The final status.

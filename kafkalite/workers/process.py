@@ -61,7 +61,7 @@ class WorkerProcess:
         context = multiprocessing.get_context("spawn")
         self._connection, child_connection = context.Pipe()
         self._stack_dumps = StackDumps()
-        arguments = (child_connection, self.memory, self._stack_dumps, worker.pickle_job(job))
+        arguments = (child_connection, self.memory, self._stack_dumps, self.number, worker.pickle_job(job))
         self._process = context.Process(target=worker.main, args=arguments, name=f"{WORKER_NAME}{self.number}")
 
         try:

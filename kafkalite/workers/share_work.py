@@ -29,6 +29,7 @@ from kafkalite.workers.attempt import Attempt
 from kafkalite.workers.failures import NO_EXCEPTION, AttemptFailure
 from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Job, Turn, TurnEnded, TurnRequest, position_text
+from kafkalite.workers.reporting import fail_pool, give_up, log_failure
 from kafkalite.workers.work import RunningAttempts, retry_or_discard
 
 HEAD_START: Final = Backoff(initial=0.03, jitter=0.9)
@@ -58,7 +59,7 @@ def _wait_for_topics(config: ShareConfig, backend: Backend, link: SupervisorLink
         except UnknownTopicError as error:
             lacks_dead_letter = config.dead_letter is not None and config.dead_letter.name not in backend.topics.names()
             if lacks_dead_letter or not may_wait:
-                link.fail(f"a worker cannot join its group: {error}")
+                fail_pool(link, f"a worker cannot join its group: {error}", error)
             elif not is_logged:
                 link.log(logging.WARNING, f"waiting until a deleted topic is created again: {error}")
 
@@ -133,7 +134,12 @@ class ShareWork:
                 if not self._refill(free_seats, may_wait=may_wait):
                     return None
             elif acquired.error is not None:
-                self._reject(acquired.record, position_text(acquired.record[:3]), undecodable(acquired.error))
+                self._reject(
+                    acquired.record,
+                    position_text(acquired.record[:3]),
+                    undecodable(acquired.error),
+                    error=acquired.error,
+                )
             elif attempt := self._new_attempt(acquired.record):
                 return attempt
         return None
@@ -288,17 +294,32 @@ class ShareWork:
 
     def discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
         reason = f"failed at delivery {attempt.number} of {self._job.max_attempts} with {failure.text}"
-        self._reject(attempt.first_record, self._job.handling.name(attempt.first_record), reason, failure)
+        self._reject(
+            attempt.first_record, self._job.handling.name(attempt.first_record), reason, failure, attempt.error
+        )
 
     def abandon(self, attempt: Attempt, cause: AttemptFailure) -> None:
         """Reject a record in its last attempt, so that its dead letter has the cause. The exit would release it."""
         if attempt.number >= self._job.max_attempts:
             self.discard(attempt, cause)
 
-    def _reject(self, record: Record[Any, Any], name: str, reason: str, failure: AttemptFailure = NO_EXCEPTION) -> None:
-        if self._acknowledge(record, AcknowledgeType.REJECT, message=with_traceback(reason, failure.traceback)):
-            where = "sent to the dead letter topic" if self.has_dead_letter else "there is no dead letter topic"
-            self._link.log(logging.ERROR, f"{name} {reason}; archived, {where}{failure.lines}")
+    def _reject(
+        self,
+        record: Record[Any, Any],
+        name: str,
+        reason: str,
+        failure: AttemptFailure = NO_EXCEPTION,
+        error: BaseException | None = None,
+    ) -> None:
+        if not self._acknowledge(record, AcknowledgeType.REJECT, message=with_traceback(reason, failure.traceback)):
+            return
+
+        assert isinstance(record, ShareRecord)
+        number = min(record.delivery_count, self._job.max_attempts)
+        error = give_up(self._job, self._job.attempt_info(record[:3], number), f"{name} {reason}", failure, error)
+
+        where = "sent to the dead letter topic" if self.has_dead_letter else "there is no dead letter topic"
+        log_failure(self._link, logging.ERROR, f"{name} {reason}; archived, {where}", error, failure.lines)
 
     def _acknowledge(
         self, record: Record[Any, Any], kind: AcknowledgeType, delay: float = 0.0, message: str | None = None

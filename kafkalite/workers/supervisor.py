@@ -36,12 +36,14 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.reaper import Reaper
 from kafkalite.workers import messages
 from kafkalite.workers.control import PoolControl
+from kafkalite.workers.failures import failure_with_stack
 from kafkalite.workers.groups import CALL_SECONDS, PooledConsumerGroup, PooledShareGroup, recording_signals
 from kafkalite.workers.history import PartitionHistory
 from kafkalite.workers.in_flight import Call
 from kafkalite.workers.lifetime import Lifetime
 from kafkalite.workers.messages import EndsRequest, HistoryRequest, Job, RecordPosition, Request, Turn, TurnRequest
 from kafkalite.workers.process import WorkerProcess
+from kafkalite.workers.reporting import give_up, stand_in
 from kafkalite.workers.slot import PoolStatus, Slot
 from kafkalite.workers.suspects import MAX_CRASHES, SUSPECT_CRASHES, Suspects
 from kafkalite.workers.timeouts import OverdueWorker, Timeout, Verdict, overdue_calls
@@ -390,7 +392,7 @@ class Supervisor:
             case messages.LogMessage():
                 rarely.log(message.level, "worker %d: %s", process.number, message.text)
             case messages.Failed():
-                self._fail(message.text, message.position, message.lines)
+                self._handle_failure(message)
             case messages.MaxJobsReached():
                 process.has_reached_max_jobs = True
             case messages.Ended():
@@ -536,6 +538,9 @@ class Supervisor:
         self._suspects.count_crash(process, calls)
 
         text = process.exit_text()
+        for call in filter(self._group.archives_after_crash, calls):
+            self._report_archived(call, f"failed at delivery {call.attempt} of {call.attempt}: its worker {text}")
+
         if not calls:
             return text
         if len(calls) > 1:
@@ -551,10 +556,14 @@ class Supervisor:
 
     def _count_timeout(self, process: WorkerProcess, timeout: Timeout) -> None:
         self._log_timeout(process, timeout)
-        if not self._group.has_exclusive_partitions:
-            return  # The share group has counted it.
-
         call = timeout.call
+        if not self._group.has_exclusive_partitions:
+            # The share group has counted it.
+            if call.attempt >= self._job.max_attempts:
+                reason = f"failed at delivery {call.attempt} of {call.attempt} with a timeout"
+                self._report_archived(call, reason, timeout.stack)
+            return
+
         history = self._histories[call.log_id]
         if call.record_count > 1:
             history.halve_batch(call.offset, call.record_count)
@@ -563,6 +572,13 @@ class Supervisor:
         due_ms = clock.boot_ms() + round(1000 * self._job.handling.backoff.delay(call.attempt))
         limit = call.limit_text(self._job)
         history.update(call.offset, attempts=call.attempt, due_ms=due_ms, exceeded_limit=limit, stack=timeout.stack)
+
+    def _report_archived(self, call: Call, reason: str, stack: str = "") -> None:
+        """Report the permanent failure of a share group's record, whose worker has not lived to do that."""
+        text = f"{call.name} {reason}"
+        attempt = self._job.attempt_info(call.position, call.attempt)
+        error = give_up(self._job, attempt, text, failure_with_stack(text, stack), None)
+        rarely.error("%s; archived", text, exc_info=error)
 
     def _log_timeout(self, process: WorkerProcess, timeout: Timeout) -> None:
         call = timeout.call
@@ -585,9 +601,16 @@ class Supervisor:
         text += ". See its output for the reason"
         if not self._is_importable:
             text += '. A script must call run() under `if __name__ == "__main__":`, because each worker imports it'
+        if self._failure is None:
+            _log.error("%s", text, exc_info=stand_in(text))
         self._fail(text, None)
 
     # Stopping
+
+    def _handle_failure(self, failure: messages.Failed) -> None:
+        if self._failure is None and not failure.is_logged:
+            _log.error("%s%s", failure.text, failure.lines)
+        self._fail(failure.text, failure.position, failure.lines)
 
     def _fail(self, text: str, position: RecordPosition | None, lines: str = "") -> None:
         """Stop the pool. `run` raises the first failure."""
@@ -600,7 +623,6 @@ class Supervisor:
             self._failure = WorkerError(printable(message), position)
             if lines:
                 self._failure.add_note(log_text(lines.lstrip()))
-            _log.error("%s%s", text, lines)
         self._stop()
 
     def _stop(self) -> None:

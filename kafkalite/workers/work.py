@@ -11,6 +11,7 @@ from kafkalite.workers.attempt import Attempt
 from kafkalite.workers.failures import AttemptFailure
 from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Job
+from kafkalite.workers.reporting import log_failure
 
 POLL_SECONDS: Final = 0.02
 """How often a worker looks for new records and rebalances while attempts are running. An idle worker does not poll."""
@@ -92,4 +93,10 @@ def retry_or_discard(work: Work, attempt: Attempt, failure: AttemptFailure, job:
 
     link.header.retried += 1
     what = f"{job.handling.name(record)} failed, {job.attempt_text(attempt.number)}"
-    link.log(logging.WARNING, f"{what}: {failure.text}; retrying in {round(seconds, 2):g} s")
+    log_retry(link, what, attempt, failure, seconds)
+
+
+def log_retry(link: SupervisorLink, what: str, attempt: Attempt, failure: AttemptFailure, seconds: float) -> None:
+    """Log a failure that is followed by another attempt. A plain `RetryAfter` has no traceback worth showing."""
+    error = attempt.error if failure.lines else None
+    log_failure(link, logging.WARNING, f"{what}: {failure.text}; retrying in {round(seconds, 2):g} s", error, lines="")

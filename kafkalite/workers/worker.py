@@ -34,6 +34,7 @@ from functools import partial
 from typing import Any, Final
 
 from kafkalite.api.store import Store
+from kafkalite.common import interception
 from kafkalite.errors import ConfigError
 from kafkalite.log import traceback_text
 from kafkalite.system import process_tree, signals
@@ -45,6 +46,7 @@ from kafkalite.workers.handler import Handler
 from kafkalite.workers.link import Pipe, SupervisorLink
 from kafkalite.workers.memory import WorkerMemory
 from kafkalite.workers.messages import Imported, Job
+from kafkalite.workers.reporting import fail_pool
 from kafkalite.workers.stacks import StackDumps
 
 EXIT_SECONDS: Final = 2.0
@@ -55,14 +57,14 @@ CRASH_EXIT_SECONDS: Final = 0.5
 
 def pickle_job(job: Job) -> bytes:
     """Return the last argument of `main`. Unpickling the job imports the handler, so `begin` is kept outside of it."""
-    return pickle.dumps((job.handling.begin, pickle.dumps(job)))
+    return pickle.dumps((job.handling.begin, pickle.dumps((job, interception.pickle_all()))))
 
 
-def main(connection: Pipe, memory: WorkerMemory, stack_dumps: StackDumps, begin_and_job: bytes) -> None:
+def main(connection: Pipe, memory: WorkerMemory, stack_dumps: StackDumps, number: int, begin_and_job: bytes) -> None:
     """Run the process. Its supervisor has blocked the signals until this installs handlers for them."""
     process_tree.become_root()
     stack_dumps.enable()
-    link = SupervisorLink(connection, memory)
+    link = SupervisorLink(connection, memory, number)
     signals.start_child(link.terminate)
     link.send(Imported())
 
@@ -118,7 +120,8 @@ def _begin_and_run(link: SupervisorLink, begin_and_job: bytes, runner: asyncio.R
 
 def _load_and_run(link: SupervisorLink, pickled_job: bytes, runner: asyncio.Runner) -> None:
     with _failing_the_pool(link, "a worker cannot load its handler"):
-        job: Job = pickle.loads(pickled_job)  # noqa: S301  (as above)
+        job, interceptors = pickle.loads(pickled_job)  # noqa: S301  (as above)
+    interception.adopt(interceptors)
 
     with Store(job.connect()) as store:
         worker = _Worker(store, job, link)
@@ -135,7 +138,7 @@ def _failing_the_pool(link: SupervisorLink, what: str) -> Iterator[None]:
         yield
     except Exception as error:  # noqa: BLE001  (the user's code may raise anything)
         failure = failure_of(error)
-        link.fail(f"{what}: {failure.text}", None, failure.lines)
+        fail_pool(link, f"{what}: {failure.text}", error, failure.lines)
         raise SystemExit(1) from None
 
 
@@ -164,6 +167,7 @@ class _Worker:
     """Runs the dispatcher inside the lifespan, in the main thread."""
 
     def __init__(self, store: Store, job: Job, link: SupervisorLink) -> None:
+        self._job = job
         self._handling = job.handling
         self._link = link
         self._is_local = not store._backend.is_remote
@@ -175,7 +179,7 @@ class _Worker:
         """Raises `ConfigError` if every call of the handler would fail."""
         state = () if lifespan_value is None else (lifespan_value,)
         check_signature(self._handling, state)
-        return Handler(self._handling, state, self._link)
+        return Handler(self._job, state, self._link)
 
     def run(self) -> None:
         """Process records with a blocking handler."""

@@ -821,6 +821,21 @@ def package_page(title: str, name: str, introduction: str, constructed: Sequence
     return "\n".join([f"# {title}\n\n{GENERATED}\n{introduction}\n\n## {name}\n", *classes])
 
 
+def interceptors_page() -> str:
+    """Return the page of `kafkalite.interceptors`, and of the integrations that are built on it."""
+    parts = [f"# Interceptors API\n\n{GENERATED}\nSee [traces and error reports](../how-to/tracing.md).\n"]
+    for module_name in ("kafkalite.interceptors", "kafkalite.contrib.opentelemetry", "kafkalite.contrib.sentry"):
+        module = importlib.import_module(module_name)
+        parts.append(f"## {module_name}\n")
+        for name in module.__all__:
+            value = getattr(module, name)
+            if inspect.isfunction(value):
+                parts.append(_function(f"{module_name}.{name}", _definition(value), value))
+            else:
+                parts.append(_class(name, value, module_name, shows_constructor=True))
+    return "\n".join(parts)
+
+
 def asyncio_page() -> str:
     """Return the page of `kafkalite.aio`: its signatures and summaries, linked to the blocking API for the details."""
     parts = [
@@ -993,6 +1008,7 @@ PAGES = {
     "clients.md": clients_page,
     "commands.md": commands_page,
     "errors.md": errors_page,
+    "interceptors.md": interceptors_page,
     "limits.md": limits_page,
     "mirror.md": partial(
         package_page, "Mirror API", "kafkalite.mirror",

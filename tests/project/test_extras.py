@@ -26,6 +26,8 @@ FEATURES = {
     "django": ("django", "import kafkalite.contrib.django"),
     "dlt": ("dlt", "import kafkalite.contrib.dlt"),
     "eventsourcing": ("eventsourcing", "import kafkalite.contrib.eventsourcing"),
+    "opentelemetry": ("opentelemetry-api", "import kafkalite.contrib.opentelemetry"),
+    "sentry": ("sentry-sdk", "import kafkalite.contrib.sentry"),
 }
 
 

@@ -188,6 +188,8 @@ def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -
         ("import kafkalite.contrib.django", "django"),
         ("import kafkalite.contrib.dlt", "dlt"),
         ("import kafkalite.contrib.eventsourcing", "eventsourcing"),
+        ("import kafkalite.contrib.opentelemetry", "opentelemetry"),
+        ("import kafkalite.contrib.sentry", "sentry"),
         ("import kafkalite.metrics", "metrics"),
         ("import kafkalite.registry", "registry"),
         ("import kafkalite.sql", "sql"),

@@ -376,7 +376,7 @@ class Host:
         if record is None:
             raise error
         self._problem = f"its store is damaged: {error}"
-        log().error("%s is damaged, and is replaced by a copy of the leader's: %s", self.path, str(error))
+        log().error("%s is damaged, and is replaced by a copy of the leader's: %s", self.path, error, exc_info=error)
 
     def _check(self, store: Store, record: LeadershipRecord | None, *, is_first: bool) -> None:
         """Reject a store that is not a replica of this store; turn the first host's store into a replica."""

@@ -71,7 +71,7 @@ class Scrubber:
         except CorruptRecordError as error:
             is_new, self.damage = not self.damage, str(error)
             if is_new:
-                log().error("%s is damaged: %s", self._engine.place.path, self.damage)
+                log().error("%s is damaged: %s", self._engine.place.path, self.damage, exc_info=error)
                 self._on_damage()
         else:
             self.damage = ""  # the cleaner may have freed the damaged segment

@@ -20,6 +20,8 @@ import asyncio
 import operator
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import copy_context
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from kafkalite.errors import ClosedError
@@ -101,6 +103,11 @@ class DedicatedThread:
 
         self._thread.after(0, run)
         return future
+
+
+def in_this_context(work: Callable[[], T]) -> Callable[[], T]:
+    """Return `work` for another thread, with the caller's context variables. An interceptor finds its span in those."""
+    return partial(copy_context().run, work)
 
 
 async def outcome(thread_future: "Future[T]") -> T:

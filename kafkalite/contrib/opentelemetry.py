@@ -1,0 +1,216 @@
+"""Traces for OpenTelemetry, which continue through topics, worker pools and tasks.
+
+    from kafkalite.contrib.opentelemetry import instrument
+
+    instrument()
+
+A record carries its trace in headers, by default W3C's `traceparent`, as with Kafka's instrumented clients. Spans
+follow the semantic conventions for messaging. They have no keys, values or arguments.
+"""
+
+import warnings
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import cache
+from typing import Any, Final
+
+from kafkalite import Defer, Record, __version__, interceptors
+from kafkalite.extras import Extra
+from kafkalite.interceptors import AttemptInfo, SendInfo
+
+with Extra("kafkalite.contrib.opentelemetry", "opentelemetry", error=ImportError):
+    from opentelemetry import context, propagate, trace
+
+__all__ = ["instrument", "processing", "uninstrument"]
+
+NAME: Final = "opentelemetry"
+MAX_LINKS: Final = 128
+"""The SDK's default limit for a span. Reading more of a batch's headers would be wasted."""
+TASK_SYSTEM: Final = "kafkalite"
+"""The `messaging.system` of tasks. That of records is "kafka", so that it matches the spans of Kafka's clients."""
+
+_Attributes = dict[str, str | int]
+_Headers = Iterable[tuple[str, bytes | None]]
+
+
+def instrument(*, tracer_provider: trace.TracerProvider | None = None) -> None:
+    """Trace what this process sends and enqueues, and each attempt in its pools. It is safe to call this twice.
+
+    A send is a span `send TOPIC`, which marks the moment of the call. An attempt is a span `process TOPIC`, and is the
+    child of its record's send. The span of a batch links to the sends of its records instead.
+
+    Workers are separate processes. Set up the SDK in a module that they import, or in the pool's `lifespan`.
+
+    Args:
+        tracer_provider: The provider for this process. By default, and in a worker that does not call this function
+            itself, it is the global one.
+    """
+    tracing = _Tracing(tracer_provider)
+    interceptors.add(NAME, on_send=tracing.on_send, around_attempt=tracing.around_attempt)
+
+
+def uninstrument() -> None:
+    """Undo `instrument` in this process."""
+    interceptors.remove(NAME)
+
+
+def processing(
+    records: Record[Any, Any] | Sequence[Record[Any, Any]],
+    *,
+    group_id: str | None = None,
+    tracer_provider: trace.TracerProvider | None = None,
+) -> AbstractContextManager[trace.Span]:
+    """Continue a record's trace in a `with` block of a handwritten loop, blocking or asyncio.
+
+    Args:
+        records: A record, or a batch or list of records. The span of several records links to their sends.
+        group_id: The consumer group or share group, for the span's attributes.
+        tracer_provider: By default, the global one.
+
+    Returns:
+        A context manager for the span `process TOPIC`, which is the current span in its block.
+    """
+    batch = [records] if isinstance(records, Record) else records
+    if batch:
+        first = batch[0]
+        attempt = AttemptInfo(first.topic, 1, group_id, first.partition, first.offset, batch)
+    else:
+        attempt = AttemptInfo("", 1, group_id)
+    return _process_span(_tracer_of(tracer_provider), attempt, _process_attributes(attempt))
+
+
+def _tracer_of(provider: trace.TracerProvider | None) -> trace.Tracer:
+    return trace.get_tracer("kafkalite", __version__, provider)
+
+
+def _has_global_provider() -> bool:
+    return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
+
+
+class _Tracing:
+    """The functions of the interceptor."""
+
+    def __init__(self, provider: trace.TracerProvider | None, expects_sdk: bool = False) -> None:
+        self._has_own_provider = provider is not None
+        self._tracer = _tracer_of(provider)
+        self._expects_sdk = expects_sdk
+        """Whether this is a worker whose pool records spans."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # A provider has threads and connections, so it cannot be passed to a worker.
+        return _Tracing, (None, self._has_own_provider or _has_global_provider())
+
+    def on_send(self, send: SendInfo) -> dict[str, str]:
+        attributes = _common_attributes("send", send.destination, send.task_name, send.task_id)
+        if send.record_count > 1:
+            attributes["messaging.batch.message_count"] = send.record_count
+
+        name = f"send {send.task_name or send.destination}"
+        span = self._tracer.start_span(name, kind=trace.SpanKind.PRODUCER, attributes=attributes)
+        span.end()
+
+        headers: dict[str, str] = {}
+        propagate.inject(headers, trace.set_span_in_context(span))
+        return headers
+
+    def around_attempt(self, attempt: AttemptInfo) -> AbstractContextManager[trace.Span]:
+        if self._expects_sdk and not _has_global_provider():
+            _warn_of_missing_sdk()
+
+        attributes = _process_attributes(attempt)
+        attributes["kafkalite.attempt"] = attempt.number
+        return _process_span(self._tracer, attempt, attributes)
+
+
+@cache
+def _warn_of_missing_sdk() -> None:
+    warnings.warn(
+        "this worker records no spans, because it has no tracer provider: set one in a module that workers import, or "
+        'in the pool\'s lifespan, and not under `if __name__ == "__main__":`',
+        RuntimeWarning,
+        stacklevel=1,
+    )
+
+
+def _common_attributes(operation: str, destination: str, task_name: str | None, task_id: str | None) -> _Attributes:
+    attributes: _Attributes = {
+        "messaging.system": "kafka" if task_name is None else TASK_SYSTEM,
+        "messaging.operation.name": operation,
+        "messaging.operation.type": operation,
+        "messaging.destination.name": destination,
+    }
+    if task_name is not None and task_id is not None:
+        attributes["kafkalite.task.name"] = task_name
+        attributes["messaging.message.id"] = task_id
+    return attributes
+
+
+def _process_attributes(attempt: AttemptInfo) -> _Attributes:
+    attributes = _common_attributes("process", attempt.source, attempt.task_name, attempt.task_id)
+    if attempt.group_id is not None:
+        attributes["messaging.consumer.group.name"] = attempt.group_id
+
+    if len(attempt.records) > 1:
+        attributes["messaging.batch.message_count"] = len(attempt.records)
+    elif attempt.offset is not None:
+        attributes["messaging.destination.partition.id"] = str(attempt.partition)
+        attributes["messaging.kafka.offset"] = attempt.offset
+    return attributes
+
+
+@contextmanager
+def _process_span(tracer: trace.Tracer, attempt: AttemptInfo, attributes: _Attributes) -> Iterator[trace.Span]:
+    """Open the span of an attempt. A span has only one parent, so that of a batch has links instead."""
+    if len(attempt.records) > 1:
+        parent = context.get_current()
+        links = _links_to_sends(attempt.records)
+    else:
+        headers = attempt.records[0].headers if attempt.records else attempt.task_headers
+        parent = _extract(headers, context.get_current())
+        links = []
+
+    # Attaching the whole context, and not only the span, also passes on the record's baggage.
+    name = f"process {attempt.task_name or attempt.source}".rstrip()
+    span = tracer.start_span(name, parent, trace.SpanKind.CONSUMER, attributes, links)
+    token = context.attach(trace.set_span_in_context(span, parent))
+    try:
+        yield span
+    except Defer:
+        raise  # The record is only postponed.
+    except Exception as error:
+        span.set_attribute("error.type", _qualified_name(type(error)))
+        span.set_status(trace.StatusCode.ERROR)
+        span.record_exception(error)
+        raise
+    finally:
+        context.detach(token)
+        span.end()
+
+
+def _links_to_sends(records: Sequence[Record[Any, Any]]) -> list[trace.Link]:
+    """Return a link to each distinct send. The records of one `append_many` share theirs."""
+    links: dict[int, trace.Link] = {}
+    previous_headers = None
+    for record in records:
+        if not record.headers or record.headers == previous_headers:
+            continue
+        previous_headers = record.headers
+
+        send = trace.get_current_span(_extract(record.headers, context.Context())).get_span_context()
+        if send.is_valid:
+            links[send.span_id] = trace.Link(send)
+        if len(links) == MAX_LINKS:
+            break
+    return list(links.values())
+
+
+def _extract(headers: _Headers, base: context.Context) -> context.Context:
+    """Add the trace and the baggage in a record's headers, if there are any, to a context."""
+    carrier = {name: value.decode(errors="replace") for name, value in headers if value is not None}
+    return propagate.extract(carrier, base)
+
+
+def _qualified_name(kind: type) -> str:
+    if kind.__module__ == "builtins":
+        return kind.__qualname__
+    return f"{kind.__module__}.{kind.__qualname__}"

@@ -1,0 +1,68 @@
+"""Reports a failure in the worker where it happened, so that error trackers get the exception and its frames.
+
+Many programs configure logging under `if __name__ == "__main__":`, which workers do not run. If no handler in a worker
+would write a failure, its supervisor therefore logs a copy, as text.
+"""
+
+import logging
+from typing import Final
+
+from kafkalite.common import interception
+from kafkalite.common.interception import AttemptInfo
+from kafkalite.errors import WorkerError
+from kafkalite.log import RepeatedLog, log, log_text, printable
+from kafkalite.workers.failures import AttemptFailure
+from kafkalite.workers.link import SupervisorLink
+from kafkalite.workers.messages import Failed, Job, RecordPosition
+
+_log: Final = log("kafkalite.workers")
+rarely: Final = RepeatedLog(_log.name)
+
+
+def log_failure(link: SupervisorLink, level: int, text: str, error: BaseException | None, lines: str) -> None:
+    """Log a failure with its exception. `lines` is the traceback for the supervisor's copy."""
+    rarely.log(level, "worker %d: %s", link.number, text, exc_info=error)
+    if not _is_written_here(level):
+        link.log(level, f"{text}{lines}")
+
+
+def fail_pool(
+    link: SupervisorLink, text: str, error: BaseException, lines: str = "", position: RecordPosition | None = None
+) -> None:
+    """Log a failure, and stop the whole pool with a `WorkerError`."""
+    _log.error("%s", text, exc_info=error)
+    link.send(Failed(text, position, lines, is_logged=_is_written_here(logging.ERROR)))
+    link.abort()
+
+
+def stand_in(text: str, stack: str = "") -> WorkerError:
+    """Return an exception for a failure that has none, such as a crash. `stack` is where a timeout found the call."""
+    error = WorkerError(printable(text))
+    if stack:
+        error.add_note(log_text(stack.rstrip()))
+    return error
+
+
+def give_up(
+    job: Job, attempt: AttemptInfo, text: str, failure: AttemptFailure, error: BaseException | None
+) -> BaseException:
+    """Tell the interceptors that a record has failed permanently. Return the exception to log."""
+    if error is None:
+        error = stand_in(text, failure.traceback)
+    if job.handling.is_intercepted:
+        interception.report_failure(attempt, error)
+    return error
+
+
+def _is_written_here(level: int) -> bool:
+    """Return whether a log record with this level reaches a handler of this process that does something."""
+    if not _log.isEnabledFor(level):
+        return False
+
+    logger: logging.Logger | None = _log
+    while logger is not None:
+        for handler in logger.handlers:
+            if handler.level <= level and not isinstance(handler, logging.NullHandler):
+                return True
+        logger = logger.parent if logger.propagate else None
+    return False

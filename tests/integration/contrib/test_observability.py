@@ -1,0 +1,49 @@
+"""OpenTelemetry and Sentry, with their real SDKs and real pools."""
+
+import sys
+from pathlib import Path
+
+from tests.integration.contrib.observability_kit import SECRET, ancestry, check_sentry_events, run_program, saved_spans
+
+
+def test_one_trace_passes_through_a_request_a_pool_and_a_task(tmp_path: Path) -> None:
+    run_program(sys.executable, "traced_shop.py", tmp_path)
+
+    spans = saved_spans(tmp_path)
+    request, *chain = ancestry(spans, "process shipments")
+    messaging = {span["name"]: span for span in chain if "messaging.system" in span["attributes"]}
+    assert request["name"] == "POST /orders"
+    assert [(name, span["kind"]) for name, span in messaging.items()] == [
+        ("send orders", "SpanKind.PRODUCER"),
+        ("process orders", "SpanKind.CONSUMER"),
+        ("send ship", "SpanKind.PRODUCER"),
+        ("process ship", "SpanKind.CONSUMER"),
+        ("send shipments", "SpanKind.PRODUCER"),
+        ("process shipments", "SpanKind.CONSUMER"),
+    ]
+    assert len({span["pid"] for span in chain}) == 3
+    assert messaging["process ship"]["attributes"]["tenant"] == "north"
+    assert messaging["process orders"]["attributes"] == {
+        "messaging.system": "kafka",
+        "messaging.operation.name": "process",
+        "messaging.operation.type": "process",
+        "messaging.destination.name": "orders",
+        "messaging.destination.partition.id": "0",
+        "messaging.consumer.group.name": "billing",
+        "messaging.kafka.offset": 0,
+        "kafkalite.attempt": 1,
+    }
+    assert SECRET not in str(spans)
+    assert not [span["name"] for span in spans if "tasks." in span["name"]]
+
+    (batch,) = ancestry(spans, "process clicks")
+    sends = {span["context"]["span_id"] for span in spans if span["name"] == "send clicks"}
+    assert batch["attributes"]["messaging.batch.message_count"] == 3
+    assert {link["context"]["span_id"] for link in batch["links"]} == sends
+    assert len(batch["links"]) == 2
+
+
+def test_sentry_gets_one_event_for_each_permanent_failure(tmp_path: Path) -> None:
+    run_program(sys.executable, "failing_shop.py", tmp_path)
+
+    check_sentry_events(tmp_path)

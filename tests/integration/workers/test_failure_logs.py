@@ -1,0 +1,59 @@
+"""A worker logs its own failures, with their exceptions, and each failure is written once."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.kit.procs import Child
+
+PROGRAM = """
+import contextlib, logging, os, sys
+import kafkalite
+from kafkalite import interceptors
+
+class Tracker(logging.Handler):
+    def emit(self, record):
+        kind = record.exc_info[0].__name__ if record.exc_info else "text"
+        print(__name__, record.levelname, kind, flush=True)
+
+def handle(record):
+    raise KeyError("customer")
+
+group_kind, where, on_error = sys.argv[1:]
+if where == "module" or __name__ == "__main__":
+    logging.getLogger().addHandler(Tracker(logging.WARNING))
+
+if __name__ == "__main__":
+    interceptors.add("local", on_send=lambda send: None)
+    with kafkalite.connect("jobs.klite") as store, contextlib.suppress(kafkalite.errors.WorkerError):
+        jobs = store.topic("jobs")
+        jobs.append(b"")
+        group = getattr(store, group_kind)("workers", jobs)
+        group.run(handle, retries=1, backoff=0, on_error=on_error, until="end")
+"""
+POOLS = [("consumer_group", "skip"), ("consumer_group", "raise"), ("share_group", "skip")]
+
+
+def run_pool(directory: Path, *arguments: str) -> tuple[list[str], str]:
+    """Return the lines of the program's log handlers, and its standard error."""
+    (directory / "pool.py").write_text(PROGRAM)
+    with Child([sys.executable, "pool.py", *arguments], cwd=directory) as program:
+        return program.succeed(), "\n".join(program.complaints)
+
+
+@pytest.mark.parametrize(("group_kind", "on_error"), POOLS)
+def test_a_handler_in_the_worker_gets_the_exception(tmp_path: Path, group_kind: str, on_error: str) -> None:
+    lines, _ = run_pool(tmp_path, group_kind, "module", on_error)
+
+    assert lines[:2] == ["__mp_main__ WARNING KeyError", "__mp_main__ ERROR KeyError"]
+    assert not [line for line in lines[2:] if "ERROR" in line]
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(("group_kind", "on_error"), POOLS)
+def test_the_pool_logs_a_failure_if_its_worker_has_no_handler(tmp_path: Path, group_kind: str, on_error: str) -> None:
+    lines, standard_error = run_pool(tmp_path, group_kind, "main", on_error)
+
+    assert lines == ["__main__ WARNING text", "__main__ ERROR text"]
+    assert "this worker lacks the interceptor 'local'" in standard_error
