@@ -3,7 +3,6 @@
 import contextlib
 import logging
 import os
-import ssl
 import warnings
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
@@ -25,6 +24,7 @@ from kafkalite.system import health, log_lines
 
 if TYPE_CHECKING:
     from kafkalite.network.server.monitoring import BrokerState
+    from kafkalite.network.server.security.tls import TlsProvider
     from kafkalite.sql import QueryRunner
 
 FILE_VARIABLE: Final = "KAFKALITE_CONFIG_FILE"
@@ -124,7 +124,7 @@ def super_users_of(settings: Mapping[str, str]) -> str:
 def monitoring(
     host: str,
     port: int | None,
-    tls: ssl.SSLContext | None,
+    tls: "TlsProvider | None",
     state: "Callable[[], BrokerState]",
     settings: Mapping[str, str],
 ) -> Iterator[str | None]:

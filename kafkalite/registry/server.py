@@ -19,7 +19,7 @@ from kafkalite.log import RepeatedLog
 from kafkalite.network.server.http.gate import gate_of
 from kafkalite.network.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.network.server.security.authorizer import ClientIdentity
-from kafkalite.network.server.security.tls import server_context
+from kafkalite.network.server.security.tls import server_tls
 from kafkalite.registry.api import Outcome, Request, look_up_schema, register, route
 from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
 from kafkalite.registry.schema import parse_json
@@ -67,7 +67,7 @@ class Registry:
         insecure: bool = False,
         super_users: str = "",
     ) -> None:
-        tls = None if tls_cert is None else server_context(tls_cert, tls_key)
+        tls = None if tls_cert is None else server_tls(tls_cert, tls_key)
         gate = gate_of(store, super_users)
         if gate is None:
             raise UnsupportedError(

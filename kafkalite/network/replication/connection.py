@@ -168,7 +168,9 @@ def connect(address: tuple[str, int], timeout: float, secret: Secret | None = No
     descriptors.fill_standard()
     connected = socket.create_connection(address, timeout)
     with starting_tls():
-        return ReplicationConnection(connected if secret is None else secret.connecting.wrap_socket(connected), timeout)
+        if secret is not None:
+            connected = secret.connecting().wrap_socket(connected)
+        return ReplicationConnection(connected, timeout)
 
 
 def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> ReplicationConnection:
@@ -178,7 +180,7 @@ def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Re
         _refuse_other_user(accepted, is_listening=False)
     else:
         with starting_tls():
-            accepted = secret.accepting.wrap_socket(accepted, server_side=True)
+            accepted = secret.accepting().wrap_socket(accepted, server_side=True)
     return ReplicationConnection(accepted, timeout)
 
 

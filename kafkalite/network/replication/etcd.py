@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import SplitResult, urlsplit
 
 from kafkalite.errors import ConfigError
+from kafkalite.network.server.security.tls import Renewable, TlsProvider
 
 TIMEOUT: Final = 1.0
 PREFIX: Final = "kafkalite"
@@ -39,7 +40,7 @@ class Etcd:
     """
 
     def __init__(
-        self, urls: Sequence[str], tls: ssl.SSLContext | None = None, user: tuple[str, str] | None = None
+        self, urls: Sequence[str], tls: TlsProvider | None = None, user: tuple[str, str] | None = None
     ) -> None:
         self._urls = list(map(parse_url, urls))
         self._prefix = self._urls[0].path.strip("/") or PREFIX
@@ -114,7 +115,8 @@ class Etcd:
         host, port = url.hostname or "", url.port or 2379
         connection = http.client.HTTPConnection(host, port, timeout=TIMEOUT)
         if url.scheme == "https":
-            connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT, context=self._tls)
+            context = None if self._tls is None else self._tls()
+            connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT, context=context)
         self._connections[at] = connection, {}
         if self._user is not None:
             name, password = self._user
@@ -137,10 +139,15 @@ def existing_etcd(urls: Sequence[str]) -> Etcd:
     """Return a client for an external etcd, configured by the same environment variables as `etcdctl`."""
     given = os.environ.get
     ca, certificate, key = map(given, ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"))
-    try:
-        tls = ssl.create_default_context(cafile=ca)
+
+    def load() -> ssl.SSLContext:
+        context = ssl.create_default_context(cafile=ca)
         if certificate:
-            tls.load_cert_chain(certificate, key)
+            context.load_cert_chain(certificate, key)
+        return context
+
+    try:
+        tls = Renewable(load, filter(None, (ca, certificate, key))).current
     except OSError as error:
         ca, certificate, key = (one and one.partition("-----")[0] for one in (ca, certificate, key))  # never PEM text
         raise ConfigError(

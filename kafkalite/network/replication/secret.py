@@ -15,12 +15,13 @@ import ssl
 import subprocess
 import tempfile
 from collections.abc import Iterable
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kafkalite.errors import ConfigError
-from kafkalite.network.server.security.tls import server_context
+from kafkalite.network.server.security.tls import Renewable, server_context
 from kafkalite.system import disk
 
 DAYS: Final = 36_500
@@ -37,22 +38,45 @@ _EXTENSIONS: Final = (
 )
 
 
+class _Contexts(NamedTuple):
+    for_clients: ssl.SSLContext
+    accepting: ssl.SSLContext
+    connecting: ssl.SSLContext
+
+
+def _load_contexts(path: Path) -> _Contexts:
+    accepting = server_context(path)
+    accepting.load_verify_locations(path)
+    accepting.verify_mode = ssl.CERT_REQUIRED
+
+    connecting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    connecting.check_hostname = False  # only the hosts have the key
+    connecting.load_cert_chain(path)
+    connecting.load_verify_locations(path)
+    return _Contexts(server_context(path), accepting, connecting)
+
+
 class Secret:
-    """A secret that was read from its file. Raises `ConfigError` for an unusable one, and `OSError`."""
+    """A secret that follows the renewals of its file. Raises `ConfigError` for an unusable one, and `OSError`."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.path = Path(path)
         if "-----" in str(path):
             raise ConfigError("--secret has the contents of a PEM file: pass its path instead")
-        self.for_clients = server_context(path)
-        """TLS for Kafka clients, who have no key."""
-        self.accepting = server_context(path)
-        self.accepting.load_verify_locations(path)
-        self.accepting.verify_mode = ssl.CERT_REQUIRED
-        self.connecting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self.connecting.check_hostname = False  # only the hosts have the key
-        self.connecting.load_cert_chain(path)
-        self.connecting.load_verify_locations(path)
+        absolute_path = self.path.absolute()
+        self._contexts = Renewable(partial(_load_contexts, absolute_path), [absolute_path])
+
+    def for_clients(self) -> ssl.SSLContext:
+        """Return the context for a connection from a Kafka client, which has no key."""
+        return self._contexts.current().for_clients
+
+    def accepting(self) -> ssl.SSLContext:
+        """Return the context for a connection from another host."""
+        return self._contexts.current().accepting
+
+    def connecting(self) -> ssl.SSLContext:
+        """Return the context for a connection to another host."""
+        return self._contexts.current().connecting
 
     @property
     def certificate(self) -> str:
@@ -65,7 +89,7 @@ class Secret:
         checking.verify_flags = ssl.VERIFY_DEFAULT
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = checking.wrap_bio(to_client, to_server, server_hostname=host)
-        server = self.for_clients.wrap_bio(to_server, to_client, server_side=True)
+        server = self.for_clients().wrap_bio(to_server, to_client, server_side=True)
         try:
             for side in (client, server, client):
                 with contextlib.suppress(ssl.SSLWantReadError):

@@ -8,7 +8,6 @@ replaces the longest idle connection of the user and address that have the most,
 import asyncio
 import contextlib
 import socket
-import ssl
 import weakref
 from collections import Counter
 from typing import Final, NamedTuple
@@ -19,6 +18,7 @@ from kafkalite.network.server.broker import Broker
 from kafkalite.network.server.connection import ClientConnection
 from kafkalite.network.server.limits import descriptors
 from kafkalite.network.server.request_stream import TRANSFER_SECONDS, Buffers, RequestStream
+from kafkalite.network.server.security.tls import TlsProvider
 from kafkalite.system import disk
 from kafkalite.system.descriptors import fill_standard
 
@@ -38,7 +38,7 @@ class _Accepted(NamedTuple):
 class SocketListener:
     """Serves the clients that connect to a socket, until it is closed."""
 
-    def __init__(self, listening: socket.socket, broker: Broker, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, listening: socket.socket, broker: Broker, tls: TlsProvider | None) -> None:
         self.is_closed = False
         self._socket = listening
         self._broker = broker
@@ -175,9 +175,10 @@ class SocketListener:
                 peer.socket.shutdown(socket.SHUT_RDWR)
 
     async def _serve(self, accepted: socket.socket, stream: RequestStream) -> None:
+        context = None if self._tls is None else self._tls()
         try:
             await self._loop.connect_accepted_socket(
-                lambda: stream, accepted, ssl=self._tls, ssl_handshake_timeout=TRANSFER_SECONDS if self._tls else None
+                lambda: stream, accepted, ssl=context, ssl_handshake_timeout=TRANSFER_SECONDS if context else None
             )
         except OSError as error:  # including TLS errors
             rarely.info("a client could not connect: %s", str(error))

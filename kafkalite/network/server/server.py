@@ -8,7 +8,6 @@ import asyncio
 import contextlib
 import os
 import socket
-import ssl
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -28,7 +27,7 @@ from kafkalite.network.server.apis import ENDPOINTS
 from kafkalite.network.server.broker import Broker
 from kafkalite.network.server.cluster_metadata import ForwardedRequest, Replication
 from kafkalite.network.server.listener import SocketListener
-from kafkalite.network.server.security.tls import StrPath, server_context
+from kafkalite.network.server.security.tls import StrPath, TlsProvider, server_tls
 from kafkalite.scalars import accepts_numpy
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
@@ -67,6 +66,7 @@ def serve(
         host: The address to listen on. Any address other than loopback requires both users and TLS, or `insecure`.
         port: The TCP port. 0 selects a free one.
         tls_cert: A PEM file with the server's certificate, followed by its intermediate certificates. Enables TLS.
+            New connections get a renewed certificate as soon as this file and the key are valid together.
         tls_key: A PEM file with the private key, unless it is in `tls_cert`.
         insecure: Whether to accept connections from other machines without users or TLS.
         config: Settings by their dotted Kafka names, as an alternative to `**settings`.
@@ -95,11 +95,11 @@ def serve(
         raise
 
 
-def tls_of(cert: StrPath | None, key: StrPath | None) -> ssl.SSLContext | None:
-    """Return the TLS context for `tls_cert` and `tls_key`, or None without them. Raises `ConfigError`."""
+def tls_of(cert: StrPath | None, key: StrPath | None) -> TlsProvider | None:
+    """Return the TLS provider for `tls_cert` and `tls_key`, or None without them. Raises `ConfigError`."""
     if key is not None and cert is None:
         raise ConfigError(f"tls_key={os.fspath(key)!r} has no certificate: also pass tls_cert=")
-    return None if cert is None else server_context(cert, key)
+    return None if cert is None else server_tls(cert, key)
 
 
 @accepts_numpy
@@ -117,7 +117,7 @@ class Server:
         host: str,
         port: int,
         settings: dict[str, Any],
-        tls: ssl.SSLContext | None,
+        tls: TlsProvider | None,
         *,
         insecure: bool,
         closes_store: bool = False,

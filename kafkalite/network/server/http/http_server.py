@@ -11,7 +11,6 @@ import base64
 import contextlib
 import hmac
 import socket
-import ssl
 import threading
 from collections.abc import Callable, Iterator
 from http.client import LineTooLong
@@ -26,6 +25,7 @@ from kafkalite.network.server.http.gate import Gate
 from kafkalite.network.server.limits import descriptors
 from kafkalite.network.server.security.authentication import ANONYMOUS
 from kafkalite.network.server.security.authorizer import ClientIdentity
+from kafkalite.network.server.security.tls import TlsProvider
 from kafkalite.network.server.server import WILDCARD_LOOPBACKS, listen
 from kafkalite.system import disk, network
 
@@ -63,7 +63,7 @@ class Response(NamedTuple):
 class HttpAccess(NamedTuple):
     """Who may connect. The fields match the arguments of `kafkalite.serve`."""
 
-    tls: ssl.SSLContext | None
+    tls: TlsProvider | None
     insecure: bool
     gate: Gate | None
     """None if there are no users or ACLs to apply."""
@@ -90,8 +90,7 @@ class HttpServer(ThreadingHTTPServer):
         super().__init__((self.host, self.port), handler, bind_and_activate=False)
         self.socket.close()
         self.socket = listening
-        if access.tls is not None:  # each connection's thread does the handshake
-            self.socket = access.tls.wrap_socket(listening, server_side=True, do_handshake_on_connect=False)
+        self._tls = access.tls
         host = WILDCARD_LOOPBACKS.get(self.host, self.host)
         self.url = f"{'https' if has_tls else 'http'}://{f'[{host}]' if ':' in host else host}:{self.port}"
         self._log = handler.log
@@ -121,9 +120,12 @@ class HttpServer(ThreadingHTTPServer):
                 self._disconnect(connection)
 
     def get_request(self) -> Any:
-        """Accept a connection."""
-        with network.starting_tls():
-            return super().get_request()
+        """Accept a connection. With TLS, its thread does the handshake."""
+        accepted, address = super().get_request()
+        if self._tls is not None:
+            with network.starting_tls():
+                accepted = self._tls().wrap_socket(accepted, server_side=True, do_handshake_on_connect=False)
+        return accepted, address
 
     def process_request(self, request: Any, client_address: Any) -> None:
         """Start the connection's thread. At the limit, close another connection for it."""

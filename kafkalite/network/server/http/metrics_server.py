@@ -17,7 +17,7 @@ from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.network.server.http.gate import gate_of
 from kafkalite.network.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.network.server.security.authorizer import ClientIdentity
-from kafkalite.network.server.security.tls import StrPath, server_context
+from kafkalite.network.server.security.tls import StrPath, server_tls
 
 
 def serve_metrics(
@@ -28,7 +28,7 @@ def serve_metrics(
     tls_key: StrPath | None = None,
 ) -> HttpServer:
     """Serve the metrics in `registry` to the users of a store. Raises `ConfigError`, `OSError`."""
-    tls = None if tls_cert is None else server_context(tls_cert, tls_key)
+    tls = None if tls_cert is None else server_tls(tls_cert, tls_key)
     gate = gate_of(store)
     server = _MetricsServer(address, MetricsHandler, HttpAccess(tls, insecure=True, gate=gate))
     if gate is None and not ip_address(server.host).is_loopback:

@@ -5,7 +5,6 @@ login. /metrics has the access rule of `metrics_server`, applied with the users 
 needs the extra `metrics`.
 """
 
-import ssl
 import threading
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
@@ -20,6 +19,7 @@ from kafkalite.network.server.http.gate import Gate, gate_of
 from kafkalite.network.server.http.http_server import TEXT, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.network.server.http.metrics_server import MetricsHandler
 from kafkalite.network.server.monitoring import BrokerState
+from kafkalite.network.server.security.tls import TlsProvider
 
 PROBES: Final = ("/healthz", "/readyz")
 
@@ -36,7 +36,7 @@ class MonitoringPort(HttpServer):
     def __init__(
         self,
         address: tuple[str, int],
-        tls: ssl.SSLContext | None,
+        tls: TlsProvider | None,
         state: Callable[[], BrokerState],
         store_collector: Callable[[Store], Collector],
         super_users: str = "",

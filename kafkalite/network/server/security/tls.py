@@ -1,16 +1,94 @@
-"""TLS: the server's certificate and its key, verified before any client connects."""
+"""TLS: the server's certificate and its key, verified before any client connects, and again when they are renewed.
+
+Whoever uses TLS for long holds a `TlsProvider` and not a context, and calls it for each new connection. Connections
+that are open keep the context with which they began.
+"""
 
 import os
 import ssl
+import threading
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, Generic, NoReturn, TypeVar
 
 from kafkalite.config import refuse_pem
 from kafkalite.errors import ConfigError
+from kafkalite.log import log
+from kafkalite.system.clock import Deadline
+
+T = TypeVar("T")
 
 MISMATCHES: Final = {"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}
 """OpenSSL's errors for a key that does not belong to the certificate. The last one means a key of another kind."""
+RETRY_SECONDS: Final = 1.0
+"""How often files that were refused are tried again. A certificate can become valid without changing."""
+
 StrPath = str | os.PathLike[str]
+TlsProvider = Callable[[], ssl.SSLContext]
+"""Returns the context for a new connection."""
+
+
+class Renewable(Generic[T]):
+    """What `load` has made of some PEM files, the last time that they were valid. It is thread-safe.
+
+    The files are compared by their contents, which costs far less than a handshake. That detects a rename, a write in
+    place and a swapped symbolic link alike, whatever happens to the modification times.
+    """
+
+    def __init__(self, load: Callable[[], T], paths: Iterable[StrPath]) -> None:
+        """Raises the `ConfigError` or `OSError` of `load`."""
+        self._load = load
+        self._paths = list(dict.fromkeys(map(Path, paths)))
+        self._lock = threading.Lock()
+        self._refused_contents: list[bytes | None] | None = None
+        self._next_retry = Deadline(0)
+
+        # The contents are always read before `load`, so that the next call notices a change in between.
+        self._loaded_contents = self._read()
+        self._loaded = load()
+
+    def current(self) -> T:
+        """Load the files if they have changed. If they are not valid, log that once, and return the previous result."""
+        with self._lock:
+            contents = self._read()
+            if contents == self._loaded_contents:
+                self._refused_contents = None
+            elif contents != self._refused_contents or self._next_retry.passed():
+                self._reload(contents)
+            return self._loaded
+
+    def _reload(self, contents: list[bytes | None]) -> None:
+        names = " and ".join(map(str, self._paths))
+        try:
+            self._loaded = self._load()
+        except (ConfigError, OSError) as error:
+            if contents != self._refused_contents:
+                log().warning("the previous certificate stays in use until %s can be loaded: %s", names, str(error))
+            self._refused_contents = contents
+            self._next_retry = Deadline(RETRY_SECONDS)
+        else:
+            self._loaded_contents = contents
+            self._refused_contents = None
+            log().info("loaded the renewed certificate from %s", names)
+
+    def _read(self) -> list[bytes | None]:
+        """Return the contents of each file, or None for one that cannot be read. `load` reports why."""
+        contents: list[bytes | None] = []
+        for path in self._paths:
+            try:
+                contents.append(path.read_bytes())
+            except OSError:
+                contents.append(None)
+        return contents
+
+
+def server_tls(certificate: StrPath, key: StrPath | None = None) -> TlsProvider:
+    """Return a provider of the `server_context` of these files, which follows their renewals. Raises as that does."""
+    # The process may change its directory later. Links are not resolved, because a renewal may point them elsewhere.
+    certificate = Path(certificate).absolute()
+    key = certificate if key is None else Path(key).absolute()
+    return Renewable(partial(server_context, certificate, key), [certificate, key]).current
 
 
 def server_context(certificate: StrPath, key: StrPath | None = None) -> ssl.SSLContext:

@@ -77,7 +77,7 @@ def test_an_unauthenticated_message_is_not_read(secret: Secret, tmp_path: Path, 
     """The certificate is no secret: clients have it too."""
     other = None if stranger == "without TLS" else made(tmp_path / "other.pem")
     if other is not None and "certificate" in stranger:
-        other.connecting.load_verify_locations(tmp_path / "cluster-certificate.pem")
+        other.connecting().load_verify_locations(tmp_path / "cluster-certificate.pem")
     with socket.create_server(("127.0.0.1", 0)) as listening, ThreadPoolExecutor() as threads:
         greeting = threads.submit(greet, listening.getsockname(), other)
         with pytest.raises(OSError), contextlib.closing(accept(listening.accept()[0], 10, secret)) as accepted:
@@ -154,8 +154,23 @@ def test_a_secret_can_be_extended_to_another_address(secret: Secret, tmp_path: P
     make_secret(str(tmp_path / "new.pem"), ["10.0.0.9"], secret)
     client = ssl.create_default_context(cafile=tmp_path / "cluster-certificate.pem")
     client.verify_flags |= ssl.VERIFY_X509_STRICT
-    server, (one, two) = Secret(tmp_path / "new.pem").for_clients, socket.socketpair()
+    server, (one, two) = Secret(tmp_path / "new.pem").for_clients(), socket.socketpair()
     with ThreadPoolExecutor() as pool, one, two:
         accepted = pool.submit(server.wrap_socket, two, server_side=True)
         with client.wrap_socket(one, server_hostname="10.0.0.9"):
             accepted.result().close()
+
+
+@needs_etcd
+def test_running_hosts_serve_a_renewed_secret(hosts: Hosts, secret: Secret, tmp_path: Path) -> None:
+    hosts.start("abc")
+    until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
+    make_secret(str(tmp_path / "new.pem"), ["127.0.0.1", "10.0.0.9"], secret)
+
+    (tmp_path / "new.pem").replace(secret.path)
+
+    clients = ssl.create_default_context(cafile=tmp_path / "cluster-certificate.pem")
+    for port in hosts.ports.values():
+        with socket.create_connection(("127.0.0.1", port)) as connected:
+            clients.wrap_socket(connected, server_hostname="10.0.0.9").close()
+    until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
