@@ -20,6 +20,7 @@ from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.records.runs import size_of
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
+from kafkalite.system.access import FileAccess
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Wait
 
@@ -752,6 +753,9 @@ class Admin(Protocol):
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Set a group's offsets in one commit, and create the group if necessary. Raises `GroupNotEmptyError`."""
 
+    def alter_share_group_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+        """Like `alter_offsets`, but create a share group. Raises `ConfigError` if it is a consumer group."""
+
     def group_settings(self, group_id: str) -> dict[str, Any]:
         """Return the settings that were set explicitly for a group, which does not need to exist."""
 
@@ -823,6 +827,9 @@ class Backend(Protocol):
 
     def opener(self) -> "Callable[[], Backend]":
         """Return a function that can be pickled, and opens the same store in another process."""
+
+    def file_access(self) -> FileAccess | None:
+        """Return the mode, group and owner of the store's files, or None if it has no user-visible files."""
 
     def copy_permissions(self, source: "Backend") -> None:
         """Copy the mode, group and owner of another store's files, if both stores have user-visible files."""

@@ -49,6 +49,7 @@ class Admin:
 
     groups = in_thread(sync.Admin.groups)
     alter_offsets = in_thread(sync.Admin.alter_offsets)
+    alter_share_group_offsets = in_thread(sync.Admin.alter_share_group_offsets)
     group_settings = in_thread(sync.Admin.group_settings)
     alter_group = in_thread(sync.Admin.alter_group)
     delete_group = in_thread(sync.Admin.delete_group)

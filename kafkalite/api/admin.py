@@ -178,6 +178,31 @@ class Admin:
         """
         self._handle.check_writable()
         _check_group_id(group_id)
+        self._backend.admin.alter_offsets(group_id, self._checked_offsets(offsets))
+
+    def alter_share_group_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+        """Set the start offsets of a share group that has no members (`alterShareGroupOffsets`, KIP-932).
+
+        Earlier records count as finished. Later ones are delivered, even if they were acknowledged before.
+
+        Args:
+            group_id: The group id. Unlike with `alter_offsets`, a group that does not exist becomes a share group.
+            offsets: The first offset to deliver, by partition. All are set in one commit.
+
+        Raises:
+            ConfigError: `group_id` belongs to a consumer group.
+            GroupNotEmptyError: The group has members.
+            UnknownTopicError: A topic does not exist.
+            UnknownPartitionError: A partition does not exist.
+            OffsetOutOfRangeError: An offset is outside its partition's range.
+            InvalidGroupIdError: The group id is invalid.
+            UnsupportedError: The store is an Apache Kafka cluster.
+        """
+        self._handle.check_writable()
+        _check_group_id(group_id)
+        self._backend.admin.alter_share_group_offsets(group_id, self._checked_offsets(offsets))
+
+    def _checked_offsets(self, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
         if not isinstance(offsets, Mapping):
             raise ConfigError(f"offsets={offsets!r} is not valid: pass a mapping of TopicPartition to offset")
 
@@ -185,8 +210,7 @@ class Admin:
         topic_names = dict.fromkeys(partition.topic for partition in new_offsets)
         for topic_name in topic_names:
             self._check_offsets(topic_name, new_offsets)
-
-        self._backend.admin.alter_offsets(group_id, new_offsets)
+        return new_offsets
 
     def _check_offsets(self, topic_name: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Check the offsets that belong to one topic: each partition must exist, and its offset must be in range."""

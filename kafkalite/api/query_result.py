@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsInde
 from kafkalite.api.display import Preview, plural
 from kafkalite.errors import KafkaliteError, UnsupportedError
 from kafkalite.model import RowChange
+from kafkalite.system.access import FileAccess
 
 if TYPE_CHECKING:
     from types import GeneratorType
@@ -135,7 +136,8 @@ class QueryResult(Iterator[Row]):
         may_retract: Whether a row can be `deleted`, because the streaming query has HAVING or reads a table.
     """
 
-    def __init__(self, source: RowSource) -> None:
+    def __init__(self, source: RowSource, store_access: Callable[[], FileAccess | None]) -> None:
+        self._store_access = store_access
         self.is_endless = source.is_endless
         self.may_retract = source.may_retract
         self._source = source
@@ -228,7 +230,8 @@ class QueryResult(Iterator[Row]):
         """Run the query to completion, and write its result as a Parquet file.
 
         The file appears only when it is complete, and replaces an existing one. The whole result is held in memory.
-        HUGEINT, the type of a sum of integers, is written as DECIMAL(38, 0).
+        HUGEINT, the type of a sum of integers, is written as DECIMAL(38, 0). The file is no more readable than a local
+        store.
 
         Args:
             path: The file to write.
@@ -245,7 +248,7 @@ class QueryResult(Iterator[Row]):
         from kafkalite.api.export.parquet import write_parquet  # noqa: PLC0415  (it needs the extra)
 
         self._check_exportable()
-        with replacing(path) as file:
+        with replacing(path, self._store_access()) as file:
             # Read the types only after running the query, which may widen them.
             table = self._source.table("arrow")
             return write_parquet(file, table, self._source.types)
@@ -254,7 +257,7 @@ class QueryResult(Iterator[Row]):
         """Run the query to completion, and write its result as a CSV file with a header, in UTF-8.
 
         The file appears only when it is complete, and replaces an existing one. NULL is an empty field, an empty string
-        is `""`, and lists, structs and maps are JSON.
+        is `""`, and lists, structs and maps are JSON. The file is no more readable than a local store.
 
         Args:
             path: The file to write.
@@ -270,7 +273,7 @@ class QueryResult(Iterator[Row]):
         from kafkalite.api.export.files import replacing, write_csv  # noqa: PLC0415  (slow to import)
 
         self._check_exportable()
-        with replacing(path) as file:
+        with replacing(path, self._store_access()) as file:
             rows = self._source.rows()
             # The columns are final only after the first row has been read.
             first_rows = list(islice(rows, 1))

@@ -330,7 +330,7 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
         if isinstance(parameters, list):
             parameters = tuple(parameters)
         parameters = plain_parts(parameters)
-        return QueryResult(run(self, query, parameters, topics))
+        return QueryResult(run(self, query, parameters, topics), self._backend.file_access)
 
     # Producers
 

@@ -17,7 +17,8 @@ from kafkalite import interrupts
 from kafkalite.config import GIB, MIB
 from kafkalite.errors import AuthenticationError, BackupError, ConfigError, CorruptRecordError
 from kafkalite.extras import Extra
-from kafkalite.system import disk
+from kafkalite.system import disk, permissions
+from kafkalite.system.access import FileAccess
 
 with Extra("Continuous backup", "backup", error=ModuleNotFoundError):
     import obstore
@@ -59,8 +60,10 @@ def is_number(part: str) -> bool:
 class Bucket:
     """The objects under one URL. Requests raise `BackupError` or `AuthenticationError`."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, store_access: Callable[[], FileAccess] | None = None) -> None:
+        """New `file://` objects get the permissions of `store_access`, or else those that an uploader has given."""
         _check_url(url)
+        self._store_access = store_access
         self.url = url.rstrip("/")
         self._is_local = url.startswith("file:")
         self._opened: Any = None
@@ -80,7 +83,7 @@ class Bucket:
         if self._opened is None:
             root = Path(url2pathname(urlsplit(self.url).path)).resolve()
             if create:
-                disk.make_directory(root.resolve(), 0o700)  # obstore's files do not have the store's permissions
+                disk.make_directory(root.resolve(), 0o700)
                 disk.flush_directory(root.parent)
             self._opened = LocalStore(root, automatic_cleanup=True)
         return self._opened
@@ -118,16 +121,34 @@ class Bucket:
 
         def put() -> bool:
             try:
-                obstore.put(self._store(create=True), name, data, mode="create", use_multipart=False)
+                obstore.put(self._store(), name, data, mode="create", use_multipart=False)
                 return True  # noqa: TRY300  (the outcome of the call)
             except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
                 return False
 
+        def put_file() -> bool:
+            root = Path(self._store(create=True).prefix)
+            access = self._file_access(root)
+            # obstore creates a file by the umask, so its directories protect it until it has its permissions.
+            for directory in reversed(Path(name).parents[:-1]):
+                disk.make_directory(root / directory, 0o700)
+                permissions.apply_to_directory(root / directory, access)
+            is_new = put()
+            permissions.apply_access(root / name, access)
+            return is_new
+
         self._refuse_links(name)
-        is_stored = self._request(f"put {name}", put)
+        is_stored = self._request(f"put {name}", put_file if self._is_local else put)
         if self._is_local:
             _flush(Path(self._store().prefix), name)
         return is_stored
+
+    def _file_access(self, root: Path) -> FileAccess:
+        if self._store_access is not None:
+            return self._store_access()
+        # A restore has no store to ask. Every uploader writes this object first.
+        first_object = root / CONDITIONAL
+        return disk.access_of(first_object if first_object.exists() else root)
 
     def check_conditional_writes(self) -> None:
         """Raise `ConfigError` if the server overwrites an object that `create` must keep. One success is enough."""

@@ -69,9 +69,9 @@ class Uploader:
         _check("retention", retention, MIN_RETENTION, inf)
         _check("snapshot_interval", snapshot_interval, 0.001, inf)
         _check("max_retained_bytes", max_retained_bytes, 0, 2**63)
-        self._engine = engine_of(store, "A continuous backup")
+        self._engine = engine = engine_of(store, "A continuous backup")
         check_writable(store)
-        self._bucket = Bucket(url)
+        self._bucket = Bucket(url, lambda: engine.current_location().access())
         self._outage = Outage(f"the backup {self._bucket.url}")
         self._interval = interval
         policy = Policy(interval, retention, snapshot_interval, int(max_retained_bytes))

@@ -44,6 +44,7 @@ from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.system import clock, disk, permissions
+from kafkalite.system.access import FileAccess
 from kafkalite.system.member_file import HEARTBEAT
 from kafkalite.system.wakeup import Wait
 
@@ -130,10 +131,16 @@ class LocalBackend:
         target = str(path) if path.suffix else f"{path}{os.sep}"
         return partial(open_local, target, {}, create=False, read_only=self._read_only)
 
+    def file_access(self) -> FileAccess | None:
+        if self.is_private:
+            return None
+        return self._engine.current_location().access()
+
     def copy_permissions(self, source: Backend) -> None:
-        if isinstance(source, LocalBackend) and not (source.is_private or self.is_private):
+        access = source.file_access()
+        if access is not None and not self.is_private:
             place = self._engine.place
-            permissions.apply_access(place.path, source.identity.current_location().access())
+            permissions.apply_access(place.path, access)
             # This covers the store's other files, such as the index, which may be next to its path.
             place.correct_access(place.access())
 
@@ -326,6 +333,11 @@ class LocalAdmin:
         from kafkalite.local.groups.admin import alter_offsets
 
         alter_offsets(self._engine, group_id, offsets)
+
+    def alter_share_group_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+        from kafkalite.local.groups.admin import alter_share_group_offsets
+
+        alter_share_group_offsets(self._engine, group_id, offsets)
 
     def group_settings(self, group_id: str) -> dict[str, Any]:
         from kafkalite.storage import group_config

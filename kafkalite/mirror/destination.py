@@ -7,12 +7,14 @@ and no compaction while it receives records without a key. The mirror makes thes
 copy that it has created, or on request.
 """
 
+import os
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby, repeat
+from pathlib import Path
 from typing import Any, Final
 
-from kafkalite import Delivery, OffsetRanges, Store, Topic, Transaction
+from kafkalite import Delivery, OffsetRanges, Store, Topic, Transaction, interrupts
 from kafkalite.formats.records.limits import record_size
 from kafkalite.log import RepeatedLog
 
@@ -30,6 +32,24 @@ UNCOMPACTED: Final[dict[str, Any]] = {"cleanup_policy": "delete", "retention_ms"
 def is_cluster(store: Store) -> bool:
     """Return whether a store is accessed through `kafka://`."""
     return store.location.startswith("kafka://")
+
+
+def create_private(target: str | os.PathLike[str]) -> None:
+    """Create the empty file or directory of a new store, for this user alone until it gets the source's permissions.
+
+    Otherwise another user could open it in between, and a mirror that is killed then would leave it readable for good.
+    """
+    text = os.fspath(target)
+    if text == ":memory:" or "://" in text:
+        return
+
+    path = Path(text)
+    with interrupts.suppress(OSError):  # `connect` explains what is wrong with the path.
+        path.parent.mkdir(parents=True, exist_ok=True)
+        if path.suffix and not text.endswith(("/", os.sep)):
+            path.touch(0o600, exist_ok=False)
+        else:
+            path.mkdir(0o700)
 
 
 def settings_text(settings: Mapping[str, Any]) -> str:

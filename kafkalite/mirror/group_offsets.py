@@ -1,17 +1,19 @@
-"""Translates the committed offsets of consumer groups, and commits them in the target.
+"""Translates the committed offsets of consumer groups and the start offsets of share groups, for the target.
 
 A group that has members in the target is skipped. Any other group gets the offset that corresponds to its offset in the
 source. That offset only moves forward, unless the mirror itself committed the current one: members may have consumed in
-the meantime. Share groups are not mirrored, because their state is more than an offset. Neither are the offsets in
-a merged topic: a group would skip the records of the other sources.
+the meantime. The offsets in a merged topic are not mirrored: a group would skip the records of the other sources.
+
+A share group's start offset is that of its first unfinished record. The rest of its state is not mirrored, so the
+records after that offset are delivered in the target even if they are finished in the source.
 """
 
 from collections.abc import Iterable, Mapping
 
 from kafkalite import GroupInfo, Store, TopicPartition
-from kafkalite.errors import GroupNotEmptyError, OffsetOutOfRangeError
+from kafkalite.errors import GroupNotEmptyError, OffsetOutOfRangeError, StorePermissionError, UnsupportedError
 from kafkalite.mirror.mirrored_topic import MirroredTopic
-from kafkalite.mirror.progress import rarely
+from kafkalite.mirror.omissions import Omissions
 
 Committed = dict[str, dict[TopicPartition, int]]
 """The next offset of each partition, by group."""
@@ -20,11 +22,14 @@ Committed = dict[str, dict[TopicPartition, int]]
 class GroupOffsetSync:
     """The groups of one mirror."""
 
-    def __init__(self, source: Store, target: Store, topics: Mapping[str, MirroredTopic]) -> None:
+    def __init__(self, source: Store, target: Store, topics: Mapping[str, MirroredTopic], omissions: Omissions) -> None:
         """`topics` are those of the session, which updates them in place."""
         self._topics = topics
         self._source = source
         self._target = target
+        self._omissions = omissions
+        self._share_groups: set[str] = set()
+        """The ids of the source's share groups."""
         self._synced: Committed = {}
         """The source offsets that need no further work."""
         self._written: Committed = {}
@@ -34,7 +39,9 @@ class GroupOffsetSync:
 
     def committed(self) -> Committed:
         """Return the offsets that groups have committed in the source."""
-        return _committed(self._source.admin.groups())
+        groups = self._source.admin.groups()
+        self._share_groups = {group.group_id for group in groups if group.type == "Share"}
+        return _committed(groups)
 
     def changed(self, committed: Committed) -> Committed:
         """Return the offsets that need to be translated."""
@@ -45,15 +52,30 @@ class GroupOffsetSync:
         """Commit the translated offsets in the target."""
         for name in {one.topic for offsets in changed.values() for one in offsets if self._topics[one.topic].is_merged}:
             self._merged.add(name)
-            rarely.warning(
-                "group offsets of topic %r are not mirrored: its copy has other sources or fewer partitions", name
-            )
+            subject = f"group offsets of topic {name!r}"
+            self._omissions.add(subject, f"{subject}: its copy has other sources or fewer partitions")
+
         groups = self._target.admin.groups()
         in_target = _committed(groups)
         active = {group.group_id for group in groups if group.members}
+        is_share_in_target = {group.group_id: group.type == "Share" for group in groups}
         for group_id, offsets in changed.items():
-            if group_id not in active:
+            is_share = group_id in self._share_groups
+            if is_share_in_target.get(group_id, is_share) != is_share:
+                self._report(group_id, "the target has another type of group with this id; delete that one")
+            elif group_id in active:
+                self._report(group_id, "it has members in the target")
+            else:
                 self._commit(group_id, offsets, in_target.get(group_id, {}))
+
+    def _subject(self, group_id: str) -> str:
+        kind = "share group" if group_id in self._share_groups else "consumer group"
+        return f"the offsets of {kind} {group_id!r}"
+
+    def _report(self, group_id: str, reason: object) -> None:
+        """Report why a group's offsets are not copied."""
+        subject = self._subject(group_id)
+        self._omissions.add(subject, f"{subject}: {reason}")
 
     def _changed(self, group_id: str, offsets: dict[TopicPartition, int]) -> dict[TopicPartition, int]:
         synced = self._synced.get(group_id, {})
@@ -80,13 +102,29 @@ class GroupOffsetSync:
             current = in_target.get(in_copy)
             if current is None or current < translated or (current > translated and current == written.get(in_copy)):
                 updates[in_copy] = translated
-        if updates:
-            try:
-                self._target.admin.alter_offsets(group_id, updates)
-            except (GroupNotEmptyError, OffsetOutOfRangeError):  # the latter after an open transaction in the target
-                return
+
+        try:
+            self._alter(group_id, updates)
+        except (GroupNotEmptyError, OffsetOutOfRangeError) as error:  # the latter after an open transaction there
+            self._report(group_id, error)
+            return
+        except (UnsupportedError, StorePermissionError) as error:
+            if group_id not in self._share_groups:
+                raise
+            # The target cannot take share groups. It is not asked again until the group has moved.
+            self._report(group_id, f"its finished records would be delivered again in the target ({error})")
+        else:
             written |= updates
+            self._omissions.remove(self._subject(group_id))
         self._synced.setdefault(group_id, {}).update(synced)
+
+    def _alter(self, group_id: str, offsets: dict[TopicPartition, int]) -> None:
+        if not offsets:
+            return
+        if group_id in self._share_groups:
+            self._target.admin.alter_share_group_offsets(group_id, offsets)
+        else:
+            self._target.admin.alter_offsets(group_id, offsets)
 
 
 def _committed(groups: Iterable[GroupInfo]) -> Committed:
@@ -97,5 +135,5 @@ def _committed(groups: Iterable[GroupInfo]) -> Committed:
             if one.committed is not None
         }
         for group in groups
-        if group.type != "Share" and group.group_id  # only Kafka's clients can commit for the empty id
+        if group.group_id  # only Kafka's clients can commit for the empty id
     }

@@ -10,7 +10,7 @@ import threading
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from fnmatch import fnmatchcase
 from functools import partial
 from itertools import accumulate
@@ -29,9 +29,17 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.log import Outage
-from kafkalite.mirror.destination import UNCOMPACTED, PartitionRecords, is_cluster, settings_text, sizes_of
+from kafkalite.mirror.destination import (
+    UNCOMPACTED,
+    PartitionRecords,
+    create_private,
+    is_cluster,
+    settings_text,
+    sizes_of,
+)
 from kafkalite.mirror.group_offsets import Committed, GroupOffsetSync
 from kafkalite.mirror.mirrored_topic import MirroredTopic, RawBatch
+from kafkalite.mirror.omissions import GROUP_OFFSETS, Omissions
 from kafkalite.mirror.progress import (
     OPEN_TRANSACTION_SECONDS,
     TOPIC,
@@ -52,7 +60,7 @@ IDLE_FACTOR: Final = 4
 GROUP_SECONDS: Final = 1.0
 """How often group offsets are synchronized."""
 TOPIC_SECONDS: Final = 5.0
-"""How often new topics and changed settings are synchronized."""
+"""How often new topics and changed settings are synchronized, and scheduled records are counted."""
 RETRY_SECONDS: Final = 5.0
 """How long the mirror waits after a transient error."""
 LATE_CLAIM_SECONDS: Final = 300.0
@@ -117,6 +125,9 @@ class Mirror:
     Records are copied exactly once. The progress is stored in the target, so a new mirror resumes where the last one
     stopped. Neither store is opened until `run` is called.
 
+    A share group continues at its first unfinished record, unless the source or the target is Apache Kafka. Scheduled
+    records, users and ACLs are not copied: see `not_copied`.
+
     Several sources can write into one topic of the target, each in its own order. Such a topic gets no group offsets,
     and must not be compacted. The same applies to a copy with fewer partitions than its source.
 
@@ -163,9 +174,19 @@ class Mirror:
         self._progress = progress
         self._stop = threading.Event()
         self._status = Status(0, 0)
+        self._omissions = Omissions()
         self._outage = Outage("mirroring", "kafkalite.mirror")
         self._active_at = 0.0
         """When the last poll or commit ended, by the wall clock, which also advances while a machine is suspended."""
+
+    @property
+    def not_copied(self) -> list[str]:
+        """What `run` has found in the source and left behind, as one line of text for each subject.
+
+        These are scheduled records, users and ACLs that the target lacks, and the offsets of groups that the target
+        cannot take. Each subject is also logged once, as a warning of the logger `kafkalite.mirror`.
+        """
+        return list(self._omissions.descriptions.values())
 
     def stop(self) -> None:
         """Make `run` return after the current commit. Safe to call from any thread or from a signal handler."""
@@ -201,9 +222,11 @@ class Mirror:
                     try:
                         target = stack.enter_context(connect(self._target, create=False, config=target_config))
                     except StoreNotFoundError:
+                        if not is_cluster(source):
+                            create_private(self._target)
                         target = stack.enter_context(connect(self._target, config=target_config))
                         target.admin.copy_permissions(source)
-                    session = MirrorSession(source, target, self._plan, self._report)
+                    session = MirrorSession(source, target, self._plan, self._report, self._omissions)
                     has_started = True
                     session.run(self._stop, until)
                 break
@@ -237,13 +260,16 @@ class Mirror:
 class MirrorSession:
     """Two open stores and the topics that are copied between them. It cannot be used after an error."""
 
-    def __init__(self, source: Store, target: Store, plan: MirrorPlan, report: Callable[[int, int], object]) -> None:
+    def __init__(
+        self, source: Store, target: Store, plan: MirrorPlan, report: Callable[[int, int], object], omissions: Omissions
+    ) -> None:
         if source.admin.cluster_id == target.admin.cluster_id:
             raise ConfigError("the source and the target are the same store, or one is a backup of the other")
         self._source = source
         self._target = target
         self._plan = plan
         self._report = report
+        self._omissions = omissions
         self._check_not_a_clone()
         for name in plan.rename.keys() - source.topics():
             rarely.warning("topic %r is to be renamed, but does not exist in the source yet", name)
@@ -256,13 +282,32 @@ class MirrorSession:
         """The topics that are not copied, because their progress cannot be read."""
         self._known: StoredProgress | None = None
         """The last read of the progress topic."""
-        self._groups = GroupOffsetSync(source, target, self._topics)
+        self._groups = GroupOffsetSync(source, target, self._topics, omissions)
         self._commit_bytes = COMMIT_BYTES
         if not is_cluster(target):
             self._commit_bytes = min(COMMIT_BYTES, target.settings["max_commit_bytes"] // 2)
 
     def run(self, stop: threading.Event, until: Literal["end"] | None) -> None:
-        """Copy until `stop` is set, or everything is copied."""
+        """Copy until `stop` is set, or everything is copied, and record what is left behind."""
+        self._omissions.find_users_and_acls(self._source, self._target)
+        try:
+            self._poll(stop, until)
+        except KeyboardInterrupt:
+            self._review_omissions()
+            raise
+        if until is None:
+            self._review_omissions()
+
+    def _review_omissions(self) -> None:
+        """Update the omissions when the mirror is stopped, unless that could wait for a broker that is down."""
+        if is_cluster(self._source):
+            return
+        with suppress(KafkaliteError):
+            self._omissions.find_scheduled(self._topics.values())
+            if not is_cluster(self._target):
+                self._omissions.find_users_and_acls(self._source, self._target)
+
+    def _poll(self, stop: threading.Event, until: Literal["end"] | None) -> None:
         topics_due = groups_due = monotonic()
         while True:
             now = monotonic()
@@ -271,6 +316,8 @@ class MirrorSession:
                     store.ping()
             if topics_due <= now:
                 self._sync_topics(stop)
+                # This precedes the copying, so that a record that becomes due in between is not missed by both.
+                self._omissions.find_scheduled(self._topics.values())
                 topics_due = now + TOPIC_SECONDS
             committed = None
             if groups_due <= now and not self._plan.name:
@@ -357,8 +404,9 @@ class MirrorSession:
             if not wait_until_visible(self._target, self._progress_topic, ends, stop, seconds):
                 return
         except KafkaTimeoutError as error:
-            rarely.warning("group offsets are not mirrored yet: %s", error)
+            self._omissions.add(GROUP_OFFSETS, f"{GROUP_OFFSETS}, so far: {error}")
             return
+        self._omissions.remove(GROUP_OFFSETS)
         self._find_other_sources()
         self._groups.sync(changed)
 

@@ -33,6 +33,15 @@ class FileAccess(NamedTuple):
         search_bits = read_bits >> 2
         return file_mode | search_bits | (self.mode & stat.S_ISGID)
 
+    def limited_to_readers_of(self, other_mode: int) -> "FileAccess":
+        """Return this access, without the group or the others if they may not read a file with `other_mode`."""
+        mode = self.mode
+        if not other_mode & stat.S_IRGRP:
+            mode &= ~stat.S_IRWXG
+        if not other_mode & stat.S_IROTH:
+            mode &= ~stat.S_IRWXO
+        return self._replace(mode=mode)
+
 
 class RequiredPermission(NamedTuple):
     """Permissions on a file or a directory: a sum of `READ`, `WRITE` and `SEARCH`."""

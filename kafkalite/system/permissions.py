@@ -31,6 +31,21 @@ def apply_access(path: Path, access: FileAccess) -> None:
     native.grant_all(path, access)
 
 
+def apply_to_directory(path: Path, access: FileAccess) -> None:
+    """Apply this access to a directory, as far as permitted, but not to the files in it."""
+    with interrupts.suppress(OSError):  # The directory may belong to another user.
+        fd = native.open_directory(path, None)
+        try:
+            disk.grant(fd, access)
+        finally:
+            disk.close(fd)
+
+
+def is_readable_by_all(access: FileAccess) -> bool:
+    """Return whether this access keeps nobody from reading."""
+    return bool(access.mode & stat.S_IRGRP and access.mode & stat.S_IROTH)
+
+
 def is_foreign(path: Path, access: FileAccess) -> bool:
     """Return whether a file belongs to another user, and is either not writable or more accessible than `access`."""
     try:

@@ -231,6 +231,7 @@ OPERATIONS: Final[dict[str, Operation]] = {
     "describe a share group": _with_group(_work, lambda store, name: store.admin.groups(name)),
     "delete a group": _with_group(_consume, lambda store, name: store.admin.delete_group(name)),
     "delete a share group": _with_group(_work, lambda store, name: store.admin.delete_group(name)),
+    "alter share offsets": _plain(lambda store: store.admin.alter_share_group_offsets("moved", {EVENTS: 1})),
     "alter offsets": _plain(lambda store: store.admin.alter_offsets("billing", {EVENTS: 1})),
     "configure a group": _plain(lambda store: store.admin.alter_group(unique("g"), consumer_session_timeout_ms=50_000)),
     "store statistics": _plain(lambda store: store.admin.stats()),

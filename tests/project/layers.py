@@ -240,6 +240,8 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.protobuf.compiler": "the input and output of protoc",
         "system.disk": "as `os`",
         "api.export.files": "writes the result of a query, which is not a file of the store",
+        "mirror.destination": "creates the empty file or directory of a new target, so that it is private at once",
+        "network.server.security.tls": "reads the PEM files, to notice a renewal",
         "cli.configuration": "reads the configuration file",
         "cli.commands.console": "writes the page that gives the token to the browser",
         "cli.sql_shell.shell": "creates the history file",

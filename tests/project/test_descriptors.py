@@ -18,6 +18,7 @@ EXEMPT = {
     "system/platforms/windows.py:listen": "sockets are not descriptors there",
     "system/platforms/windows.py:notify": "likewise",
     "formats/protobuf/compiler.py": "temporary files of protoc, in a process that has connected",
+    "mirror/destination.py:create_private": "an empty file that is closed at once, in a process that has connected",
     "console/": "only the command line runs this, and `main` fills them",
     "cli/": "likewise",
     "network/replication/secret.py": "likewise",

@@ -5,30 +5,31 @@ import errno
 import os
 import secrets
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
 from kafkalite import interrupts
 from kafkalite.formats.row_text import csv_line
-from kafkalite.system import descriptors, disk
+from kafkalite.system import descriptors, disk, permissions
+from kafkalite.system.access import FileAccess
 
 
 @contextlib.contextmanager
-def replacing(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
-    """Open a temporary file that replaces `path` if the block succeeds, and is removed otherwise."""
+def replacing(path: str | os.PathLike[str], store_access: FileAccess | None) -> Iterator[BinaryIO]:
+    """Open a temporary file that replaces `path` if the block succeeds, and is removed otherwise.
+
+    It is no more readable than a store with `store_access`, or than the file that it replaces.
+    """
     target = disk.real_path(Path(path))
     if target.exists() and not target.is_file():
         # The rename would replace a device such as /dev/null.
         raise OSError(errno.EINVAL, "Not a regular file", os.fspath(path))
 
-    # If stdout or stderr is closed, the file must not get its descriptor, or printed text would end up in it.
-    descriptors.fill_standard()
     temporary = target.with_name(f".kafkalite-{secrets.token_hex(8)}.tmp")
 
     try:
-        with temporary.open("xb") as file:
-            if target.exists():
-                temporary.chmod(target.stat().st_mode)
+        with _create(temporary, target, store_access) as file:
             yield file
             file.flush()
             os.fsync(file.fileno())
@@ -40,6 +41,28 @@ def replacing(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
         if isinstance(error, OSError) and error.filename == str(temporary):
             error.filename = os.fspath(path)
         raise
+
+
+def _create(temporary: Path, target: Path, store_access: FileAccess | None) -> BinaryIO:
+    """Create the file that will replace `target`, with its final permissions."""
+    # If stdout or stderr is closed, the file must not get its descriptor, or printed text would end up in it.
+    descriptors.fill_standard()
+
+    if store_access is None or permissions.is_readable_by_all(store_access):
+        file = temporary.open("xb")
+        if target.exists():
+            temporary.chmod(target.stat().st_mode)
+        return file
+
+    mode = store_access.mode
+    if target.exists():
+        mode &= target.stat().st_mode
+
+    # The file is private from the start, because a descriptor that another user has opened would outlive a `chmod`.
+    file = open(temporary, "xb", opener=partial(os.open, mode=0o600))  # noqa: SIM115  (the caller closes it)
+    own_uid = disk.access_of(file.fileno()).uid
+    disk.grant(file.fileno(), FileAccess(mode, own_uid, store_access.gid))
+    return file
 
 
 def write_csv(file: BinaryIO, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> int:

@@ -69,8 +69,11 @@ def mirror(source: str, target: str, *, once: bool, topics: tuple[str, ...], **o
 
     FROM and TO are a file, a directory, or a cluster: kafka://HOST:PORT.
 
-    Consumer groups resume in TO where they are in FROM. A topic that the mirror creates gets the settings that it has
-    in FROM. Several sources can write into one topic. Applications may use both stores.
+    Consumer groups resume in TO where they are in FROM, and so do share groups between kafkalite stores. A topic that
+    the mirror creates gets the settings that it has in FROM. Several sources can write into one topic. Applications may
+    use both stores.
+
+    Scheduled records, users and ACLs are not copied. The command reports them.
 
     After an interruption, the same command resumes where it stopped.
     """  # fmt: skip
@@ -82,6 +85,8 @@ def mirror(source: str, target: str, *, once: bool, topics: tuple[str, ...], **o
         with contextlib.nullcontext() if once else contextlib.suppress(KeyboardInterrupt):
             running.run(until="end" if once else None)
     output.print_message(f"{output.plural(line.records, 'record')} copied to {target}")
+    for description in running.not_copied:
+        output.print_message(f"not copied: {description}")
 
 
 class _Line:

@@ -54,6 +54,7 @@ from kafkalite.local.groups.state_machine import GroupStateMachine
 from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import admin as share_groups
 from kafkalite.local.share_groups.membership import group_epoch, is_share_group, live_members
+from kafkalite.local.share_groups.state import ShareState
 from kafkalite.log import rarely
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.storage import group_config, internal_logs
@@ -137,13 +138,34 @@ def alter_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         _require_no_members(engine, snapshot, group_id)
         if is_share_group(snapshot, group_id):
-            topics = TopicLookup(snapshot)
-            starts = {(existing_topic(topics, name), number): offset for (name, number), offset in offsets.items()}
-            return share_groups.restart(engine, snapshot, group_id, starts)
+            return _share_restart(engine, snapshot, group_id, offsets)
         commits = {topic_partition: Committed(offset) for topic_partition, offset in offsets.items()}
         return _appends(offset_records(snapshot, group_id, commits))
 
     engine.decide(decide)
+
+
+def alter_share_group_offsets(engine: Engine, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+    """Like `alter_offsets`, but a new group is a share group. Also raises `ConfigError` for a consumer group."""
+    check_group_id(group_id)
+    remove_dead(engine, group_id)
+    _check_offsets(engine, offsets)
+
+    def decide(snapshot: WritableSnapshot) -> list[Append]:
+        creation = ShareState(engine, group_id).become_share_group(snapshot)
+        _require_no_members(engine, snapshot, group_id)
+        return [*creation, *_share_restart(engine, snapshot, group_id, offsets)]
+
+    engine.decide(decide)
+
+
+def _share_restart(
+    engine: Engine, snapshot: WritableSnapshot, group_id: str, offsets: Mapping[TopicPartition, int]
+) -> list[Append]:
+    """Return the appends that set a share group's start offsets."""
+    topics = TopicLookup(snapshot)
+    starts = {(existing_topic(topics, name), number): offset for (name, number), offset in offsets.items()}
+    return share_groups.restart(engine, snapshot, group_id, starts)
 
 
 def record_join(engine: Engine, group_id: str, names: Iterable[str], may_read: Callable[[str], bool]) -> None:

@@ -120,6 +120,9 @@ class RemoteBackend:
     def opener(self) -> Callable[[], Backend]:
         return self._opener
 
+    def file_access(self) -> None:
+        """A connection has no files."""
+
     def copy_permissions(self, source: Backend) -> None:
         """A connection has no files."""
 

@@ -62,6 +62,7 @@ KINDS: Final[dict[int, type[KafkaliteError]]] = _FIRST | {
     KafkaError.GROUP_AUTHORIZATION_FAILED: StorePermissionError,
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: StorePermissionError,
     KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: StorePermissionError,
+    KafkaError.SECURITY_DISABLED: UnsupportedError,
     client_code("TIMED_OUT"): KafkaTimeoutError,
     client_code("TIMED_OUT_QUEUE"): KafkaTimeoutError,
     client_code("DESTROY_BROKER"): KafkaTimeoutError,

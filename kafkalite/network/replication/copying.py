@@ -10,6 +10,7 @@ length, which identify its frames: an era has only one leader. The body of COPY 
 journal. The archive has only their headers, whose links may have changed.
 
 COPY also has the size of the store, and whether the host may delete its old one first to make room (rule 13 in `node`).
+And it has the mode of the leader's files: a copy gets the permissions of the host's directory, but no more readers.
 """
 
 import contextlib
@@ -34,6 +35,7 @@ from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.storage.replica.follower import FLUSH_BYTES
 from kafkalite.storage.retirement import retire
 from kafkalite.system import disk, permissions
+from kafkalite.system.access import READ_WRITE_BITS
 
 TIMEOUT: Final = 10.0
 """Seconds without progress after which a copy is interrupted."""
@@ -50,7 +52,8 @@ def send(
         now, has = engine.positions(), set(map(tuple, offered))
         parts = retained.snapshot(now.tail)
         kept = {segment.file_name(header.number) for header, end in parts if (header.checksum, end) in has}
-        plan = json_body(kept=list(kept), size=engine.space.used_bytes(), may_discard=may_discard)
+        mode = engine.current_location().access().mode
+        plan = json_body(kept=list(kept), size=engine.space.used_bytes(), may_discard=may_discard, mode=mode)
         connection.send(Message(COPY, epoch, body=plan))
         sealed = superblock_of(engine)._replace(
             state=SuperblockState.SEALED, generation=0, tail=now.tail, tail_chain=now.chain, copy=0, epoch=0
@@ -140,8 +143,9 @@ def receive(
     try:
         _unpack(connection, new)
         if place.path.is_dir():  # otherwise it stays private
-            permissions.apply_access(new, disk.access_of(place.path))
-            resolve(new).correct_access(resolve(place.path).access())
+            leader_mode = plan.get("mode", READ_WRITE_BITS)
+            permissions.apply_access(new, disk.access_of(place.path).limited_to_readers_of(leader_mode))
+            resolve(new).correct_access(resolve(place.path).access().limited_to_readers_of(leader_mode))
         opening.adopt(resolve(new), copy.epoch)
         connect(new, create=False).close()  # derives the index, which reads the whole journal: a damaged copy raises
     except KafkaliteError:  # not a lost connection: the copy may be damaged, or fill the disk

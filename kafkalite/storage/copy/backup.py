@@ -144,19 +144,18 @@ def refuse_existing(place: Place, operation: str = "backup") -> None:
 def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
     """Provide an empty place for this backup alone, next to the target and in its layout. It is removed at the end.
 
-    `access` has the permissions for the staging directory. With None, they stay as they are.
+    `access` has the permissions for the staging directory. With None, a new one is private.
     """
     directory = place.staging
     fd = _lock_staging(directory, place)
     unlock = disk.unlock_call(fd, 0)
     try:
         _clear(directory)
-        if access is not None:
-            permissions.apply_access(directory, access)
-
         name = STORE_NAME if place.is_directory else f"{STORE_NAME}.klite"
         staging = place_at(directory / name, is_directory=place.is_directory)
-        disk.make_directory(staging.directory)
+        disk.make_directory(staging.directory, 0o700)
+        if access is not None:
+            permissions.apply_access(directory, access)
         yield staging
     finally:
         try:
@@ -187,7 +186,7 @@ def _lock_staging(directory: Path, place: Place) -> int:
     while True:
         try:
             _refuse_foreign(directory)
-            disk.make_directory(directory)
+            disk.make_directory(directory, 0o700)
             fd = disk.open_file(lock, write=True, create=True)
         except FileNotFoundError:
             interrupts.reraise()

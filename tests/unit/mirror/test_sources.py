@@ -219,7 +219,7 @@ def test_a_group_does_not_skip_the_records_of_a_source_that_joins(
     a.admin.alter_offsets("g", {TopicPartition("t", 0): 2})
     run_with(a, center, join)
     assert offsets(center, "g") == {0: 2}
-    assert "are not mirrored" in caplog.text
+    assert "not copied: group offsets" in caplog.text
 
 
 def test_a_compacted_copy_has_one_source(gateway: Gateway, center: Store) -> None:

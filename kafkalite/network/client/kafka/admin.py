@@ -149,6 +149,9 @@ class KafkaAdmin:
                     f"{self._cluster.name}: {what}, topic {result.topic!r}, partition {result.partition}",
                 )
 
+    def alter_share_group_offsets(self, group_id: str, offsets: Mapping[model.TopicPartition, int]) -> None:
+        raise unsupported("alter_share_group_offsets()", "use kafka-share-groups.sh --reset-offsets")
+
     def group_settings(self, group_id: str) -> dict[str, Any]:
         entries = self._cluster.configs(f"settings of group {group_id!r}", kafka.ResourceType.GROUP, group_id)
         source = kafka.ConfigSource.GROUP_CONFIG.value

@@ -255,6 +255,8 @@ _ROWS: Final = (
     Method(Admin.groups, _needs("DESCRIBE", "GROUP"), SCANS, _groups),
     Method(Admin.alter_offsets, _may_alter_offsets, MAINTENANCE,
            lambda call, group_id, offsets: call.broker.store.admin.alter_offsets(group_id, offsets)),
+    Method(Admin.alter_share_group_offsets, _may_alter_offsets, MAINTENANCE,
+           lambda call, group_id, offsets: call.broker.store.admin.alter_share_group_offsets(group_id, offsets)),
     Method(Admin.delete_group, _needs("DELETE", "GROUP"), MAINTENANCE,
            lambda call, group_id: call.broker.store.admin.delete_group(group_id)),
     Method(Admin.settings, _needs("DESCRIBE_CONFIGS", "CLUSTER"), READS, lambda call, _: call.broker.engine.settings()),

@@ -361,6 +361,7 @@ def valid_calls(topic: TopicState) -> list[tuple[Callable[..., object], tuple[An
         (Topics.scheduled_count, (topic,)),
         (Admin.groups, (["g"],)),
         (Admin.alter_offsets, ("g", {T0: 0})),
+        (Admin.alter_share_group_offsets, ("g", {T0: 0})),
         (Admin.delete_group, ("g",)),
         (Admin.settings, ()),
         (Admin.alter, ({"flush_interval_ms": 7},)),
