@@ -18,6 +18,7 @@ from time import monotonic, time
 from typing import Final, Literal, NamedTuple
 
 from kafkalite import KafkaliteError, OutcomeUnknownError, Store, Transaction, connect
+from kafkalite.api.topic import without_interceptors
 from kafkalite.errors import (
     ConfigError,
     CorruptRecordError,
@@ -276,7 +277,7 @@ class MirrorSession:
         identity = f"kafkalite-mirror-{source.admin.cluster_id}{plan.name and '.'}{plan.name}"
         self._producer = target.producer(transactional_id=identity, compression_type="zstd")
         # From now on an earlier mirror cannot commit, so its progress can be read.
-        self._progress_topic = target.topic(TOPIC, cleanup_policy="compact")
+        self._progress_topic = without_interceptors(target.topic(TOPIC, cleanup_policy="compact"))
         self._topics: dict[str, MirroredTopic] = {}
         self._malformed: dict[str, CorruptRecordError] = {}
         """The topics that are not copied, because their progress cannot be read."""

@@ -335,6 +335,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("contrib.django", "tasks"): "takes the place of `tasks.app`, on the same runner and pool",
     ("tasks.runner", "common.unstored_sends"): "a result is stored after the sends of its task",
     ("tasks", "common.interception"): "runs the interceptors for each enqueue and each attempt",
+    ("mirror.mirror", "api.topic"): "hides its progress from interceptors",
     ("tasks.topics", "api.topic"): "hides the records of tasks from interceptors",
     ("contrib.dlt_exports", "system.disk"): "file locks on every platform",
     ("tasks.call", "system.descriptors"): "its event loop has descriptors",
