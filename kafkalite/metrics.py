@@ -18,11 +18,16 @@ backend does not report has no sample: Apache Kafka has only offsets and groups.
 import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
-from kafkalite import GroupInfo, Store
+from kafkalite import GroupInfo, GroupPartition, Store
+from kafkalite.errors import StorePermissionError, UnknownTopicError
 from kafkalite.extras import Extra
 from kafkalite.stats import PartitionStats, Stats
+from kafkalite.system import clock
+from kafkalite.tasks import topics as task_topics
+from kafkalite.tasks.counting import failed_count
 
 with Extra("kafkalite.metrics", "metrics", error=ModuleNotFoundError):
     from prometheus_client.metrics_core import Metric
@@ -49,6 +54,10 @@ FAMILIES: Final = {
     "kafka_consumergroup_lag": ("gauge", "Offsets from the committed one to the end; -1 for none."),
     "kafka_consumergroup_current_offset_sum": ("gauge", "Sum of the committed offsets of a topic."),
     "kafka_consumergroup_lag_sum": ("gauge", "Lag in a topic."),
+    "kafkalite_consumergroup_oldest_record_age_seconds": ("gauge", "Age of a topic's oldest unprocessed record."),
+    "kafkalite_consumergroup_stalled_seconds": ("gauge", "Time without progress if a group is stalled; otherwise 0."),
+    "kafkalite_tasks_waiting": ("gauge", "Tasks that are due, and that no worker has taken."),
+    "kafkalite_tasks_failed": ("gauge", "Tasks that have failed, until they are retried or their results expire."),
     "kafka_log_logflushstats_logflushrateandtimems": (
         "summary",
         "Number of flushes, and their duration in milliseconds.",
@@ -96,13 +105,14 @@ class StoreCollector(Collector):
             partitions = admin.partition_stats()
             groups = admin.groups()
             stats = admin.stats()
+            task_samples = list(_task_samples(self._store, partitions, groups))
 
         families = {}
         for name, (kind, help_text) in FAMILIES.items():
             # In prometheus-client, only a counter's samples have the suffix, and not its family.
             families[name] = Metric(name.removesuffix("_total"), help_text, kind)
 
-        samples = (*_topic_samples(partitions), *_group_samples(groups), *_store_samples(stats))
+        samples = (*_topic_samples(partitions), *_group_samples(groups), *task_samples, *_store_samples(stats))
         for name, labels, value in samples:
             if value is not None:
                 families[_family_of(name)].add_sample(name, labels, value)
@@ -145,6 +155,7 @@ def _group_samples(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
     for group in groups:
         group_labels = {"consumergroup": group.group_id}
         yield "kafka_consumergroup_members", group_labels, len(group.members)
+        yield from _delay_samples(group)
 
         offset_sums = Counter[str]()
         lag_sums = Counter[str]()
@@ -161,6 +172,53 @@ def _group_samples(groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
         for topic, offset_sum in offset_sums.items():
             yield "kafka_consumergroup_current_offset_sum", group_labels | {"topic": topic}, offset_sum
             yield "kafka_consumergroup_lag_sum", group_labels | {"topic": topic}, lag_sums[topic]
+
+
+def _delay_samples(group: GroupInfo) -> Iterator[_Sample]:
+    """Yield for how long a group has been stalled, and the age of its oldest unprocessed record in each topic."""
+    now_ms = clock.now_ms()
+    stalled_ms = 0
+    ages_ms: dict[str, int] = {}
+    for partition in group.partitions:
+        if partition.stalled_since_ms is not None:
+            stalled_ms = max(stalled_ms, now_ms - partition.stalled_since_ms)
+        if partition.oldest_timestamp_ms is not None:
+            ages_ms[partition.topic] = max(ages_ms.get(partition.topic, 0), now_ms - partition.oldest_timestamp_ms)
+
+    labels = {"consumergroup": group.group_id}
+    yield "kafkalite_consumergroup_stalled_seconds", labels, stalled_ms / 1000
+    for topic, age_ms in ages_ms.items():
+        yield "kafkalite_consumergroup_oldest_record_age_seconds", labels | {"topic": topic}, age_ms / 1000
+
+
+def _task_samples(store: Store, partitions: Sequence[PartitionStats], groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
+    """Yield the waiting and the failed tasks of each application, without reading any task."""
+    topic_names = {stats.topic for stats in partitions}
+    for prefix in task_topics.prefixes(store):
+        queues = task_topics.queue_topics(prefix, topic_names)
+        # Until a worker has subscribed to a queue, the group does not know it, and all of its records are waiting.
+        waiting = {
+            (stats.topic, stats.partition): stats.end_offset - stats.start_offset
+            for stats in partitions
+            if stats.topic in queues
+        }
+        for group in groups:
+            if group.group_id == prefix:
+                waiting |= {
+                    (progress.topic, progress.partition): _available_count(progress) for progress in group.partitions
+                }
+        yield "kafkalite_tasks_waiting", {"prefix": prefix}, sum(waiting.values())
+
+        # A monitoring user may have the right to describe the topics, but not to read them.
+        with suppress(StorePermissionError, UnknownTopicError):
+            topics = task_topics.TaskTopics(store, prefix, result_ttl=None)
+            yield "kafkalite_tasks_failed", {"prefix": prefix}, failed_count(topics)
+
+
+def _available_count(progress: GroupPartition) -> int:
+    """Return how many records of a share partition a member could acquire now."""
+    unavailable = (progress.in_flight or 0) + (progress.delayed or 0)
+    return max(0, (progress.lag or 0) - unavailable)
 
 
 def _store_samples(stats: Stats) -> Iterator[_Sample]:

@@ -121,11 +121,14 @@ class GroupMember(NamedTuple):
     Attributes:
         member_id: The member's id in the group.
         client_id: The application's name (`client.id`).
-        host: The host that the member runs on.
+        host: The host name of a process that has opened the store's files. For a client of a server, its address in
+            Kafka's form, such as "/10.0.0.7".
         instance_id: The id of a static member (`group.instance.id`, KIP-345), or `None`.
         epoch: The member epoch (KIP-848), or -1 on Apache Kafka.
         partitions: The currently assigned partitions. In a share group, every member has all partitions.
         target: The member's partitions in the target assignment.
+        pid: The process id, as the member sees it in its own container. `None` for a client of a server, because
+            Kafka's protocol does not send it.
     """
 
     member_id: str
@@ -135,6 +138,7 @@ class GroupMember(NamedTuple):
     epoch: int
     partitions: tuple[TopicPartition, ...]
     target: tuple[TopicPartition, ...]
+    pid: int | None = None
 
 
 class GroupPartition(NamedTuple):
@@ -154,6 +158,13 @@ class GroupPartition(NamedTuple):
         start: The log start offset.
         metadata: The string that was committed with the offset.
         delayed: In a share group, the number of records that are waiting for a retry. Otherwise `None`.
+        oldest_timestamp_ms: The timestamp of the oldest unprocessed record, in milliseconds since the Unix epoch.
+            `None` if there is none, without a committed offset, and on Apache Kafka.
+        stalled_since_ms: If the partition is stalled (see `GroupInfo.is_stalled`), since when it has had no progress,
+            in milliseconds since the Unix epoch. Otherwise `None`.
+        failed_attempts: How often the record at `committed` has failed. In a share group, this is its delivery count
+            without a current delivery. In a consumer group, only a worker pool reports it.
+        error: The start of that record's last error, in a consumer group's pool. A share group stores no errors.
     """
 
     topic: str
@@ -166,6 +177,10 @@ class GroupPartition(NamedTuple):
     start: int = 0
     metadata: str = ""
     delayed: int | None = None
+    oldest_timestamp_ms: int | None = None
+    stalled_since_ms: int | None = None
+    failed_attempts: int = 0
+    error: str | None = None
 
 
 class GroupInfo(NamedTuple):
@@ -194,6 +209,15 @@ class GroupInfo(NamedTuple):
     def lag(self) -> int:
         """The sum of the partitions' `lag`. As in Kafka's tools, a partition without a committed offset has none."""
         return sum(partition.lag or 0 for partition in self.partitions)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a record has waited for a minute, in which its member has committed nothing in any partition.
+
+        In a share group, no member has acknowledged anything in that minute. A group without members is not stalled,
+        and neither is one on Apache Kafka, which does not report the times of commits.
+        """
+        return any(partition.stalled_since_ms is not None for partition in self.partitions)
 
 
 class BrokerInfo(NamedTuple):

@@ -83,6 +83,49 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumergroup }} cannot keep up with {{ $labels.topic }}. Add members, or speed them up."
+      # The duration must exceed that of your slowest record or task.
+      - alert: KafkaliteGroupStalled
+        expr: max by (job, consumergroup) (kafkalite_consumergroup_stalled_seconds{job=~"kafkalite.*"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumergroup }} has lag and makes no progress. Run kafkalite group describe."
+      # A stalled group ends up here when its hung member is removed. The offsets show consumers that join no group.
+      - alert: KafkaliteGroupWithoutMembers
+        expr: >
+          max by (job, consumergroup) (kafka_consumergroup_lag_sum{job=~"kafkalite.*"}) > 0
+          and max by (job, consumergroup) (kafka_consumergroup_members) == 0
+          and max by (job, consumergroup) (changes(kafka_consumergroup_current_offset_sum[5m])) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumergroup }} has lag and no members. Start its consumers, or delete the group."
+      # Dead letter topics are recognized by their names. PREFIX.failed of a task queue has its own alert.
+      - alert: KafkaliteDeadLetters
+        expr: >
+          max by (job, topic) (
+            delta(kafka_topic_partition_current_offset{
+              job=~"kafkalite.*", topic=~".+[._-](failed|dead-letters|dlq)"
+            }[15m])
+          ) > 0
+          unless on (job, topic) label_replace(kafkalite_tasks_failed, "topic", "$1.failed", "prefix", "(.+)")
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.topic }} has new dead letters. Fix their cause, and run kafkalite resend."
+      - alert: KafkaliteTasksFailed
+        expr: >
+          max by (job, prefix) (
+            kafkalite_tasks_failed{job=~"kafkalite.*"} - min_over_time(kafkalite_tasks_failed[15m])
+          ) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.prefix }} has {{ $value }} newly failed tasks. Run kafkalite tasks list."
+      - alert: KafkaliteTasksWaiting
+        expr: max by (job, prefix) (kafkalite_tasks_waiting{job=~"kafkalite.*"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tasks of {{ $labels.prefix }} keep waiting. Add workers, and check that each queue has one."
       - alert: KafkaliteDiskAlmostFull
         expr: kafkalite_disk_free_bytes / kafkalite_disk_size_bytes < 0.1
         for: 5m

@@ -216,3 +216,106 @@ tests:
           - exp_labels: {severity: critical, job: kafkalite-shop, instance: a}
             exp_annotations:
               summary: The backup of a is behind. Check the uploader's log and the bucket.
+  - name: a stall that lasts, once for all replicas
+    interval: 1m
+    input_series:
+      - series: 'kafkalite_consumergroup_stalled_seconds{job="kafkalite-shop", instance="a", consumergroup="billing"}'
+        values: 0 60+60x9
+      - series: 'kafkalite_consumergroup_stalled_seconds{job="kafkalite-shop", instance="b", consumergroup="billing"}'
+        values: 0 60+60x9
+      - series: 'kafkalite_consumergroup_stalled_seconds{job="kafkalite-shop", instance="a", consumergroup="slow"}'
+        values: 0 0 0 70 0x6
+    alert_rule_test:
+      - {alertname: KafkaliteGroupStalled, eval_time: 2m, exp_alerts: []}
+      - alertname: KafkaliteGroupStalled
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kafkalite-shop, consumergroup: billing}
+            exp_annotations:
+              summary: billing has lag and makes no progress. Run kafkalite group describe.
+  - name: only the group that nobody reads for
+    interval: 1m
+    input_series:
+      - series: 'kafka_consumergroup_lag_sum{job="kafkalite-shop", consumergroup="billing", topic="orders"}'
+        values: 5x20
+      - series: 'kafka_consumergroup_members{job="kafkalite-shop", consumergroup="billing"}'
+        values: 0x20
+      - series: 'kafka_consumergroup_current_offset_sum{job="kafkalite-shop", consumergroup="billing", topic="orders"}'
+        values: 7x20
+      - series: 'kafka_consumergroup_lag_sum{job="kafkalite-shop", consumergroup="finished", topic="orders"}'
+        values: 0x20
+      - series: 'kafka_consumergroup_members{job="kafkalite-shop", consumergroup="finished"}'
+        values: 0x20
+      - series: 'kafka_consumergroup_current_offset_sum{job="kafkalite-shop", consumergroup="finished", topic="orders"}'
+        values: 12x20
+      - series: 'kafka_consumergroup_lag_sum{job="kafkalite-shop", consumergroup="running", topic="orders"}'
+        values: 5x20
+      - series: 'kafka_consumergroup_members{job="kafkalite-shop", consumergroup="running"}'
+        values: 1x20
+      - series: 'kafka_consumergroup_current_offset_sum{job="kafkalite-shop", consumergroup="running", topic="orders"}'
+        values: 7x20
+      - series: 'kafka_consumergroup_lag_sum{job="kafkalite-shop", consumergroup="assigned", topic="orders"}'
+        values: 5x20
+      - series: 'kafka_consumergroup_members{job="kafkalite-shop", consumergroup="assigned"}'
+        values: 0x20
+      - series: 'kafka_consumergroup_current_offset_sum{job="kafkalite-shop", consumergroup="assigned", topic="orders"}'
+        values: 7+3x20
+    alert_rule_test:
+      - {alertname: KafkaliteGroupWithoutMembers, eval_time: 9m, exp_alerts: []}
+      - alertname: KafkaliteGroupWithoutMembers
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kafkalite-shop, consumergroup: billing}
+            exp_annotations:
+              summary: billing has lag and no members. Start its consumers, or delete the group.
+  - name: new dead letters, but neither old ones nor failed tasks
+    interval: 1m
+    input_series:
+      - series: 'kafka_topic_partition_current_offset{job="kafkalite-shop", topic="orders.failed", partition="0"}'
+        values: 0x4 1x30
+      - series: 'kafka_topic_partition_current_offset{job="kafkalite-shop", topic="mail.dead-letters", partition="0"}'
+        values: 9x35
+      - series: 'kafka_topic_partition_current_offset{job="kafkalite-shop", topic="orders", partition="0"}'
+        values: 0+9x35
+      - series: 'kafka_topic_partition_current_offset{job="kafkalite-shop", topic="tasks.failed", partition="0"}'
+        values: 0+1x35
+      - series: 'kafkalite_tasks_failed{job="kafkalite-shop", prefix="tasks"}'
+        values: 0+1x35
+    alert_rule_test:
+      - {alertname: KafkaliteDeadLetters, eval_time: 4m, exp_alerts: []}
+      - {alertname: KafkaliteDeadLetters, eval_time: 30m, exp_alerts: []}
+      - alertname: KafkaliteDeadLetters
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kafkalite-shop, topic: orders.failed}
+            exp_annotations:
+              summary: orders.failed has new dead letters. Fix their cause, and run kafkalite resend.
+  - name: newly failed tasks, but not old ones
+    interval: 1m
+    input_series:
+      - series: 'kafkalite_tasks_failed{job="kafkalite-shop", prefix="tasks"}'
+        values: 4x4 6x30
+    alert_rule_test:
+      - {alertname: KafkaliteTasksFailed, eval_time: 4m, exp_alerts: []}
+      - {alertname: KafkaliteTasksFailed, eval_time: 30m, exp_alerts: []}
+      - alertname: KafkaliteTasksFailed
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kafkalite-shop, prefix: tasks}
+            exp_annotations:
+              summary: tasks has 2 newly failed tasks. Run kafkalite tasks list.
+  - name: a queue that never empties
+    interval: 1m
+    input_series:
+      - series: 'kafkalite_tasks_waiting{job="kafkalite-shop", prefix="shop"}'
+        values: 3x20
+      - series: 'kafkalite_tasks_waiting{job="kafkalite-shop", prefix="mail"}'
+        values: 50x8 0 50x10
+    alert_rule_test:
+      - {alertname: KafkaliteTasksWaiting, eval_time: 14m, exp_alerts: []}
+      - alertname: KafkaliteTasksWaiting
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kafkalite-shop, prefix: shop}
+            exp_annotations:
+              summary: Tasks of shop keep waiting. Add workers, and check that each queue has one.

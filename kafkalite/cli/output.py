@@ -254,12 +254,19 @@ def format_timestamp(timestamp_ms: int) -> str:
 
 
 def format_duration(seconds: float) -> str:
-    """Format a duration: 12 ms, 3.4 s, 2 min 05 s."""
+    """Format a duration: 12 ms, 3.4 s, 2 min 05 s, 3 h 20 min, 12 d 4 h."""
     if seconds < 1:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 60:
         return f"{seconds:.1f} s"
-    return f"{int(seconds // 60)} min {int(seconds % 60):02d} s"
+
+    minutes = int(seconds // 60)
+    hours = minutes // 60
+    if minutes < 60:
+        return f"{minutes} min {int(seconds % 60):02d} s"
+    if hours < 24:
+        return f"{hours} h {minutes % 60:02d} min"
+    return f"{hours // 24} d {hours % 24} h"
 
 
 def flush() -> None:

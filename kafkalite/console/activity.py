@@ -9,6 +9,7 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 import kafkalite
+from kafkalite.console import diagnosis
 from kafkalite.errors import StorePermissionError
 from kafkalite.stats import Stats
 
@@ -93,7 +94,7 @@ def compare(before: Sample, now: Sample) -> dict[str, Any]:
     topics = [describe(name, one, earlier[name]) for name, one in now.topics.items()]
     groups = [
         {
-            "group": name, "state": one.state, "members": len(one.members), "lag": one.lag,
+            "group": name, "state": diagnosis.status(one), "members": len(one.members), "lag": one.lag,
             "records_per_s": offset_rate(_committed_sum(one), _committed_sum(before.groups.get(name))),
         } for name, one in now.groups.items()
     ]  # fmt: skip

@@ -6,11 +6,13 @@ page then sends those offsets back, so that exactly what the user saw is applied
 
 from collections import defaultdict
 from heapq import nlargest
+from time import time
 from typing import Final, Literal
 
 import msgspec
 
 import kafkalite
+from kafkalite.console import diagnosis
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.console.live import Live
 from kafkalite.console.search import open_topic, parse_integer, parse_time
@@ -53,7 +55,8 @@ class GroupOperations:
         (info,) = self._store.admin.groups(group)
         topics = sorted({one.topic for one in info.partitions})
         return {
-            "state": info.state, "type": info.type, "assignor": info.assignor, "members": len(info.members),
+            "state": diagnosis.status(info), "hints": diagnosis.hints(info),
+            "type": info.type, "assignor": info.assignor, "members": len(info.members),
             "lag": info.lag, "partitions": len(info.partitions), "topics": topics[:MAX_LISTED_TOPICS],
             "history": self._live.lag_history([group]),
         }  # fmt: skip
@@ -62,14 +65,24 @@ class GroupOperations:
         """List a group's members."""
         (info,) = self._store.admin.groups(group)
         return listing.page_of(
-            {"member": one.member_id, "client": one.client_id, "host": one.host, "partitions": len(one.partitions)}
-            for one in info.members
+            {
+                "member": member.member_id,
+                "client": member.client_id,
+                "host": member.host,
+                "pid": member.pid,
+                "partitions": len(member.partitions),
+            }
+            for member in info.members
         )
 
     def offsets(self, group: str, listing: Listing = FIRST_PAGE) -> Row:
         """List a group's progress in each partition."""
         (info,) = self._store.admin.groups(group)
-        rows = (one._asdict() | {"metadata": None} for one in info.partitions)
+        now_ms = time() * 1000
+        rows = []
+        for partition in info.partitions:
+            age = diagnosis.age_seconds(partition.oldest_timestamp_ms, now_ms)
+            rows.append(partition._asdict() | {"metadata": None, "age_seconds": age})
         return listing.page_of(rows, "topic") | {"type": info.type}
 
     def preview_reset(

@@ -25,6 +25,8 @@ HISTORY_POINTS: Final = 900
 MAX_LAG_HISTORIES: Final = 200
 """The number of groups whose lag is recorded. Those with the highest lag come first."""
 LARGEST_TOPICS: Final = 5
+MAX_STALLED_GROUPS: Final = 10
+"""How many of them the overview names."""
 CHARTED: Final = ("records_per_s", "journal_bytes")
 
 
@@ -104,8 +106,10 @@ class Live:
             return {"status": self.status(), "totals": None}
         stats = snapshot.sample.stats
         sized = (one for one in snapshot.topics.values() if one["bytes"])
+        stalled = [name for name, group in snapshot.sample.groups.items() if group.is_stalled]
         return {
             "status": self.status(),
+            "stalled": {"groups": stalled[:MAX_STALLED_GROUPS], "total": len(stalled)},
             "totals": snapshot.totals,
             "stats": stats and stats.as_dict(),
             "history": {name: [point[name] for point in points] for name in ("time", *CHARTED)},

@@ -86,7 +86,7 @@ def counts(topics: TaskTopics) -> dict[Status, int]:
         "READY": max(0, ready_count),
         "RUNNING": running_count,
         "SUCCESSFUL": len(topics.result_offsets("SUCCESSFUL")),
-        "FAILED": _failed_count(topics),
+        "FAILED": failed_count(topics),
     }
 
 
@@ -116,7 +116,8 @@ def _uncorrected_ready_count(topics: TaskTopics, running_count: int) -> int:
     return topics.states.end_offsets()[0] - other_records
 
 
-def _failed_count(topics: TaskTopics) -> int:
+def failed_count(topics: TaskTopics) -> int:
+    """Count the FAILED tasks by their markers."""
     record_count = len(topics.result_offsets("FAILED"))
     if record_count == 0:
         return 0
@@ -148,7 +149,7 @@ def recount(topics: TaskTopics) -> None:
     running_count = len(running_tasks(topics))
     correction = _uncorrected_ready_count(topics, running_count) - totals["READY"]
 
-    are_all_indexed = running_count == totals["RUNNING"] and _failed_count(topics) >= totals["FAILED"]
+    are_all_indexed = running_count == totals["RUNNING"] and failed_count(topics) >= totals["FAILED"]
     if topics.states.end_offsets() != end_offsets:
         return
 

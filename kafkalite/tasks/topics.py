@@ -14,7 +14,7 @@ The partition is always 0, so adding partitions does no harm.
 
 import hashlib
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property
@@ -129,8 +129,7 @@ class TaskTopics:
 
     def existing_queue_topics(self) -> set[str]:
         """Return the names of the topics of all queues in the store."""
-        pattern = re.compile(rf"{re.escape(self.prefix)}\.queue\.[\w-]+(\.[0-9a-f]{{16}})?\.(high|normal|low)")
-        return set(filter(pattern.fullmatch, self.store.topics()))
+        return queue_topics(self.prefix, self.store.topics())
 
     # States
 
@@ -210,6 +209,12 @@ def prefixes(store: Store) -> list[str]:
     candidates = [name.removesuffix(".unfinished") for name in names if name.endswith(".unfinished")]
     suffixes = ("successful", "failed", "arguments", "keys")
     return sorted(prefix for prefix in candidates if all(f"{prefix}.{suffix}" in names for suffix in suffixes))
+
+
+def queue_topics(prefix: str, names: Iterable[str]) -> set[str]:
+    """Return those of these topic names that belong to an application's queues."""
+    pattern = re.compile(rf"{re.escape(prefix)}\.queue\.[\w-]+(\.[0-9a-f]{{16}})?\.(high|normal|low)")
+    return set(filter(pattern.fullmatch, names))
 
 
 def level_of(state: TaskState) -> str:

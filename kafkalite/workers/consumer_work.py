@@ -27,6 +27,7 @@ from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.retries import expires_within
 from kafkalite.api.store import Store
 from kafkalite.backend import MemberOffsets, Subscription
+from kafkalite.common import retry_note
 from kafkalite.common.backoff import Backoff
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
 from kafkalite.model import Record, TopicPartition
@@ -624,7 +625,13 @@ class ConsumerWork:
         state = self._state_of(self._taken[attempt])
         if count == 1:
             state.reset_reruns()
+            taken = self._taken[attempt]
+            is_oldest = self._order.is_current(taken) and self._order.position_after(taken, 0) == taken.offset
             retry_or_discard(self, attempt, failure, self._job, self._link)
+
+            # The history has this attempt only if it has counted, and another one follows.
+            if is_oldest and state.history.of(taken.offset).attempts == attempt.number:
+                self._marks.annotate(taken.partition, taken.offset, retry_note.encode(attempt.number, failure.text))
             return
 
         record = attempt.first_record

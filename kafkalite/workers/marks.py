@@ -118,6 +118,11 @@ class Marks:
         if self.is_own(mark) and mark.offset >= position:
             self.remove(partition, position)
 
+    def annotate(self, partition: Hashable, position: int, note: str) -> None:
+        """Commit a note about the record at a partition's position, after that record's mark if it has one."""
+        mark = str(self._pending[partition]) if self.is_marked(partition, position) else ""
+        self._commit(partition, position, mark + note)
+
     def sign(self, partition: Hashable, position: int) -> None:
         """Commit a mark that counts no crash. The next owner sees from it that no other pool has had the partition."""
         self._commit(partition, position, str(Mark(position, 0, position, self._pool_id)))

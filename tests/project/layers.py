@@ -41,8 +41,8 @@ LAYERS: Final = (
     "network.server backup",
     "network.replication",
     "kafkalite",
-    "sql registry mirror metrics tasks",
-    "console contrib",
+    "sql registry mirror tasks",
+    "console contrib metrics",
     "cli pytest_plugin pyinstaller",
     "__main__",
 )

@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,10 +14,15 @@ from kafkalite.backup import Uploader
 from kafkalite.errors import ClosedError
 from kafkalite.metrics import FAMILIES, StoreCollector
 from kafkalite.network.server.http import broker_metrics
+from kafkalite.tasks import Tasks
+from kafkalite.tasks.task_store import TaskStore
+from tests.kit.cost import assert_flat, cost_of
+from tests.unit.tasks.kit import declare, deliver, throw
 
 ROOT = Path(__file__).parents[2]
 DASHBOARD = ROOT / "examples" / "grafana" / "kafkalite.json"
 ONLY_WITH_A_BACKUP = {"kafkalite_backup_lag_seconds", "kafkalite_backup_lag_bytes"}
+ONLY_WITH_LAG = {"kafkalite_consumergroup_oldest_record_age_seconds"}
 NAME = re.compile(r"\bkafka(?:lite)?_(?!exporter)\w+")
 
 
@@ -28,6 +34,7 @@ def registry(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> Coll
     orders.append_many([b"a", b"b"], partition=0)
     orders.append(b"c", partition=1)
     store.admin.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 2})
+    TaskStore(store)
     Uploader(store, (tmp_path / "bucket").as_uri()).sync()
     found = CollectorRegistry()
     found.register(StoreCollector(store))
@@ -53,6 +60,34 @@ def test_scrape_reports_the_stores_contents(registry: CollectorRegistry) -> None
     assert value("kafka_server_brokertopicmetrics_bytesin_total", topic="orders") == sum(sizes)
 
 
+@pytest.mark.slow
+def test_tasks_are_counted_at_a_cost_that_ignores_the_backlog(tmp_path: Path) -> None:
+    with closing(Tasks(tmp_path / "jobs.klite")) as app:
+        registry = CollectorRegistry()
+        registry.register(StoreCollector(app.store))
+        task = declare(app, lambda: throw(ValueError("no")))
+
+        def count(status: str) -> float | None:
+            return registry.get_sample_value(f"kafkalite_tasks_{status}", {"prefix": "tasks"})
+
+        results = [task.enqueue() for _ in range(3)]
+        assert count("waiting") == 3
+        assert count("failed") == 0
+
+        queue = app.task_store.topics.queue("default", "normal")
+        with app.store.share_group("tasks", queue, acquire_timeout_ms=600_000) as group:
+            group.poll(max_records=1)
+            deliver(app, results[0])
+            assert count("waiting") == 2
+            assert count("failed") == 1
+
+            small = cost_of(lambda: count("failed"))
+            for _ in range(100):
+                task.enqueue()
+            assert count("waiting") == 102
+            assert_flat(small, cost_of(lambda: count("failed")), slack=20)  # The journal has another segment.
+
+
 def test_a_scrape_of_a_closed_store_fails(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> None:
     store = open_store(tmp_path / "shop.klite")
     collector = StoreCollector(store)
@@ -64,6 +99,7 @@ def test_a_scrape_of_a_closed_store_fails(open_store: Callable[..., kafkalite.St
 def test_the_dashboard_the_alerts_and_the_page_name_what_is_exported(registry: CollectorRegistry) -> None:
     summaries = [name for name, (kind, _) in broker_metrics.FAMILIES.items() if kind == "summary"]
     exported = {sample.name for family in registry.collect() for sample in family.samples}
+    exported |= ONLY_WITH_LAG
     exported |= {*broker_metrics.FAMILIES, *(f"{name}_count" for name in summaries), *ONLY_WITH_A_BACKUP}
     dashboard = json.loads(DASHBOARD.read_text())
     shown = {target["expr"] for panel in dashboard["panels"] for target in panel["targets"]}

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from operator import attrgetter
 from typing import Any
 
 import rich_click as click
@@ -23,6 +22,9 @@ from kafkalite.cli.options import (
 )
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
 from kafkalite.config import as_text
+from kafkalite.console import diagnosis
+from kafkalite.log import printable
+from kafkalite.system import clock
 
 complete_group = partial(complete_names, lambda opened: [one.group_id for one in opened.admin.groups()])
 
@@ -39,15 +41,18 @@ def group() -> None:
 @store_or_url_argument
 @json_option
 def list_(store: str, *, as_json: bool) -> None:
-    """List the groups of a store: type, state, members and lag."""
+    """List the groups of a store: type, state, members and lag.
+
+    The state is "Stalled" if records have waited for a minute without progress. `group describe` shows where.
+    """
     with open_store(store) as opened:
         found = opened.admin.groups()
     if as_json:
         for one in found:
-            fields = {"group": one.group_id, "type": one.type, "state": one.state}
+            fields = {"group": one.group_id, "type": one.type, "state": one.state, "stalled": one.is_stalled}
             output.print_json(fields | {"members": len(one.members), "lag": one.lag})
     elif found or not output.is_terminal():
-        rows = [(one.group_id, one.type, one.state, len(one.members), one.lag) for one in found]
+        rows = [(one.group_id, one.type, diagnosis.status(one), len(one.members), one.lag) for one in found]
         output.print_table(["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"], rows, right=["MEMBERS", "LAG"])
     else:
         output.print_message("there are no groups")
@@ -68,6 +73,9 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
     offset, before which all records are finished, and in-flight records, which members have acquired.
 
     The group's lag is the sum of the LAG column. A partition without a committed offset has no lag, as in Kafka.
+
+    AGE is that of the oldest unprocessed record. Hints say why a group is behind: it is stalled, it has no members, or
+    a record is being retried. Clients of a server have no PID.
     """
     with open_store(store) as opened:
         listed = {} if names else {one.group_id: one for one in opened.admin.groups()}
@@ -83,6 +91,8 @@ def _as_json(found: kafkalite.GroupInfo) -> dict[str, Any]:
         "group": found.group_id,
         "type": found.type,
         "state": found.state,
+        "stalled": found.is_stalled,
+        "hints": diagnosis.hints(found),
         "epoch": found.epoch,
         "assignor": found.assignor,
         "lag": found.lag,
@@ -90,33 +100,71 @@ def _as_json(found: kafkalite.GroupInfo) -> dict[str, Any]:
             {
                 "member": one.member_id,
                 "client": one.client_id,
+                "host": one.host,
+                "pid": one.pid,
                 "instance": one.instance_id,
                 "epoch": one.epoch,
                 "partitions": [f"{each.topic}-{each.partition}" for each in one.partitions],
             }
             for one in found.members
         ],
-        "partitions": [one._asdict() for one in found.partitions],
+        "partitions": [partition._asdict() | {"age_seconds": _age(partition)} for partition in found.partitions],
     }
 
 
-def _print(found: kafkalite.GroupInfo) -> None:
-    fields = {"group": found.group_id, "type": found.type, "state": found.state, "epoch": found.epoch, "lag": found.lag}
-    output.print_fields(fields | ({"assignor": found.assignor} if found.assignor else {}))
-    if found.members:
+def _age(partition: kafkalite.GroupPartition) -> float | None:
+    return diagnosis.age_seconds(partition.oldest_timestamp_ms, clock.now_ms())
+
+
+def _print(info: kafkalite.GroupInfo) -> None:
+    state = diagnosis.status(info)
+    fields = {"group": info.group_id, "type": info.type, "state": state, "epoch": info.epoch, "lag": info.lag}
+    if info.assignor:
+        fields["assignor"] = info.assignor
+    output.print_fields(fields)
+
+    if info.members:
         output.print_heading("members")
-        rows = [
-            (one.member_id, one.client_id, one.instance_id, one.epoch, len(one.partitions)) for one in found.members
-        ]
-        output.print_table(["MEMBER", "CLIENT", "INSTANCE", "EPOCH", "PARTITIONS"], rows, right=["EPOCH", "PARTITIONS"])
+        _print_members(info.members)
     output.print_heading("partitions")
-    if found.type == "Share":
-        columns, last = ["TOPIC", "PARTITION", "START", "END", "LAG", "IN-FLIGHT", "DELAYED"], ["in_flight", "delayed"]
+    _print_partitions(info)
+
+    hints = diagnosis.hints(info)
+    if hints:
+        output.print_heading("hints")
+        for hint in hints:
+            output.print_line(printable(hint))
+
+
+def _print_members(members: Sequence[kafkalite.GroupMember]) -> None:
+    rows = []
+    for member in members:
+        # As a number, the PID would get a thousands separator.
+        pid = None if member.pid is None else str(member.pid)
+        names = (member.member_id, member.client_id, member.host, pid, member.instance_id)
+        rows.append((*names, member.epoch, len(member.partitions)))
+
+    columns = ["MEMBER", "CLIENT", "HOST", "PID", "INSTANCE", "EPOCH", "PARTITIONS"]
+    output.print_table(columns, rows, right=["PID", "EPOCH", "PARTITIONS"])
+
+
+def _print_partitions(info: kafkalite.GroupInfo) -> None:
+    is_share = info.type == "Share"
+    if is_share:
+        columns = ["TOPIC", "PARTITION", "START", "END", "LAG", "IN-FLIGHT", "DELAYED", "AGE"]
     else:
-        columns, last = ["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"], ["owner"]
-    progress = attrgetter("committed", "end", "lag", *last)
-    shown = [(one.topic, str(one.partition), *progress(one)) for one in found.partitions]
-    output.print_table(columns, shown, right=[*columns[1:5], "IN-FLIGHT", "DELAYED"])
+        columns = ["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "AGE", "MEMBER"]
+
+    rows = []
+    for partition in info.partitions:
+        seconds = _age(partition)
+        age = None if seconds is None else output.format_duration(seconds)
+        progress = (partition.topic, str(partition.partition), partition.committed, partition.end, partition.lag)
+        details = (partition.in_flight, partition.delayed, age) if is_share else (age, partition.owner)
+        rows.append((*progress, *details))
+
+    numbers = [column for column in columns if column not in ("TOPIC", "MEMBER")]
+    output.print_table(columns, rows, right=numbers)
 
 
 @group.command(

@@ -3,13 +3,22 @@ import { request } from "./api.js";
 import { Chart } from "./chart.js";
 import { ask, facts, notify } from "./dialog.js";
 import { badge, button, field, h, heading, href, input, link, note, panel, patch, select, table, tiles, timeInput } from "./dom.js";
-import { count, names, plural, rate } from "./format.js";
+import { count, duration, names, plural, rate } from "./format.js";
 import { listing } from "./listing.js";
 
 const POSITIONS = [["earliest", "the earliest offset"], ["latest", "the latest offset"], ["time", "a time (UTC)"], ["offset", "an offset"], ["shift", "the current offset, shifted"]];
 const MAX_PREVIEW_ROWS = 200;
 
-const stateBadge = (state) => badge(state, { Stable: "", Empty: "neutral" }[state] ?? "warning");
+const stateBadge = (state) => badge(state, { Stable: "", Empty: "neutral", Stalled: "bad" }[state] ?? "warning");
+
+// The age of a partition's oldest unprocessed record, and what keeps it there.
+function oldestRecord(partition) {
+  if (partition.age_seconds === null) return null;
+  return h("span", {},
+    partition.stalled_since_ms !== null && [badge("stalled", "bad"), " "],
+    partition.failed_attempts > 0 && [badge(plural(partition.failed_attempts, "failure"), "warning"), " "],
+    duration(partition.age_seconds * 1000));
+}
 
 export function show(container, route) {
   if (route.path[1]) return showGroup(container, route, route.path[1]);
@@ -48,6 +57,7 @@ export function groupList(route, topic, onLoad) {
 
 function showGroup(container, route, group) {
   const [summary, actions, lag] = [h("div", { className: "summary" }), h("div", { className: "buttons" }), lagChart(route)];
+  const hints = h("div");
   const offsets = listing(route, "offsets", {
     args: () => ({ group }),
     columns: ({ type }) => [
@@ -57,6 +67,7 @@ function showGroup(container, route, group) {
         && h("a", { href: href(["topics", one.topic, "records"], { partition: one.partition, from: "offset", offset: one.committed }) }, String(one.committed)) || null, "number", "committed"],
       ["End offset", (one) => String(one.end), "number wide", "end"],
       ["Lag", (one) => count(one.lag), "number", "lag"],
+      ["Oldest record", oldestRecord, "number", "age_seconds"],
       ...(type === "Share"
         ? [["In flight", (one) => count(one.in_flight), "number wide", "in_flight"], ["Delayed", (one) => count(one.delayed), "number wide", "delayed"]]
         : [["Member", (one) => one.owner, "wide name", "owner"]]),
@@ -70,13 +81,15 @@ function showGroup(container, route, group) {
       ["Member", (one) => one.member, "name", "member"],
       ["Client", (one) => one.client || null, "wide name", "client"],
       ["Host", (one) => one.host || null, "name", "host"],
+      ["PID", (one) => one.pid?.toString() ?? null, "number", "pid"],
       ["Partitions", (one) => count(one.partitions), "number", "partitions"],
     ],
     nothing: () => "This group has no active members.",
   });
-  container.append(heading(group, ["Groups", "#groups"], actions), summary, lag.element, panel("Offsets", offsets), panel("Members", members));
+  container.append(heading(group, ["Groups", "#groups"], actions), summary, hints, lag.element, panel("Offsets", offsets), panel("Members", members));
   route.poll("group", () => ({ group }), (info) => {
     patch(summary, tiles({ State: stateBadge(info.state), Type: info.type, Members: count(info.members), Lag: info.partitions ? count(info.lag) : null, Assignor: info.assignor || null }, "facts"));
+    patch(hints, info.hints.length > 0 && panel("Why it is behind", facts(...info.hints)));
     patch(actions, route.about.write && [button("Reset offsets", () => reset(route, group, info), "main"), button("Delete group", () => remove(route, group, info), "danger quiet")]);
     lag.draw(info);
   });

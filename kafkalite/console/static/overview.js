@@ -15,7 +15,8 @@ export function show(container, route) {
   const [summary, replicas, backup, disk] = [h("div"), h("div", {}, note("Loading …")), h("div"), h("div")];
   const [throughput, journal] = [new Chart(route.signal), new Chart(route.signal)];
   const clean = route.about.write && !route.about.is_remote && button("Clean now", () => cleanNow(route));
-  container.append(heading("Overview", null, clean), summary, h("div", { className: "columns" },
+  const warnings = h("div");
+  container.append(heading("Overview", null, clean), warnings, summary, h("div", { className: "columns" },
     h("div", {}, panel("Throughput", throughput.element), panel("Replicas", replicas), panel("Backup", backup)),
     h("div", {}, panel("Disk", disk, journal.element))));
   let answeredAt = performance.now();
@@ -23,7 +24,7 @@ export function show(container, route) {
     answeredAt = performance.now();
     patch(replicas, describeBrokers(brokers, route.about));
   }, { onError: (error) => patch(replicas, note(error.message)) });
-  route.poll("overview", () => ({}), ({ status, totals, stats, history, largest }) => {
+  route.poll("overview", () => ({}), ({ status, stalled, totals, stats, history, largest }) => {
     const unit = totals?.topics && totals.bytes_per_s === null ? "Offsets/s" : "Records/s";
     patch(summary, h("div", {}, sampleStatus(status)), totals && tiles({
       "Partitions": count(totals.partitions),
@@ -35,6 +36,7 @@ export function show(container, route) {
     }));
     if (status.error && performance.now() - answeredAt > SILENT_MS) patch(replicas, note("Their state is unknown, because no leader responds."));
     if (!totals) return;
+    patch(warnings, stalled.total > 0 && describeStalled(stalled));
     const unreported = (what) => note(`This cluster does not report ${what} to this user. Use the cluster's own tools.`);
     patch(backup, stats ? describeBackup(stats) : unreported("its backups"));
     patch(disk, stats ? describeDisk(stats, largest) : unreported("its disk usage"));
@@ -42,6 +44,12 @@ export function show(container, route) {
     journal.element.hidden = !stats;
     if (stats) journal.draw(history.time, [["Journal", history.journal_bytes]], { x: "Time (UTC)", y: "Journal size", isBytes: true });
   });
+}
+
+function describeStalled({ groups, total }) {
+  const links = groups.flatMap((name, index) => [index > 0 && ", ", link("groups", name)]);
+  const others = total > groups.length && ` and ${count(total - groups.length)} more`;
+  return h("p", { className: "alert" }, `${plural(total, "group is", "groups are")} stalled: `, links, others);
 }
 
 function describeBrokers(brokers, { is_remote: isRemote }) {

@@ -117,6 +117,8 @@ class ConsumerGroupMemberMetadata(MemberKey):
     rebalance_timeout_ms: Int32 = -1
     server_assignor: String | None = None
     classic_member_metadata: ClassicMemberMetadata | None = field(tag=0, default=None)
+    process: String = field(tag=100, default="")
+    """Not in Kafka: `host:pid` of a member that is a process of this machine."""
 
 
 class ConsumerGroupTargetAssignmentMetadata(GroupKey):
@@ -156,6 +158,12 @@ class ShareGroupMemberMetadata(MemberKey):
     client_id: String = ""
     client_host: String = ""
     subscribed_topic_names: Sequence[String] = ()
+    process: String = field(tag=100, default="")
+    """Not in Kafka: `host:pid` of a member that is a process of this machine."""
+    remote_host: String = field(tag=101, default="")
+    """Not in Kafka: the address of kafkalite's own client, since a `client_host` means a Kafka share consumer."""
+    join_timestamp_ms: Int64 = field(tag=102, default=0)
+    """Not in Kafka."""
 
 
 class ShareGroupMetadata(GroupKey):

@@ -23,6 +23,7 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from kafkalite import config
+from kafkalite.common import retry_note
 from kafkalite.common.offsets import check_offset, group_not_found
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.topic_state import TopicState
@@ -50,11 +51,12 @@ from kafkalite.local.groups.group_log import (
     offsets_of,
 )
 from kafkalite.local.groups.heartbeat import heartbeat_service
+from kafkalite.local.groups.stalls import Activity, mark_stalled
 from kafkalite.local.groups.state_machine import GroupStateMachine
 from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import admin as share_groups
 from kafkalite.local.share_groups.membership import group_epoch, is_share_group, live_members
-from kafkalite.local.share_groups.state import ShareState
+from kafkalite.local.share_groups.state import SharePartitionKey, SharePartitionProgress, ShareState
 from kafkalite.log import rarely
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
 from kafkalite.storage import group_config, internal_logs
@@ -278,12 +280,17 @@ def delete_unused(engine: Engine, oldest_ms: int) -> int:
 
 def _activity_times(snapshot: Snapshot, group_id: str) -> Iterator[int]:
     """Yield the times of a group's last membership change, and of each offset's commit."""
+    yield from _assignment_times(snapshot, group_id)
+    for commit in records_of_kind(snapshot, OffsetCommit, group_id):
+        yield commit.commit_timestamp_ms
+
+
+def _assignment_times(snapshot: Snapshot, group_id: str) -> Iterator[int]:
+    """Yield the time of a group's last membership change, as a consumer group and as a classic one."""
     for target in records_of_kind(snapshot, ConsumerGroupTargetAssignmentMetadata, group_id):
         yield target.assignment_timestamp_ms
     for classic_group in records_of_kind(snapshot, GroupMetadata, group_id):
         yield classic_group.current_state_timestamp_ms
-    for commit in records_of_kind(snapshot, OffsetCommit, group_id):
-        yield commit.commit_timestamp_ms
 
 
 def _group_deletion(snapshot: Snapshot, group_id: str) -> list[Append]:
@@ -426,34 +433,54 @@ def _describe_share_group(engine: Engine, group_id: str) -> GroupInfo:
         return members, existing_topics, group_epoch(snapshot, group_id)
 
     members, topics, epoch = engine.read(read_group)
-    partitions = _share_partitions(engine, group_id, topics)
+    partitions = _share_partitions(engine, group_id, topics, members)
     member_infos = tuple(_describe_share_member(member, epoch, partitions) for member in members)
     state = "Stable" if members else "Empty"
     return GroupInfo(group_id, state, epoch, assignor="", members=member_infos, partitions=partitions, type="Share")
 
 
-def _share_partitions(engine: Engine, group_id: str, topics: list[TopicState]) -> tuple[GroupPartition, ...]:
+def _share_partitions(
+    engine: Engine, group_id: str, topics: list[TopicState], members: list[ShareGroupMemberMetadata]
+) -> tuple[GroupPartition, ...]:
     """Describe a share group's progress in the partitions of these topics."""
     bounds = {topic: log_reader.bounds(engine, topic, range(topic.partition_count)) for topic in topics}
+    subscribed_names = {name for member in members for name in member.subscribed_topic_names}
 
-    partitions = []
+    activities = []
     for key, progress in share_groups.progress(engine, group_id, topics):
         # A partition may have been added since the bounds were read.
         log_start, _ = bounds[key.topic].get(key.partition, (0, 0))
-        partitions.append(
-            GroupPartition(
-                topic=key.topic.name,
-                partition=key.partition,
-                owner=None,
-                committed=progress.start_offset,
-                end=progress.end,
-                lag=progress.unfinished,
-                in_flight=progress.in_flight,
-                start=log_start,
-                delayed=progress.delayed,
-            )
+        oldest_ms = None
+        if progress.unfinished:
+            oldest_ms = log_reader.next_timestamp(engine, key.topic, key.partition, progress.start_offset)
+
+        partition = GroupPartition(
+            topic=key.topic.name,
+            partition=key.partition,
+            owner=None,
+            committed=progress.start_offset,
+            end=progress.end,
+            lag=progress.unfinished,
+            in_flight=progress.in_flight,
+            start=log_start,
+            delayed=progress.delayed,
+            oldest_timestamp_ms=oldest_ms,
+            failed_attempts=progress.failed_attempts,
         )
-    return tuple(partitions)
+        reader = group_id if key.topic.name in subscribed_names else None
+        waiting_since_ms = _ready_since(engine, key, progress) if progress.delayed else oldest_ms
+        activities.append(Activity(partition, reader, waiting_since_ms, progress.written_at_ms))
+
+    joined_at_ms = max((member.join_timestamp_ms for member in members), default=0)
+    return mark_stalled(activities, joined_at_ms)
+
+
+def _ready_since(engine: Engine, key: SharePartitionKey, progress: SharePartitionProgress) -> int | None:
+    """Return when a share partition with retries first had a record to deliver. A retry counts once it is due."""
+    times_ms = [progress.retry_due_ms]
+    if progress.unfinished > progress.delayed:
+        times_ms.append(log_reader.next_timestamp(engine, key.topic, key.partition, progress.window_start))
+    return min((time_ms for time_ms in times_ms if time_ms is not None), default=None)
 
 
 def _describe_share_member(
@@ -465,10 +492,12 @@ def _describe_share_member(
         for partition in partitions
         if partition.topic in member.subscribed_topic_names
     )
+    host, pid = _host_and_pid(member.process, member.client_host or member.remote_host or LOCAL_HOST)
     return GroupMember(
         member_id=member.member_id,
         client_id=member.client_id,
-        host=member.client_host or LOCAL_HOST,
+        host=host,
+        pid=pid,
         instance_id=None,
         epoch=epoch,
         partitions=assignment,
@@ -496,25 +525,43 @@ def _describe_consumer_group(engine: Engine, group_id: str) -> GroupInfo:
     info, commits, topics = engine.read(read_group)
     owners = {partition: member.member_id for member in info.members for partition in member.partitions}
 
-    partitions = []
+    activities = []
     for topic in topics:
         bounds = log_reader.bounds(engine, topic, range(topic.partition_count))
         for number, (start, end) in bounds.items():
+            owner = owners.get(TopicPartition(topic.name, number))
+            partition = GroupPartition(topic.name, number, owner, committed=None, end=end, lag=None, start=start)
+            committed_at_ms = 0
+
             commit = commits.get((topic.name, number))
             # Kafka clients commit a negative offset to mean none.
             if commit is not None and commit.offset >= 0 and belongs_to(commit, topic):
-                offset = commit.offset
-                lag = log_reader.lag(engine, topic, number, offset, end)
-                metadata = commit.metadata
-            else:
-                offset = None
-                lag = None
-                metadata = ""
-            owner = owners.get(TopicPartition(topic.name, number))
-            partitions.append(
-                GroupPartition(topic.name, number, owner, offset, end, lag, start=start, metadata=metadata)
-            )
-    return info._replace(partitions=tuple(partitions))
+                partition = _with_commit(engine, topic, partition, commit)
+                committed_at_ms = commit.commit_timestamp_ms
+            activities.append(Activity(partition, owner, partition.oldest_timestamp_ms, committed_at_ms))
+
+    assigned_at_ms = engine.read(lambda snapshot: max(_assignment_times(snapshot, group_id), default=0))
+    return info._replace(partitions=mark_stalled(activities, assigned_at_ms))
+
+
+def _with_commit(engine: Engine, topic: TopicState, partition: GroupPartition, commit: OffsetCommit) -> GroupPartition:
+    """Add what follows from a committed offset to the description of a partition."""
+    lag = log_reader.lag(engine, topic, partition.partition, commit.offset, partition.end)
+    oldest_ms = None
+    if lag:
+        # Retention may have deleted the record at the committed offset.
+        offset = max(commit.offset, partition.start)
+        oldest_ms = log_reader.next_timestamp(engine, topic, partition.partition, offset)
+
+    failed_attempts, error = retry_note.decode(commit.metadata)
+    return partition._replace(
+        committed=commit.offset,
+        lag=lag,
+        metadata=commit.metadata,
+        oldest_timestamp_ms=oldest_ms,
+        failed_attempts=failed_attempts,
+        error=error,
+    )
 
 
 def _outline_consumer_group(group: GroupStateMachine, topics: TopicLookup) -> GroupInfo:
@@ -549,15 +596,30 @@ def _outline_classic_group(engine: Engine, group: GroupMetadata) -> GroupInfo:
 
 def _describe_member(group: GroupStateMachine, topics: TopicLookup, member_id: str) -> GroupMember:
     member = group.members[member_id]
+    host, pid = _host_and_pid(member.process, member.client_host)
     return GroupMember(
         member_id=member_id,
         client_id=member.client_id,
-        host=member.client_host,
+        host=host,
+        pid=pid,
         instance_id=member.instance_id,
         epoch=member.epoch,
         partitions=topics.names(member.owned),
         target=topics.names(group.target.get(member_id, frozenset())),
     )
+
+
+def _host_and_pid(process: str, client_host: str) -> tuple[str, int | None]:
+    """Split a member's `host:pid`. Only the address is known of a member that has none."""
+    host, _, pid = process.rpartition(":")
+    if not pid.isdecimal():
+        return client_host, None
+    return host, int(pid)
+
+
+def kafka_host(member: GroupMember) -> str:
+    """Return a member's `client_host` in Kafka's protocol."""
+    return member.host if member.pid is None else LOCAL_HOST
 
 
 def _exists(snapshot: Snapshot, group_id: str) -> bool:

@@ -88,6 +88,7 @@ class Join:
     client_host: str = ""
     rack_id: str | None = None
     classic: ClassicMemberMetadata | None = None
+    process: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,6 +236,8 @@ class ConsumerGroupMember:
     """When the member is fenced, unless it has released `revoking` by then, or has returned if it is away."""
     classic: ClassicMemberMetadata | None = None
     """Set for a Kafka client with the classic protocol. Only its server reads this."""
+    process: str = ""
+    """`host:pid`, unless the member is a Kafka client."""
 
     @property
     def owned(self) -> Partitions:

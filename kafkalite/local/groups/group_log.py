@@ -228,6 +228,7 @@ class LoadedGroup:
                 rebalance_timeout_ms=member.rebalance_timeout_ms,
                 server_assignor=member.assignors[0] if member.assignors else None,
                 classic_member_metadata=member.classic,
+                process=member.process,
             ),
             ConsumerGroupTargetAssignmentMember(
                 group_id=group_id,
@@ -313,6 +314,7 @@ def _member_from_record(record: ConsumerGroupMemberMetadata) -> ConsumerGroupMem
         client_host=record.client_host,
         rack_id=record.rack_id,
         classic=record.classic_member_metadata,
+        process=record.process,
     )
 
 

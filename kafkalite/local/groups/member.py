@@ -62,7 +62,7 @@ from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import clock
+from kafkalite.system import clock, processes
 from kafkalite.system.member_file import HEARTBEAT, PASSIVE, file_name, new_name
 from kafkalite.system.shared_page import SharedPage, epoch_slot
 
@@ -254,6 +254,7 @@ class Membership:
             client_host=self._host,
             rack_id=self.rack_id,
             classic=settings.get("classic"),
+            process=str(processes.current()) if self._host == LOCAL_HOST else "",
         )
 
     def sync(self) -> tuple[Partitions, Partitions]:

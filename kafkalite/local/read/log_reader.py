@@ -231,6 +231,20 @@ def lag(engine: Engine, topic: TopicState, partition: int, offset: int, end: int
     return 0
 
 
+def next_timestamp(engine: Engine, topic: TopicState, partition: int, offset: int) -> int | None:
+    """Return the timestamp of the record that a reader at `offset` gets next, or None if there is none to read."""
+    reader = LogReader(engine, topic, partition, offset, end=offset + 1)
+    with suppress(CorruptRecordError, OffsetOutOfRangeError):
+        while (encoded := reader.next_encoded()) is not None:
+            envelope, payload = encoded
+            offsets, timestamps_ms, *_ = batch.columns(envelope, payload, with_headers=False)
+            index = bisect_left(offsets, offset)
+            if index < len(offsets):
+                # A Kafka client may send records without timestamps. Their batch then has the time of its append.
+                return envelope.max_timestamp if timestamps_ms[index] < 0 else timestamps_ms[index]
+    return None
+
+
 class LogReader:
     """Reads one partition forward. `offset` is the next one to read."""
 

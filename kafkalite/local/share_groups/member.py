@@ -11,6 +11,7 @@ A *retry* is a record that was released with a delay. A record that is rejected 
 the offsets before which the member acquires records. With None, there is no limit.
 """
 
+import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -26,7 +27,7 @@ from kafkalite.formats.records.budget import is_budget_spent
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.groups import leftovers
 from kafkalite.local.share_groups import membership
-from kafkalite.local.share_groups.membership import Client
+from kafkalite.local.share_groups.membership import EMBEDDED, Client
 from kafkalite.local.share_groups.records import HeldRecords, SharePartitionReader, letter_size, max_letter_bytes
 from kafkalite.local.share_groups.retries import forget_deleted
 from kafkalite.local.share_groups.state import (
@@ -53,6 +54,9 @@ from kafkalite.system.member_file import MemberFile, new_name
 from kafkalite.system.wakeup import Interest, Wait
 
 MAX_LETTERS_PER_COMMIT: Final = 250
+REMOTE_PREFIX: Final = "remote-"
+OWN_MEMBER_ID: Final = re.compile(f"({LOCAL_PREFIX}|{REMOTE_PREFIX})[0-9a-f]+")
+"""The ids of kafkalite's own members. That of a Kafka share consumer starts with the id that the client chose."""
 UNDECIDED_MS: Final = 200
 """How long a member acquires nothing at or after a record of an open transaction before it tries again."""
 
@@ -64,10 +68,10 @@ class LocalShareMember:
         self,
         engine: Engine,
         config: ShareConfig,
-        client_id: str | None = None,
+        client: Client = EMBEDDED,
         charge: Callable[[int], None] | None = None,
     ) -> None:
-        """A server passes the `client_id` of the client that it acts for.
+        """A server passes the `client` that it acts for.
 
         It also passes `charge`, which is called with the bytes of the dead letters in each commit.
         """
@@ -78,7 +82,7 @@ class LocalShareMember:
 
         self._file_name = new_name()
         self._file: MemberFile | None = None
-        id_prefix = LOCAL_PREFIX if client_id is None else "remote-"
+        id_prefix = LOCAL_PREFIX if client is EMBEDDED else REMOTE_PREFIX
         self.member_id = id_prefix + self._file_name
         self._state = ShareState(
             engine,
@@ -86,7 +90,7 @@ class LocalShareMember:
             max_delivery_count=config.max_delivery_count,
             acquire_timeout_ms=config.acquire_timeout_ms,
             has_dead_letter=config.dead_letter is not None,
-            client=Client(client_id or ""),
+            client=client,
         )
 
         self._partition_counts = [0] * len(config.sources)

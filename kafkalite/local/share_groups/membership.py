@@ -1,7 +1,7 @@
 """The members of share groups: volatile rows of the index, which are valid only while their processes run.
 
     key      the key of Kafka's ShareGroupMemberMetadata
-    value    its value: the topics to which the member subscribes
+    value    its value: the topics to which the member subscribes, where it runs, and when it joined
 
 A member adds its row when it joins, and removes it when it leaves. The rows of a killed process are ignored, and the
 next member that joins removes them.
@@ -28,6 +28,7 @@ from kafkalite.storage import internal_logs
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.storage.state_records import find_record
+from kafkalite.system import clock, processes
 from kafkalite.system.member_file import MemberFiles
 
 
@@ -86,6 +87,8 @@ class Client(NamedTuple):
 
     client_id: str = ""
     host: str = ""
+    remote_host: str = ""
+    """The address of one of kafkalite's own members that is connected to a server."""
 
 
 EMBEDDED: Final = Client()
@@ -104,12 +107,16 @@ def enter(
         if not files.is_alive(other_member.member_id):
             leave(snapshot, group_id, other_member.member_id)
 
+    is_local = not client.host and not client.remote_host
     member = ShareGroupMemberMetadata(
         group_id=group_id,
         member_id=member_id,
         client_id=client.client_id,
         client_host=client.host,
         subscribed_topic_names=topics,
+        process=str(processes.current()) if is_local else "",
+        remote_host=client.remote_host,
+        join_timestamp_ms=clock.now_ms(),
     )
     snapshot.set_share_member(member.key(), member.value())
 

@@ -68,17 +68,17 @@ def earliest(snapshot: Snapshot, state_key: bytes) -> Retry | None:
     return next(waiting(snapshot, state_key))
 
 
-def count(snapshot: Snapshot, state_key: bytes, start: int) -> tuple[int, int | None]:
-    """Return the number of waiting records from offset `start` on, and the lowest of their offsets, if any."""
+def count(snapshot: Snapshot, state_key: bytes, start: int) -> tuple[int, Resume | None]:
+    """Return the number of waiting records from offset `start` on, and the range with the lowest offset, if any."""
     total = 0
-    lowest_offset: int | None = None
+    lowest: Resume | None = None
     for retry in waiting(snapshot, state_key):
         first = max(start, retry.records.first)
         if first <= retry.records.last:
             total += retry.records.last + 1 - first
-            if lowest_offset is None or first < lowest_offset:
-                lowest_offset = first
-    return total, lowest_offset
+            if lowest is None or first < lowest.first:
+                lowest = Resume(first, retry.records.last, retry.records.delivery_count)
+    return total, lowest
 
 
 def forget(snapshot: Snapshot, prefix: bytes) -> list[Append]:

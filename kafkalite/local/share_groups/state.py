@@ -205,6 +205,14 @@ class SharePartitionProgress(NamedTuple):
     unfinished: int
     end: int
     delayed: int
+    failed_attempts: int
+    """The completed deliveries of the record at the start offset."""
+    window_start: int
+    """The first unfinished offset that is not waiting for a retry."""
+    retry_due_ms: int | None
+    """When the earliest retry is due. This and the next time are in ms since the Unix epoch."""
+    written_at_ms: int
+    """When the durable state last changed, or 0 if there is none."""
 
 
 class _Decoded(NamedTuple):
@@ -455,18 +463,7 @@ class ShareState:
 
         def scan(snapshot: Snapshot) -> None:
             for key in keys:
-                partition = self._load(snapshot, key).partition
-                end = snapshot.high_watermark(key.log_id)
-                in_flight = partition.in_flight(now_ms, self._dead_owners(partition))
-
-                # The window counts retries as finished, but they are not.
-                log_start = snapshot.log_start_offset(key.log_id)
-                retry_count, first_retry_offset = retries.count(snapshot, key.state_key, log_start)
-                start = partition.start_offset
-                if first_retry_offset is not None:
-                    start = min(start, first_retry_offset)
-                unfinished = partition.unfinished(end) + retry_count
-                progress_by_key[key] = SharePartitionProgress(start, in_flight, unfinished, end, retry_count)
+                progress_by_key[key] = self._read_progress(snapshot, key, now_ms)
 
         self._engine.read(scan)
 
@@ -477,6 +474,36 @@ class ShareState:
                 lag = log_reader.lag(self._engine, key.topic, key.partition, progress.start_offset, progress.end)
                 progress_by_key[key] = progress._replace(unfinished=min(progress.unfinished, lag))
         return progress_by_key
+
+    def _read_progress(self, snapshot: Snapshot, key: SharePartitionKey, now_ms: int) -> SharePartitionProgress:
+        loaded = self._load(snapshot, key)
+        partition = loaded.partition
+        end = snapshot.high_watermark(key.log_id)
+
+        start = partition.start_offset
+        failed_attempts = 0
+        spans = loaded.snapshot.batches
+        if spans and spans[0].first == start:
+            failed_attempts = spans[0].delivery_count
+
+        # The window counts retries as finished, but they are not.
+        retry_count, lowest_retry = retries.count(snapshot, key.state_key, loaded.log_start_offset)
+        if lowest_retry is not None and lowest_retry.first < start:
+            start = lowest_retry.first
+            failed_attempts = lowest_retry.delivery_count
+        earliest_retry = retries.earliest(snapshot, key.state_key) if retry_count else None
+
+        return SharePartitionProgress(
+            start_offset=start,
+            in_flight=partition.in_flight(now_ms, self._dead_owners(partition)),
+            unfinished=partition.unfinished(end) + retry_count,
+            end=end,
+            delayed=retry_count,
+            failed_attempts=failed_attempts,
+            window_start=partition.start_offset,
+            retry_due_ms=None if earliest_retry is None else earliest_retry.due_ms,
+            written_at_ms=0 if loaded.stored is None else loaded.stored.write_timestamp_ms,
+        )
 
     def describe(self, keys: Sequence[SharePartitionKey]) -> list[dict[str, object]]:
         """Return the state of the partitions, as plain data."""
@@ -880,12 +907,11 @@ def first_unfinished(snapshot: Snapshot, key: SharePartitionKey) -> int:
     """Return the offset before which the group has finished all records, and none waits for a retry."""
     stored = _decode(key.state_key, snapshot.state(SHARE_LOG, key.state_key))
     start_offset = stored.start_offset if stored else 0
-    # Records that wait for a retry have left the window, so the start offset may have passed them. Besides their
-    # number, `count` returns the lowest of their offsets that is not before the log start offset.
-    _, first_retry_offset = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
-    if first_retry_offset is None:
+    # Records that wait for a retry have left the window, so the start offset may have passed them.
+    _, lowest_retry = retries.count(snapshot, key.state_key, snapshot.log_start_offset(key.log_id))
+    if lowest_retry is None:
         return start_offset
-    return min(start_offset, first_retry_offset)
+    return min(start_offset, lowest_retry.first)
 
 
 def overlapping(ranges: Sequence[_Range], first: int, last: int) -> _Range | None:

@@ -10,6 +10,7 @@ from confluent_kafka import admin as kafka
 
 from kafkalite import config, model
 from kafkalite.backend import Topics
+from kafkalite.common import retry_note
 from kafkalite.common.acls import sorted_acls
 from kafkalite.common.credentials import ITERATIONS
 from kafkalite.common.offsets import group_not_found
@@ -299,7 +300,9 @@ def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: Metada
         for number, (start, end) in topics.bounds(topic, range(topic.partition_count)).items():
             at = committed.get(key := (name, number))
             lag, text = (None, "") if at is None else (max(0, end - at), metadata.get(key, ""))
-            partitions.append(GroupPartition(name, number, owners.get(key), at, end, lag, None, start, text))
+            partition = GroupPartition(name, number, owners.get(key), at, end, lag, None, start, text)
+            failed_attempts, error = retry_note.decode(text)
+            partitions.append(partition._replace(failed_attempts=failed_attempts, error=error))
     state, kind = group.state.name.capitalize(), group.type.name.capitalize()
     return GroupInfo(
         group.group_id, state, NO_EPOCH, group.partition_assignor, members, tuple(partitions),

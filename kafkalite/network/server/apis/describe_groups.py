@@ -11,7 +11,7 @@ from kafkalite.errors import GroupNotFoundError, KafkaliteError
 from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.formats.codec.group_records import LOCAL_HOST
 from kafkalite.formats.codec.internal_records import check_group_id
-from kafkalite.local.groups.admin import outline, try_remove_dead
+from kafkalite.local.groups.admin import kafka_host, outline, try_remove_dead
 from kafkalite.model import GroupInfo
 from kafkalite.model import GroupMember as Embedded
 from kafkalite.network.protocol.apis.describe_groups import (
@@ -54,7 +54,7 @@ def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGro
         info = outline(call.broker.engine, group_id)
         if info is None:
             raise group_not_found(group_id)
-        if info.type == "Share" or all(one.host != LOCAL_HOST for one in info.members):
+        if info.type == "Share" or all(kafka_host(member) != LOCAL_HOST for member in info.members):
             raise GroupNotFoundError(f"the group {group_id!r} is not a classic group: use {info.type}GroupDescribe")
     except KafkaliteError as error:
         code = 0 if call.version < 6 and isinstance(error, GroupNotFoundError) else code_of(error)
@@ -84,7 +84,7 @@ def _embedded(info: GroupInfo, call: Call) -> DescribedGroup:
     members = [
         DescribedGroupMember(
             member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
-            client_host=one.host, member_metadata=b"", member_assignment=_assignment(one, call),
+            client_host=kafka_host(one), member_metadata=b"", member_assignment=_assignment(one, call),
         )
         for one in info.members
     ]  # fmt: skip

@@ -24,6 +24,7 @@ from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.local.share_groups.member import LocalShareMember
+from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET
 from kafkalite.model import TopicPartition
 from kafkalite.network.protocol.apis.share import (
@@ -67,7 +68,8 @@ async def share(request: ShareRequest, call: Call) -> ShareResponse:
         match request.action:
             case ShareAction.JOIN:
                 config = await call.run(_config, request, call)
-                member = LocalShareMember(call.broker.engine, config, call.client_id, call.charge)
+                client = Client(call.client_id, remote_host=call.client_host)
+                member = LocalShareMember(call.broker.engine, config, client, call.charge)
                 if config.dead_letter is not None:
                     call.charge(0)  # it waits for the letters of its earlier connections
                 await call.broker.share_groups.attach(AttachedMember(member, config, call.stream))

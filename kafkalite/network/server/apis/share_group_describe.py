@@ -3,8 +3,8 @@
 from collections import defaultdict
 
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
-from kafkalite.formats.codec.group_records import LOCAL_HOST
-from kafkalite.local.groups.admin import describe_group
+from kafkalite.local.groups.admin import describe_group, kafka_host
+from kafkalite.local.share_groups.member import OWN_MEMBER_ID
 from kafkalite.model import GroupInfo, GroupMember
 from kafkalite.network.protocol.apis.consumer_group_describe import Assignment, TopicPartitions
 from kafkalite.network.protocol.apis.share_group_describe import (
@@ -68,12 +68,13 @@ def _member(group_id: str, member: GroupMember, call: Call) -> Member:
         TopicPartitions(topic_id=call.topic(name).topic_id, topic_name=name, partitions=numbers)
         for name, numbers in partitions.items()
     ]
-    member_id = member.member_id if member.host == LOCAL_HOST else client_member_id(member.member_id)
+    is_own = OWN_MEMBER_ID.fullmatch(member.member_id)
+    member_id = member.member_id if is_own else client_member_id(member.member_id)
     epoch, names = member.epoch, sorted(partitions)
     if session := call.broker.share_groups.session(group_id, member_id):
         epoch, names = session.member_epoch, [name for name in session.topics if call.allows("TOPIC", name)]
     return Member(
-        member_id=member_id, member_epoch=epoch, client_id=member.client_id, client_host=member.host,
+        member_id=member_id, member_epoch=epoch, client_id=member.client_id, client_host=kafka_host(member),
         subscribed_topic_names=names,
         assignment=Assignment(topic_partitions=assignment),
     )  # fmt: skip

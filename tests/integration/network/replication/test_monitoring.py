@@ -12,6 +12,7 @@ import kafkalite
 from kafkalite.metrics import StoreCollector
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.network.server.http.monitoring_port import MonitoringPort
+from kafkalite.tasks.task_store import TaskStore
 from tests.integration.network.replication.kit import Hosts, create_topic, needs_etcd
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_host_ports
@@ -71,6 +72,17 @@ def test_probes_and_counters_through_a_failover(hosts: Hosts, start: Callable[[s
     until_reported(ports[leader], {f"{MANAGER}underminisrpartitioncount": 1, "kafka_brokers": 1})
     assert get(ports[leader], "/readyz") == (503, "this leader has too few in-sync replicas")
     assert get(ports[leader], "/healthz") == OK
+
+
+def test_followers_report_the_tasks_too(hosts: Hosts, start: Callable[[str], int]) -> None:
+    ports = [start(name) for name in "abc"]
+    until(lambda: all(get(port, "/readyz") == OK for port in ports))
+
+    with kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports['a']}") as store:
+        TaskStore(store)
+
+    for port in ports:
+        until_reported(port, {"kafkalite_tasks_failed tasks": 0, "kafkalite_tasks_waiting tasks": 0})
 
 
 @pytest.mark.full

@@ -34,7 +34,7 @@ def test_list_shows_state_members_and_lag(run: Run, billed: Path) -> None:
         ["GROUP", "TYPE", "STATE", "MEMBERS", "LAG", "billing", "Consumer", "Empty", "0", "2"],
     )
     assert json.loads(run("group", "list", billed, "--json").stdout) == {
-        "group": "billing", "type": "Consumer", "state": "Empty", "members": 0, "lag": 2
+        "group": "billing", "type": "Consumer", "state": "Empty", "stalled": False, "members": 0, "lag": 2
     }  # fmt: skip
 
 
