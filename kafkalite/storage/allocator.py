@@ -45,6 +45,8 @@ SHORT_TIMEOUT: Final = 1.0
 """Seconds to wait for a lock where the caller can continue without it, for example by using the reserve."""
 RETRY_SECONDS: Final = 1.0
 """After a failure, no segment is prepared in the background for this long."""
+FIT_MARGIN: Final = 1024 * KIB
+"""What `fit_spare` adds, because a batch that does not fit leaves the rest of a segment unused."""
 MIN_UNUSED_INDEX_BYTES: Final = 512 * KIB
 """The index is compacted only if that frees at least this much."""
 INDEX_CLEANINGS_PER_BOUND: Final = 8
@@ -360,15 +362,37 @@ class Allocator:
         # A small store stays small, unless it has followers, which prepare only regular segments.
         stays_small = segment.is_small(store.journal.segments.used_bytes()) and store.committer.leadership is None
         min_size = segment.initial_size() if stays_small else segment.FIRST_SIZE
+        self._replace_spare(min_size, min_size, Priority.FREEING)
 
+    def fit_spare(self, needed: int) -> None:
+        """Size the prepared segment so that the journal has room for `needed` more bytes, and not much more.
+
+        Segments double in size, so copies that are meant to free space could otherwise preallocate all of it again.
+        """
+        store = self._store
+        positions = store.index.positions()
+        missing_bytes = needed - (positions.segment_size - segment.byte_of(positions.tail))
+        size = segment.FIRST_SIZE
+        if missing_bytes > segment.FIRST_SIZE // 2:
+            size = min(segment.min_size_for(missing_bytes + FIT_MARGIN), store.space.segment_limit())
+        elif positions.segment_size <= segment.FIRST_SIZE and positions.spare_size <= segment.FIRST_SIZE:
+            return  # Doubling so small a segment costs little.
+
+        is_fitting = abs(positions.spare_size - size) < segment.FIRST_SIZE // 2
+        has_room = store.space.room(Priority.APPEND) + positions.spare_size >= size
+        if has_room and not is_fitting:
+            with contextlib.suppress(StoreFullError):  # The commit that needs the segment prepares it then.
+                self._replace_spare(segment.FIRST_SIZE, size, Priority.APPEND)
+
+    def _replace_spare(self, min_size: int, max_size: int, priority: Priority) -> None:
         def replace() -> None:
             number = self._next_segment_number()
             is_still_next = self.announce(number, 0)
             if is_still_next:
-                size = self.create(number, min_size, min_size, Priority.FREEING)
+                size = self.create(number, min_size, max_size, priority)
                 self.announce(number, size)
 
-        store.locks.spare.holding(TIMEOUT, replace)
+        self._store.locks.spare.holding(TIMEOUT, replace)
 
     def create(self, number: int, min_size: int, max_size: int, priority: Priority) -> int:
         """Create an empty segment, as large as there is room for, and return its size. The caller holds SPARE."""

@@ -6,7 +6,8 @@ A removal only makes records unreadable. After a forced cleaning, a purge has th
     2  begins a new segment, so that all removed records lie before it
     3  rewrites the log of delayed records, unless all its records are still pending
     4  finds the earlier segments with dead frames of that log or of a topic, moves their live batches, and frees them.
-       The other internal logs have no users' records; they are rewritten only to empty such a segment
+       The other internal logs have no users' records; they are rewritten only to empty such a segment, or one in
+       which their own dead frames waste much space
     5  erases what is not part of the journal: the bytes after each segment's end, which a crash or a failover leaves,
        segments that are off the path, and unfinished copies beside the store. Damaged originals are only reported
 
@@ -56,6 +57,8 @@ PURGED: Final = ledger.MEMOS + b"purged"
 """The key of the row with the last purge that this replica has completed."""
 PATIENCE_SECONDS: Final = 10.0
 """How long to wait for backups, checks, replicas and scans to release the dead segments."""
+MAX_DEAD_RATIO: Final = 0.05
+"""A segment with more dead frames is emptied even if they are all of internal logs: they count as reclaimable."""
 PAUSE_SECONDS: Final = 0.25
 HANDOVER_SECONDS: Final = 5 * MAX_SLEEP
 """How long CLEANER stays free between two segments, so that a thread that polls the lock gets it."""
@@ -180,7 +183,9 @@ class Purge:
             progress(work_done, total_work)
             live_bytes = self._live_bytes_by_log(part.header.number)
             live_user_bytes = sum(size for log_id, size in live_bytes.items() if _has_user_records(log_id))
-            if self._stored_user_bytes(part) != live_user_bytes:
+            dead_bytes = part.end - live_bytes.total()
+            is_wasteful = dead_bytes > MAX_DEAD_RATIO * max(part.end, segment.FIRST_SIZE)
+            if is_wasteful or self._stored_user_bytes(part) != live_user_bytes:
                 segments_to_empty[part.header.number] = live_bytes.total()
 
         with locked():
@@ -195,10 +200,15 @@ class Purge:
             progress(work_done, total_work)
             clock.sleep(HANDOVER_SECONDS)
             with locked():
+                live_by_segment = segment_space.usage_before(engine, end).live
+                engine.allocator.fit_spare(sum(live_by_segment.get(unmoved, 0) for unmoved in segments_to_empty))
                 self.freed += self._free()  # Freeing the previous segment makes room for this one's copies.
                 size = self._live_bytes_by_log(number).total()
                 if size and not segment_space.relocate(engine, {number: size}):
                     raise _no_room_error()
+        if segments_to_empty:
+            # The copies have probably caused a large segment to be prepared, which only later appends would need.
+            engine.allocator.fit_spare(0)
         progress(total_work, total_work)
 
         # `relocate` moves everything but damaged batches.
