@@ -26,7 +26,7 @@ from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:
     from kafkalite.reports import CompactReport
-    from kafkalite.stats import PartitionStats, Stats
+    from kafkalite.stats import DiskUsage, PartitionStats, Stats
 
 T = TypeVar("T")
 P = TypeVar("P")
@@ -737,6 +737,10 @@ class Admin(Protocol):
     @idempotent
     def stats(self) -> "Stats":
         """Return the store's statistics. Those that the backend cannot report are None."""
+
+    @idempotent
+    def disk_usage(self) -> "DiskUsage":
+        """Return what the store's disk space is used for. Raises `UnsupportedError` on Apache Kafka."""
 
     @idempotent
     def brokers(self) -> list[BrokerInfo]:

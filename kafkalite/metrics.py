@@ -40,7 +40,7 @@ FAMILIES: Final = {
     "kafka_topic_partitions": ("gauge", "Partitions of a topic."),
     "kafka_topic_partition_current_offset": ("gauge", "End offset: the offset of the next record."),
     "kafka_topic_partition_oldest_offset": ("gauge", "Log start offset."),
-    "kafka_log_log_size": ("gauge", "Bytes of the batches, compressed."),
+    "kafka_log_log_size": ("gauge", "Disk space of a partition's batches."),
     "kafka_server_brokertopicmetrics_messagesin_total": (
         "counter",
         'Records appended; with topic="" to the whole store.',
@@ -64,7 +64,7 @@ FAMILIES: Final = {
     ),
     "kafkalite_commits_total": ("counter", "Atomic commits."),
     "kafkalite_segments": ("gauge", "Segments of the journal."),
-    "kafkalite_journal_bytes": ("gauge", "Bytes of the journal's segments."),
+    "kafkalite_journal_bytes": ("gauge", "Disk space of the journal, including reserved and reclaimable space."),
     "kafkalite_index_bytes": ("gauge", "Disk space used by the index."),
     "kafkalite_disk_free_bytes": ("gauge", "Available space on the store's file system."),
     "kafkalite_disk_size_bytes": ("gauge", "Size of the store's file system."),

@@ -1,10 +1,15 @@
-"""What `store.admin.stats()` and `store.admin.partition_stats()` return."""
+"""What `stats()`, `partition_stats()` and `disk_usage()` of `store.admin` return."""
 
+import shlex
 from dataclasses import asdict, dataclass
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 MaybeNone: TypeAlias = Any
 """None on Apache Kafka. As in typeshed, this spares code that only uses kafkalite stores a check for None."""
+_MIN_RECLAIMABLE_BYTES: Final = 2 * 1024 * 1024
+"""Less is not worth a purge, which preallocates up to 1.5 MiB."""
+_MIN_RECLAIMABLE_RATIO: Final = 0.05
+"""A smaller part of the store is not worth a purge, which reads all of it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +23,8 @@ class Stats:
         topics: The number of topics.
         partitions: The number of partitions.
         segments: The number of journal segments.
-        journal_bytes: The disk space of the segments, including the prepared one and excluding freed ones.
+        journal_bytes: The disk space of the segments, including their reserved and reclaimable space. `DiskUsage`
+            has the details.
         index_bytes: The disk space of the index.
         era: How many times the index was rebuilt after a machine crash or damage.
         unpublished_bytes: Bytes that are appended, but not yet flushed or visible.
@@ -90,7 +96,7 @@ class PartitionStats(NamedTuple):
         partition: The partition's number.
         start_offset: The log start offset.
         end_offset: The high watermark.
-        size_bytes: Bytes of its batches in the journal: compressed, without their frames.
+        size_bytes: The disk space of its batches in the journal: compressed, and including their frames.
         appended_bytes: Like `size_bytes`, but never decreasing: it includes what was removed since the first call.
         records: The number of committed records. Transaction markers, aborted or open transactions, and records that
             compaction removed have offsets, but do not count. Also None if a batch is damaged.
@@ -105,3 +111,91 @@ class PartitionStats(NamedTuple):
     appended_bytes: int | None = None
     records: int | None = None
     appended_records: int | None = None
+
+
+class DiskPart(NamedTuple):
+    """One use of a store's disk space.
+
+    Attributes:
+        name: A short name, such as `"index"`.
+        size_bytes: Its disk space.
+        description: What it contains.
+    """
+
+    name: str
+    size_bytes: int
+    description: str
+
+
+@dataclass(frozen=True, slots=True)
+class DiskUsage:
+    """What a store's disk space is used for. The parts add up to what `du` reports for the store's files.
+
+    In a replicated store, these are the leader's files.
+
+    Attributes:
+        topics: The bytes of each topic that has any, by name: the sum of its `PartitionStats.size_bytes`. Topics that
+            the user may not describe are left out.
+        topic_bytes: The bytes of all topics. Records count until the cleaner has applied retention or compaction.
+        internal_bytes: The internal logs, with scheduled records, committed offsets, transactions and the catalog.
+            Their outdated records count until the cleaner rewrites them.
+        index_bytes: The index, including key indexes, and free pages that it will reuse.
+        checkpoint_bytes: The copy of the index from which recovery starts.
+        header_bytes: The superblock, the headers of segments, the store's directory, and files with only a header.
+        runtime_bytes: The locks and shared memory that exist while the store is open.
+        reserved_bytes: Space that is preallocated for the journal, or set aside for a time when the disk is full.
+        reclaimable_bytes: Removed records that are still in the journal. `store.compact(purge=True)` frees them,
+            and often most of the reserved space too.
+        is_estimate: Whether so many batches have changed since the last cleaning that they were only sampled. That
+            affects how the journal is divided into topics, internal logs and reclaimable space.
+        is_replicated: Whether the store has replicas on other hosts.
+    """
+
+    topics: dict[str, int]
+    topic_bytes: int
+    internal_bytes: int
+    index_bytes: int
+    checkpoint_bytes: int
+    header_bytes: int
+    runtime_bytes: int
+    reserved_bytes: int
+    reclaimable_bytes: int
+    is_estimate: bool
+    is_replicated: bool
+
+    @property
+    def total_bytes(self) -> int:
+        """The sum of all parts."""
+        return sum(part.size_bytes for part in self.parts())
+
+    def parts(self) -> list[DiskPart]:
+        """List the parts, as the command line and the console show them.
+
+        Returns:
+            Every part, including the empty ones.
+        """
+        return [
+            DiskPart("topics", self.topic_bytes, "the records of all topics"),
+            DiskPart("internal", self.internal_bytes, "scheduled records, offsets, transactions, catalog"),
+            DiskPart("index", self.index_bytes, "offsets of batches, and key indexes"),
+            DiskPart("checkpoint", self.checkpoint_bytes, "a copy of the index, for recovery"),
+            DiskPart("headers", self.header_bytes, "of the store and its segments"),
+            DiskPart("runtime", self.runtime_bytes, "locks and shared memory of an open store"),
+            DiskPart("reserved", self.reserved_bytes, "preallocated for new records and for a full disk"),
+            DiskPart("reclaimable", self.reclaimable_bytes, "removed records, which a purge frees"),
+        ]
+
+    def reclaim_command(self, location: str) -> str | None:
+        """Return the shell command that frees `reclaimable_bytes`. It also works while the store is in use.
+
+        Args:
+            location: The store's path or URL.
+
+        Returns:
+            The command, or `None` if that would free less than 2 MiB, or less than 5% of the store.
+        """
+        if self.reclaimable_bytes < max(_MIN_RECLAIMABLE_BYTES, _MIN_RECLAIMABLE_RATIO * self.total_bytes):
+            return None
+        if self.is_replicated and not location.startswith("kafka://"):
+            location = "kafka://HOST:PORT"  # Only the leader may change a replica's files.
+        return shlex.join(["kafkalite", "compact", location, "--purge"])

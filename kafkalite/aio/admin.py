@@ -56,6 +56,7 @@ class Admin:
 
     brokers = in_thread(sync.Admin.brokers, MAINTENANCE)
     stats = in_thread(sync.Admin.stats, MAINTENANCE)
+    disk_usage = in_thread(sync.Admin.disk_usage, MAINTENANCE)
     partition_stats = in_thread(sync.Admin.partition_stats, MAINTENANCE)
 
     @property

@@ -18,7 +18,7 @@ from kafkalite.system import lifecycle
 
 if TYPE_CHECKING:
     from kafkalite.api.store import Store
-    from kafkalite.stats import PartitionStats, Stats
+    from kafkalite.stats import DiskUsage, PartitionStats, Stats
 
 
 @lifecycle.guarded()
@@ -320,6 +320,19 @@ class Admin:
         """
         self._handle.check_open()
         return self._backend.admin.stats()
+
+    def disk_usage(self) -> "DiskUsage":
+        """Measure what the store's disk space is used for. The cost does not grow with the number of records.
+
+        Returns:
+            The bytes of each topic, of the index and the other files, and those that are reserved or reclaimable.
+
+        Raises:
+            UnsupportedError: The cluster is Apache Kafka.
+            StorePermissionError: The user lacks DESCRIBE on the cluster of a kafkalite server.
+        """
+        self._handle.check_open()
+        return self._backend.admin.disk_usage()
 
     def partition_stats(self, *topics: str) -> "list[PartitionStats]":
         """Return the offsets, sizes and record counts of partitions.

@@ -12,7 +12,7 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.options import is_url
 from kafkalite.cli.position import bounds_of
-from kafkalite.stats import PartitionStats
+from kafkalite.stats import DiskUsage, PartitionStats
 
 MAX_BATCHES: Final = 300_000
 """Counting this many batches takes about a second."""
@@ -68,14 +68,26 @@ def by_topic(partitions: Iterable[PartitionStats]) -> dict[str, Count]:
     return {name: total(found) for name, found in groupby(partitions, lambda one: one.topic)}
 
 
-def topics_as_json(topics: dict[str, Count]) -> list[dict[str, Any]]:
-    """Return a JSON object for each topic."""
-    return [{"topic": name, "partitions": one.partitions} | one.as_json() for name, one in topics.items()]
+def topics_as_json(topics: dict[str, Count], usage: DiskUsage | None) -> list[dict[str, Any]]:
+    """Return a JSON object for each topic. Its bytes are null if the disk usage is unknown."""
+    objects = []
+    for name, count in topics.items():
+        size = usage.topics.get(name, 0) if usage else None
+        objects.append({"topic": name, "partitions": count.partitions, **count.as_json(), "bytes": size})
+    return objects
 
 
-def print_topics(topics: dict[str, Count]) -> None:
+def print_topics(topics: dict[str, Count], usage: DiskUsage | None) -> None:
     """Print a table of topics, with records if all counts are known, and otherwise with offsets."""
-    is_exact = all(one.records is not None for one in topics.values())
+    is_exact = all(count.records is not None for count in topics.values())
     columns = ["TOPIC", "PARTITIONS", "RECORDS" if is_exact else "OFFSETS"]
-    rows = [(name, one.partitions, one.records if is_exact else one.offsets) for name, one in topics.items()]
+    if usage:
+        columns.append("SIZE")
+
+    rows = []
+    for name, count in topics.items():
+        row: list[object] = [name, count.partitions, count.records if is_exact else count.offsets]
+        if usage:
+            row.append(output.size(usage.topics.get(name, 0)))
+        rows.append(row)
     output.print_table(columns, rows, right=columns[1:])

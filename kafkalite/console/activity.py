@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 import kafkalite
 from kafkalite.console import diagnosis
-from kafkalite.errors import StorePermissionError
-from kafkalite.stats import Stats
+from kafkalite.errors import StorePermissionError, UnsupportedError
+from kafkalite.stats import DiskUsage, Stats
 
 
 class TopicTotals(NamedTuple):
@@ -34,6 +34,8 @@ class Sample(NamedTuple):
     """None if the backend has no journal, or the user may not describe the cluster."""
     topics: Mapping[str, TopicTotals]
     groups: Mapping[str, kafkalite.GroupInfo]
+    disk_usage: DiskUsage | None = None
+    """None whenever `stats` is."""
 
 
 class Sampler:
@@ -51,7 +53,19 @@ class Sampler:
             sums: list[Any] = [_sum(column) for column in columns]
             topics[name] = TopicTotals(len(numbers), *sums)
         groups = {one.group_id: one for one in self._store.admin.groups()}
-        return Sample(time, self._stats(), topics, groups)
+
+        stats = self._stats()
+        usage = self._disk_usage() if stats else None
+        if usage:
+            # Where the sizes are estimated, every view shows the same estimate.
+            topics = {name: totals._replace(size_bytes=usage.topics.get(name, 0)) for name, totals in topics.items()}
+        return Sample(time, stats, topics, groups, usage)
+
+    def _disk_usage(self) -> DiskUsage | None:
+        try:
+            return self._store.admin.disk_usage()
+        except (StorePermissionError, UnsupportedError):
+            return None
 
     def _stats(self) -> Stats | None:
         try:

@@ -11,6 +11,7 @@ import kafkalite
 from kafkalite.console.activity import Sample, Sampler, compare
 from kafkalite.console.listing import Row
 from kafkalite.log import Outage
+from kafkalite.stats import DiskUsage
 
 INTERVAL_SECONDS: Final = 2.0
 """The time between two samples. A slow sample, as on a large cluster, is followed by a longer pause."""
@@ -112,8 +113,20 @@ class Live:
             "stalled": {"groups": stalled[:MAX_STALLED_GROUPS], "total": len(stalled)},
             "totals": snapshot.totals,
             "stats": stats and stats.as_dict(),
+            "disk": self._describe_disk(snapshot.sample.disk_usage),
             "history": {name: [point[name] for point in points] for name in ("time", *CHARTED)},
             "largest": nlargest(LARGEST_TOPICS, sized, key=lambda one: one["bytes"]),
+        }
+
+    def _describe_disk(self, usage: DiskUsage | None) -> Row | None:
+        if usage is None:
+            return None
+        return {
+            "parts": [part._asdict() for part in usage.parts()],
+            "total_bytes": usage.total_bytes,
+            "reclaimable_bytes": usage.reclaimable_bytes,
+            "reclaim_command": usage.reclaim_command(self._store.location),
+            "is_estimate": usage.is_estimate,
         }
 
     def brokers(self) -> list[Row]:
@@ -156,6 +169,8 @@ class Live:
             groups[name] |= {"type": group.type, "partitions": len(group.partitions)}
         totals |= {"topics": len(topics), "groups": len(groups)}
         totals["partitions"] = sum(one["partitions"] for one in topics.values())
+        if now.disk_usage:
+            totals |= {"disk_bytes": now.disk_usage.total_bytes, "reclaimable_bytes": now.disk_usage.reclaimable_bytes}
         self._snapshot = LiveSnapshot(now, totals, dict(sorted(topics.items())), dict(sorted(groups.items())))
         if is_point:
             lags = {name: groups[name]["lag"] for name in list(groups)[:MAX_LAG_HISTORIES]}

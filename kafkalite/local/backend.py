@@ -51,7 +51,7 @@ from kafkalite.system.wakeup import Wait
 if TYPE_CHECKING:
     from kafkalite.local.transactions.transactional_id import TransactionalIdClaim
     from kafkalite.reports import CompactReport
-    from kafkalite.stats import PartitionStats, Stats
+    from kafkalite.stats import DiskUsage, PartitionStats, Stats
     from kafkalite.storage.stats import PartitionWatch
 
 
@@ -301,6 +301,11 @@ class LocalAdmin:
         from kafkalite.storage.stats import collect_stats
 
         return collect_stats(self._engine)
+
+    def disk_usage(self) -> "DiskUsage":
+        from kafkalite.storage.disk_usage import measure_disk_usage
+
+        return measure_disk_usage(self._engine)
 
     def brokers(self) -> list[BrokerInfo]:
         return []

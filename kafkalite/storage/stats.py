@@ -33,6 +33,7 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger, secondary
 from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.journal import segment, upload_state
+from kafkalite.storage.journal.frame import padded_size
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
@@ -106,7 +107,7 @@ class _LogTally(NamedTuple):
     end: int = 0
     """The offset at which counting continues."""
     size: int = 0
-    """The bytes of the counted batches."""
+    """The bytes of the counted batches, including their frames."""
     records: int = 0
     """The committed records in the counted batches."""
     undecided: Mapping[int, int] = {}
@@ -306,9 +307,10 @@ def _add_batches(journal: Journal, log_id: int, tally: _LogTally, rows: Sequence
             is_damaged = True
 
         end = row.last_offset + 1
-        size += row.length
+        frame_size = padded_size(row.length)
+        size += frame_size
         if is_new:
-            appended_bytes += row.length
+            appended_bytes += frame_size
 
         batches_since_subtotal += 1
         if batches_since_subtotal >= ROWS_PER_SUBTOTAL and not undecided:

@@ -345,6 +345,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("tasks.worker_notes", "system.processes"): "a worker's id must differ from those in other containers",
     ("cli.commands.log", "storage"): "prints frames",
     ("cli.commands.info", "storage"): "describes the files",
+    ("cli.disk_report", "storage.journal"): "finds the file whose locks say if the store is in use",
     ("cli.commands.acl", "storage.access"): "warns before the first entry restricts the store",
 }
 """Imports that break the rules: the module, what it imports, and why. Both names include everything inside them."""

@@ -3,7 +3,7 @@
 import inspect
 
 from kafkalite import reports
-from kafkalite.stats import PartitionStats, Stats
+from kafkalite.stats import DiskPart, DiskUsage, PartitionStats, Stats
 
 REPORTS = {name: value for name, value in inspect.getmembers(reports, inspect.isclass) if name in reports.__all__}
-REPORTS |= {"PartitionStats": PartitionStats, "Stats": Stats}
+REPORTS |= {"DiskPart": DiskPart, "DiskUsage": DiskUsage, "PartitionStats": PartitionStats, "Stats": Stats}

@@ -4,7 +4,7 @@ import rich_click as click
 
 from kafkalite.cli.app import examples, fail
 from kafkalite.cli.command import StoreCommand
-from kafkalite.cli.options import json_option, open_store, store_argument
+from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.cli.output import print_fields, print_json, print_message, size
 from kafkalite.cli.progress_bar import progress_callback
 
@@ -12,7 +12,7 @@ from kafkalite.cli.progress_bar import progress_callback
 @click.command(
     cls=StoreCommand, epilog=examples("kafkalite compact shop.klite", "kafkalite compact shop.klite --purge")
 )
-@store_argument
+@store_or_url_argument
 @click.option("--purge", is_flag=True, help="Also erase removed records from the files, on all replicas.")
 @json_option
 def compact(store: str, *, purge: bool, as_json: bool) -> None:

@@ -2,25 +2,24 @@
 
 import contextlib
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any, Final
 
 import rich_click as click
 
 import kafkalite
-from kafkalite.cli import counts, output
+from kafkalite.cli import counts, disk_report, output
 from kafkalite.cli.app import examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.journal_walk import OpenJournal, format_position, open_journal
 from kafkalite.cli.options import is_url, json_option, open_store, store_or_url_argument
+from kafkalite.config import MIB
 from kafkalite.errors import StorePermissionError, UnsupportedError
-from kafkalite.stats import PartitionStats
+from kafkalite.stats import DiskUsage, PartitionStats
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import Place
 from kafkalite.system import disk
-from kafkalite.system.locks import is_store_open
 
 Partitions = Sequence[PartitionStats]
 
@@ -35,10 +34,13 @@ STATES: Final = {
 @store_or_url_argument
 @json_option
 def info(store: str, *, as_json: bool) -> None:
-    """Show a store: its files, settings, topics, journal, and the processes that have it open.
+    """Show a store: its settings, topics, disk usage, journal, and the processes that have it open.
 
-    `disk` is the space that its files use. `unflushed` is the data that a power failure could lose now; with durability
-    "commit", readers do not see it. Only root can see the processes of other users, and a container sees only its own.
+    The parts under `disk` add up to what `du` reports for the store's files. If space can be reclaimed, the command
+    that does it follows.
+
+    `unflushed` is the data that a power failure could lose now; with durability "commit", readers do not see it. Only
+    root can see the processes of other users, and a container sees only its own.
 
     For kafka://HOST:PORT, it shows what the server reports, without the details of files and processes.
     """
@@ -48,17 +50,20 @@ def info(store: str, *, as_json: bool) -> None:
     with open_journal(store) as journal:
         state = journal.superblock.state.name.lower()
     holders = disk.processes_with(journal.place.file)  # this process is not among them: it has closed the file
-    with disk.opened(journal.place.file, write=False) as fd:
-        is_in_use = is_store_open(fd)
+    is_in_use = disk_report.is_in_use(store)
     with open_store(store) as opened, open_journal(store) as journal:
         partitions = counts.partitions_of(opened, opened.topics())
-        found = _fields(opened, journal, _positions(opened), partitions)
+        usage = disk_report.measure(opened, is_in_use=is_in_use)
+        assert usage is not None, "a local store reports its disk usage"
+        found = _fields(opened, journal, _positions(opened)) | disk_report.as_json(usage, store)
+        found["topics"] = counts.topics_as_json(counts.by_topic(partitions), usage)
         open_by = [{"pid": pid, "command": command} for pid, command in holders] if disk.LISTS_PROCESSES else None
         found |= {"state": state, "in_use": is_in_use, "open_by": open_by}
         if as_json:
             output.print_json(found)
         else:
-            _print(found, partitions)
+            _print(found, partitions, journal.place)
+            _print_contents(partitions, usage, store)
 
 
 def _show_remote(store: str, *, as_json: bool) -> None:
@@ -69,17 +74,20 @@ def _show_remote(store: str, *, as_json: bool) -> None:
             settings = dict(opened.settings)
         with contextlib.suppress(StorePermissionError):
             stats = opened.admin.stats()
+        usage = disk_report.measure(opened, is_in_use=True)
     topics = counts.by_topic(partitions)
     if as_json:
-        found = {"store": store, "cluster_id": cluster_id, "settings": settings, "stats": stats and stats.as_dict()}
-        output.print_json(found | {"topics": counts.topics_as_json(topics)})
+        found: dict[str, Any] = {"store": store, "cluster_id": cluster_id, "settings": settings}
+        found["stats"] = stats and stats.as_dict()
+        if usage:
+            found |= disk_report.as_json(usage, store)
+        output.print_json(found | {"topics": counts.topics_as_json(topics, usage)})
         return
     fields = {"store": store, "cluster id": cluster_id} | (_settings(settings) if settings else {})
     if stats is not None and stats.journal_bytes is not None:
-        fields["disk"] = f"journal {output.size(stats.journal_bytes)}, index {output.size(stats.index_bytes)}"
         fields["journal"] = f"{output.plural(stats.segments, 'segment')}, era {stats.era}"
     output.print_fields(fields | {"holds": _contents(partitions)})
-    _print_topics(partitions)
+    _print_contents(partitions, usage, store)
 
 
 def _positions(opened: kafkalite.Store) -> Positions:
@@ -88,9 +96,7 @@ def _positions(opened: kafkalite.Store) -> Positions:
         return engine.positions()
 
 
-def _fields(
-    opened: kafkalite.Store, journal: OpenJournal, positions: Positions, partitions: Partitions
-) -> dict[str, Any]:
+def _fields(opened: kafkalite.Store, journal: OpenJournal, positions: Positions) -> dict[str, Any]:
     place = journal.place
     return {
         "store": str(place.path),
@@ -100,8 +106,6 @@ def _fields(
         "era": positions.era,
         "created_ms": journal.headers[0].created_ms if journal.headers else None,
         "settings": dict(opened.settings),
-        "disk_bytes": {name: sum(map(disk_bytes, paths)) for name, paths in _files(place).items()},
-        "topics": counts.topics_as_json(counts.by_topic(partitions)),
         "segments": [
             {"segment": header.number, "bytes": header.size, "era": header.era, "created_ms": header.created_ms}
             for header in journal.headers
@@ -116,27 +120,8 @@ def _fields(
     }
 
 
-def _files(place: Place) -> dict[str, list[Path]]:
-    """Return the files of a store, by purpose."""
-    segments = sorted(place.path.glob("*.segment")) if place.is_directory else []
-    return {
-        "journal": [place.file, *segments],
-        "index": list(place.index_files),
-        "run": sorted(place.run.glob("*")),
-    }
-
-
-def disk_bytes(path: Path) -> int:
-    """Return the disk space of a file; 0 if it is missing."""
-    try:
-        return disk.used_bytes(path)
-    except OSError:
-        return 0
-
-
-def _print(found: dict[str, Any], partitions: Partitions) -> None:
+def _print(found: dict[str, Any], partitions: Partitions, place: Place) -> None:
     settings, where = found["settings"], found["positions"]
-    sizes = found["disk_bytes"]
     created = found["created_ms"]
     fields = {
         "store": found["store"],
@@ -145,14 +130,16 @@ def _print(found: dict[str, Any], partitions: Partitions) -> None:
         "created": output.format_timestamp(created) if created is not None else None,
         "state": "in use" if found["in_use"] else STATES.get(found["state"], found["state"]),
         **_settings(settings),
-        "disk": f"{output.size(sum(sizes.values()))} ({', '.join(f'{k} {output.size(v)}' for k, v in sizes.items())})",
         "holds": _contents(partitions),
         "journal": f"{output.plural(len(found['segments']), 'segment')}, era {found['era']}, ends at {where['tail']}",
         "unflushed": _unflushed(where),
         "open by": _names(found["open_by"], is_in_use=found["in_use"]),
     }
+
+    length = disk.path_size(place.file)
+    if length > disk.used_bytes(place.file) + MIB:
+        fields["length"] = disk_report.describe_length(length, found["store"])
     output.print_fields(fields)
-    _print_topics(partitions)
 
 
 def _settings(settings: dict[str, Any]) -> dict[str, str]:
@@ -165,10 +152,12 @@ def _contents(partitions: Partitions) -> str:
     return f"{topics}, {output.plural(len(partitions), 'partition')}, {counts.total(partitions)}"
 
 
-def _print_topics(partitions: Partitions) -> None:
+def _print_contents(partitions: Partitions, usage: DiskUsage | None, store: str) -> None:
     if partitions:
         output.print_heading("topics")
-        counts.print_topics(counts.by_topic(partitions))
+        counts.print_topics(counts.by_topic(partitions), usage)
+    if usage:
+        disk_report.print_parts(usage, store)
 
 
 def _names(processes: Sequence[dict[str, Any]] | None, *, is_in_use: bool) -> str | list[str]:

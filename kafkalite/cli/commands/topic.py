@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 import rich_click as click
 
 import kafkalite
-from kafkalite.cli import counts, output
+from kafkalite.cli import counts, disk_report, output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
 from kafkalite.cli.decoding import readable, stored_key
 from kafkalite.cli.options import (
@@ -96,20 +96,31 @@ def create(
 @click.option("--match", metavar="PATTERN", default="*", help="Only names that match, such as 'order*'.")
 @json_option
 def list_(store: str, *, match: str, as_json: bool) -> None:
-    """List the topics of a store, with their partition and record counts.
+    """List the topics of a store, with their partition and record counts, and their disk space.
 
-    On Apache Kafka, and for a local store with very many batches, the last column counts offsets instead.
+    The whole store's disk space follows, as in `kafkalite info`. In a pipe, that goes to standard error.
+
+    On Apache Kafka, and for a local store with very many batches, offsets are counted instead of records. Apache Kafka
+    reports no sizes.
     """
+    is_in_use = disk_report.is_in_use(store)
     with open_store(store) as opened:
+        usage = disk_report.measure(opened, is_in_use=is_in_use)
         names = [name for name in opened.topics() if fnmatchcase(name, match)]
         topics = counts.by_topic(counts.partitions_of(opened, names))
     if as_json:
-        for one in counts.topics_as_json(topics):
+        for one in counts.topics_as_json(topics, usage):
             output.print_json(one)
-    elif topics or not output.is_terminal():
-        counts.print_topics(topics)
+        return
+
+    if topics or not output.is_terminal():
+        counts.print_topics(topics, usage)
     else:
         output.print_message("there are no topics")
+    if usage and output.is_terminal():
+        disk_report.print_parts(usage, store)
+    elif usage:
+        disk_report.print_summary(usage, store)
 
 
 @topic.command(

@@ -12,7 +12,7 @@ export function size(bytes) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
   let unit = 0;
   while (bytes >= 1024 && unit < units.length - 1) [bytes, unit] = [bytes / 1024, unit + 1];
-  return `${unit && bytes < 100 ? bytes.toFixed(1) : Math.round(bytes)} ${units[unit]}`;
+  return `${unit ? bytes.toFixed(1) : Math.round(bytes)} ${units[unit]}`;
 }
 
 export function duration(milliseconds) {

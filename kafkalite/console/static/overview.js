@@ -24,7 +24,7 @@ export function show(container, route) {
     answeredAt = performance.now();
     patch(replicas, describeBrokers(brokers, route.about));
   }, { onError: (error) => patch(replicas, note(error.message)) });
-  route.poll("overview", () => ({}), ({ status, stalled, totals, stats, history, largest }) => {
+  route.poll("overview", () => ({}), ({ status, stalled, totals, stats, disk: usage, history, largest }) => {
     const unit = totals?.topics && totals.bytes_per_s === null ? "Offsets/s" : "Records/s";
     patch(summary, h("div", {}, sampleStatus(status)), totals && tiles({
       "Partitions": count(totals.partitions),
@@ -39,7 +39,7 @@ export function show(container, route) {
     patch(warnings, stalled.total > 0 && describeStalled(stalled));
     const unreported = (what) => note(`This cluster does not report ${what} to this user. Use the cluster's own tools.`);
     patch(backup, stats ? describeBackup(stats) : unreported("its backups"));
-    patch(disk, stats ? describeDisk(stats, largest) : unreported("its disk usage"));
+    patch(disk, usage ? describeDisk(stats, usage, largest) : unreported("its disk usage"));
     throughput.draw(history.time, [[unit, history.records_per_s]], { x: "Time (UTC)", y: unit });
     journal.element.hidden = !stats;
     if (stats) journal.draw(history.time, [["Journal", history.journal_bytes]], { x: "Time (UTC)", y: "Journal size", isBytes: true });
@@ -73,12 +73,19 @@ function describeBackup({ backup_lag_seconds: seconds, backup_lag_bytes: bytes }
   ];
 }
 
-function describeDisk(stats, largest) {
+function describeDisk(stats, usage, largest) {
   const { disk_size_bytes: total, disk_free_bytes: free } = stats;
   const used = total ? 1 - free / total : null;
   return [
-    tiles({ Journal: size(stats.journal_bytes), Segments: count(stats.segments), Index: size(stats.index_bytes), Cleaner: stats.is_cleaning ? "running" : "idle" }, "facts"),
+    tiles({ "On disk": size(usage.total_bytes), "Segments": count(stats.segments), "Cleaner": stats.is_cleaning ? "running" : "idle" }, "facts"),
     used !== null && note(used > FULL_DISK && [badge("almost full", "bad"), " "], `The file system has ${size(free)} of ${size(total)} free.`),
+    table([
+      ["Part", (part) => part.name],
+      ["Contents", (part) => part.description, "wide"],
+      ["Size", (part) => size(part.size_bytes), "number"],
+    ], usage.parts),
+    usage.reclaim_command && note(`To reclaim ${size(usage.reclaimable_bytes)}, and often most of the reserved space, run `, code(usage.reclaim_command), "."),
+    usage.is_estimate && note("The sizes of the newest batches are estimated until the next cleaning."),
     largest.length > 0 && table([
       ["Largest topics", (one) => link("topics", one.topic), "name"],
       ["", (one) => bar(0, one.bytes / largest[0].bytes), "bar"],

@@ -41,7 +41,8 @@ export function show(container, route) {
         "Topics": count(totals.topics - result.hidden),
         [rateTitle(result)]: rate(totals.records_per_s),
         "Bytes/s": size(totals.bytes_per_s),
-        "On disk": size(totals.journal_bytes),
+        "On disk": size(totals.disk_bytes),
+        "Reclaimable": size(totals.reclaimable_bytes),
       }));
       patch(footnote, isKafka(result) && "A Kafka cluster does not report topic sizes or record counts. Offsets and rates include transaction markers.");
     },

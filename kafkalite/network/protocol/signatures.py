@@ -28,9 +28,14 @@ from kafkalite.errors import InvalidRequestError, UnsupportedError
 from kafkalite.formats.codec.encoder import MAX_STRING_SIZE
 from kafkalite.network.protocol.apis.admin import MAX_ARGUMENT_BYTES, MAX_ITEMS
 from kafkalite.reports import CompactReport
-from kafkalite.stats import PartitionStats, Stats
+from kafkalite.stats import DiskUsage, PartitionStats, Stats
 
-_LAZY_TYPES: Final = {"CompactReport": CompactReport, "PartitionStats": PartitionStats, "Stats": Stats}
+_LAZY_TYPES: Final = {
+    "CompactReport": CompactReport,
+    "DiskUsage": DiskUsage,
+    "PartitionStats": PartitionStats,
+    "Stats": Stats,
+}
 """The types that `backend.py` imports only for type checkers."""
 _SCALARS: Final[Mapping[Any, Any]] = {
     NoneType: NoneType,

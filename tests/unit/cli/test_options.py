@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow(wine=True)
 
 
 def test_store_is_the_first_argument_an_option_or_the_environment(run: Run, orders: Path) -> None:
-    expected = "TOPIC   PARTITIONS  RECORDS\norders           2        5\n"
+    expected = "TOPIC   PARTITIONS  RECORDS   SIZE\norders           2        5  256 B\n"
     for arguments, environment in [
         ((orders,), {}),
         (("--store", orders), {}),
@@ -24,7 +24,7 @@ def test_store_is_the_first_argument_an_option_or_the_environment(run: Run, orde
         ((orders, "--store", orders), {}),
     ]:
         result = run("topic", "list", *arguments, env=environment)
-        assert (result.exit_code, result.output) == (0, expected)
+        assert (result.exit_code, result.stdout) == (0, expected)
 
 
 def test_store_is_distinguished_from_topics(run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch) -> None:

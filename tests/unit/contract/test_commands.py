@@ -1,6 +1,7 @@
 """Commands for topics, records and groups do the same on a store and on a cluster."""
 
 import uuid
+from unittest.mock import ANY
 
 import pytest
 from confluent_kafka import Producer
@@ -24,7 +25,7 @@ def test_topics_are_created_altered_and_deleted(target: str) -> None:
     run(target, f"topic create {target} orders -p 2")
     run(target, "topic alter orders -p 3 -c retention.ms=5000000")
 
-    assert rows(target, "topic list") == [{"topic": "orders", "partitions": 3, "records": 0}]
+    assert rows(target, "topic list") == [{"topic": "orders", "partitions": 3, "records": 0, "bytes": ANY}]
     assert rows(target, "topic describe orders")[0]["settings"]["retention_ms"] == 5_000_000
     assert "did you mean 'orders'?" in run(target, "consume order", exit_code=1)
 
@@ -73,7 +74,7 @@ def test_info_top_sql_and_metrics_describe_the_store(target: str, store: kafkali
         info_text = "2 records"
         top_text = "flushes/s"
 
-    assert rows(target, "info")[0]["topics"] == [{"topic": "orders", "partitions": 1, **counts}]
+    assert rows(target, "info")[0]["topics"] == [{"topic": "orders", "partitions": 1, "bytes": ANY, **counts}]
     assert info_text in run(target, "info")
 
     (topic,) = rows(target, "top --once -i 0.1")[0]["topics"]
@@ -111,7 +112,7 @@ def test_groups_have_exactly_the_metadata_that_was_committed(store: kafkalite.St
 
 @pytest.mark.parametrize(
     "command",
-    ["check", "repair", "vacuum", "compact", "log dump", "backup URL b.klite", "topic repartition URL t -p 2"],
+    ["check", "repair", "vacuum", "log dump", "backup URL b.klite", "topic repartition URL t -p 2"],
 )
 def test_operations_on_files_refuse_a_url(target: str, command: str) -> None:
     if not target.startswith("kafka://"):
@@ -132,7 +133,7 @@ def test_key_lookups_work_unless_it_is_apache_kafka(target: str, store: kafkalit
     run(target, "produce prices -K ,", "tea,1\npot,2\ntea,3\n")
 
     assert run(target, "consume prices --latest --key tea") == "3\n"
-    assert rows(target, "topic list") == [{"topic": "prices", "partitions": 3, "records": 3}]
+    assert rows(target, "topic list") == [{"topic": "prices", "partitions": 3, "records": 3, "bytes": ANY}]
 
 
 def test_markers_and_aborted_records_are_not_counted(target: str, store: kafkalite.Store) -> None:

@@ -30,7 +30,7 @@ from kafkalite.network.client.kafka.cluster import KafkaCluster, config_changes
 from kafkalite.network.client.kafka.reader import PartitionKey
 from kafkalite.network.client.kafka.topics import known_settings
 from kafkalite.reports import CompactReport
-from kafkalite.stats import PartitionStats, Stats
+from kafkalite.stats import DiskUsage, PartitionStats, Stats
 from kafkalite.system.clock import Deadline
 from kafkalite.system.network import host_and_port
 
@@ -91,6 +91,9 @@ class KafkaAdmin:
             BrokerInfo(node, online.get(node), node in online, leaders[node], replicas[node], in_sync[node])
             for node in sorted({*online, *replicas})
         ]
+
+    def disk_usage(self) -> DiskUsage:
+        raise unsupported("disk_usage()", "use kafka-log-dirs.sh")
 
     def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
         """Return only offsets: confluent-kafka cannot send DescribeLogDirs, and no API counts records."""

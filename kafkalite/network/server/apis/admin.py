@@ -5,6 +5,7 @@ the types and sizes of arguments, so a handler validates their values, usually b
 """
 
 import contextlib
+import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
 from typing import Any, Final, NamedTuple
@@ -28,7 +29,7 @@ from kafkalite.network.server.endpoint import Endpoint
 from kafkalite.network.server.extensions import identified_topic, on_leader
 from kafkalite.network.server.limits import MAX_FILTERS
 from kafkalite.network.server.logs.topics import MAX_QUOTED, PartitionBudget, check_may_trim, check_partition_count
-from kafkalite.stats import PartitionStats
+from kafkalite.stats import DiskUsage, PartitionStats
 from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.access.acls import read_acls, restriction
 from kafkalite.storage.access.quotas import CONSUMER
@@ -207,6 +208,13 @@ def _partition_stats(call: Call, names: Sequence[str]) -> list[PartitionStats]:
     return [one for one in call.broker.store.admin.partition_stats(*names) if is_visible(one.topic)]
 
 
+def _disk_usage(call: Call) -> DiskUsage:
+    """Measure the store, and name only the topics that the client may describe."""
+    usage = call.broker.store.admin.disk_usage()
+    visible_topics = {name: size for name, size in usage.topics.items() if call.allows("TOPIC", name)}
+    return dataclasses.replace(usage, topics=visible_topics)
+
+
 def _brokers(call: Call) -> list[BrokerInfo]:
     """Describe the brokers as the leader sees them. Each has a replica of every partition."""
     brokers, count = call.brokers, call.broker.store.admin.stats().partitions
@@ -266,6 +274,7 @@ _ROWS: Final = (
     Method(Admin.compact, _needs("ALTER", "CLUSTER"), MAINTENANCE,
            lambda call, purge: call.broker.store.compact(purge=purge)),
     Method(Admin.stats, _needs("DESCRIBE", "CLUSTER"), SCANS, lambda call: call.broker.store.admin.stats()),
+    Method(Admin.disk_usage, _needs("DESCRIBE", "CLUSTER"), SCANS, _disk_usage),
     Method(Admin.brokers, _needs("DESCRIBE", "CLUSTER"), SCANS, _brokers),
     Method(Admin.partition_stats, _needs("DESCRIBE", "TOPIC"), SCANS, _partition_stats),
     Method(Admin.clear_acls, _needs("ALTER", "CLUSTER"), MAINTENANCE,

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.cli.commands.info import disk_bytes
 from kafkalite.system import disk
 from kafkalite.system.disk import processes_with
 from tests.unit.cli.conftest import Run
@@ -17,18 +16,20 @@ def test_info_describes_both_layouts(run: Run, layout_path: Path) -> None:
     with kafkalite.connect(layout_path, durability="interval") as store:
         store.topic("a", partitions=3).append_many([b"x"] * 10)
         store.topic("b")
+        size = sum(partition.size_bytes or 0 for partition in store.admin.partition_stats("a"))
     result = run("info", layout_path, "--json")
     found = json.loads(result.stdout)
     assert (found["store"], found["state"]) == (str(layout_path), "sealed")
     assert found["layout"] == ("single file" if layout_path.suffix else "directory")
     assert found["settings"]["durability"] == "interval"
     assert found["topics"] == [
-        {"topic": "a", "partitions": 3, "records": 10}, {"topic": "b", "partitions": 1, "records": 0},
-    ]  # fmt: skip
+        {"topic": "a", "partitions": 3, "records": 10, "bytes": size},
+        {"topic": "b", "partitions": 1, "records": 0, "bytes": 0},
+    ]
     assert [each["segment"] for each in found["segments"]] == [1]
     assert found["positions"]["unflushed"] is False
     assert found["positions"]["tail"] == found["positions"]["durable"]
-    assert found["disk_bytes"]["journal"] >= 40 * 1024
+    assert found["disk_bytes"]["topics"] == size
     shown = run("info", layout_path).stdout
     holders = "no other process" if disk.LISTS_PROCESSES else "unknown on this system"
     for expected in ("2 topics, 4 partitions, 10 records", "closed cleanly", "1 segment, era 0", holders):
@@ -53,6 +54,5 @@ def test_info_of_a_store_without_topics(run: Run, path: Path) -> None:
     assert "0 topics, 0 partitions, 0 records" in result.stdout
 
 
-def test_missing_files_use_no_disk_space(tmp_path: Path) -> None:
-    assert disk_bytes(tmp_path / "absent") == 0
+def test_no_process_has_a_missing_file_open(tmp_path: Path) -> None:
     assert processes_with(tmp_path / "absent") == []

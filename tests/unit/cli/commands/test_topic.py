@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
@@ -48,7 +49,7 @@ def test_create_refuses_another_durability_than_the_store_has(run: Run, orders: 
 def test_list_matches_names_by_pattern(run: Run, orders: Path) -> None:
     run("topic", "create", "-s", orders, "offers")
     result = run("topic", "list", orders, "--match", "or*", "--json")
-    assert json.loads(result.stdout) == {"topic": "orders", "partitions": 2, "records": 5}
+    assert json.loads(result.stdout) == {"topic": "orders", "partitions": 2, "records": 5, "bytes": ANY}
 
 
 def test_describe_shows_settings_and_offsets(run: Run, orders: Path) -> None:

@@ -368,6 +368,7 @@ def valid_calls(topic: TopicState) -> list[tuple[Callable[..., object], tuple[An
         (Admin.flush, (None,)),
         (Admin.compact, (True,)),
         (Admin.stats, ()),
+        (Admin.disk_usage, ()),
         (Admin.brokers, ()),
         (Admin.partition_stats, (["other"],)),
         (Admin.clear_acls, ()),
@@ -504,6 +505,22 @@ def test_each_method_needs_its_permission(
     store.admin.add_acls(Acl("User:ANONYMOUS", "ALTER", "CLUSTER", "kafka-cluster"))
     extensions.call(connection, Admin.clear_acls)
     assert store.admin.acls() == []
+
+
+def test_disk_usage_names_only_the_topics_that_the_user_may_describe(
+    store: kafkalite.Store, connection: ClusterConnection
+) -> None:
+    for name in ("visible", "hidden"):
+        store.topic(name).append(b"x")
+    store.admin.add_acls(
+        Acl("User:ANONYMOUS", "DESCRIBE", "CLUSTER", "kafka-cluster"),
+        Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", "visible"),
+    )
+
+    usage = extensions.call(connection, Admin.disk_usage)
+
+    assert list(usage.topics) == ["visible"]
+    assert usage.topic_bytes == store.admin.disk_usage().topic_bytes
 
 
 def test_tls_and_each_login_mechanism(store: kafkalite.Store, tmp_path: Path) -> None:

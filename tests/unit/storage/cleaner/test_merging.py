@@ -15,6 +15,7 @@ from kafkalite.formats.records.conversion import to_v2
 from kafkalite.storage.cleaner import cleaner, merging, published
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint
+from kafkalite.storage.journal.frame import padded_size
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import clock
 from tests.kit import do_nothing, independent_reader
@@ -93,7 +94,9 @@ def test_statistics_follow_merging_and_deletion(store: Store) -> None:
         change()
         (found,) = store.admin.partition_stats("t")
         assert found.records == len(list(topic.read()))
-        assert found.size_bytes == sum(one.batch_length + envelope.LENGTH_FIELD_END for one in stored(store))
+        assert found.size_bytes == sum(
+            padded_size(one.batch_length + envelope.LENGTH_FIELD_END) for one in stored(store)
+        )
 
 
 def test_the_setting_turns_it_off(store: Store, manual_clock: ManualClock) -> None:
