@@ -15,6 +15,7 @@ from functools import cache
 from typing import Any, Final
 
 from kafkalite import Defer, Record, __version__, interceptors
+from kafkalite.errors import DeserializationError, SerializationError
 from kafkalite.extras import Extra
 from kafkalite.interceptors import AttemptInfo, SendInfo
 
@@ -37,7 +38,8 @@ def instrument(*, tracer_provider: trace.TracerProvider | None = None) -> None:
     """Trace what this process sends and enqueues, and each attempt in its pools. It is safe to call this twice.
 
     A send is a span `send TOPIC`, which marks the moment of the call. An attempt is a span `process TOPIC`, and is the
-    child of its record's send. The span of a batch links to the sends of its records instead.
+    child of its record's send. The span of a batch links to the sends of its records instead. A span
+    `fail TOPIC` marks the moment at which a record or a task has failed permanently.
 
     Workers are separate processes. Set up the SDK in a module that they import, or in the pool's `lifespan`.
 
@@ -46,7 +48,9 @@ def instrument(*, tracer_provider: trace.TracerProvider | None = None) -> None:
             itself, it is the global one.
     """
     tracing = _Tracing(tracer_provider)
-    interceptors.add(NAME, on_send=tracing.on_send, around_attempt=tracing.around_attempt)
+    interceptors.add(
+        NAME, on_send=tracing.on_send, around_attempt=tracing.around_attempt, on_failure=tracing.on_failure
+    )
 
 
 def uninstrument() -> None:
@@ -121,6 +125,19 @@ class _Tracing:
         attributes["kafkalite.attempt"] = attempt.number
         return _process_span(self._tracer, attempt, attributes)
 
+    def on_failure(self, attempt: AttemptInfo, error: BaseException) -> None:
+        """Mark a permanent failure. The attempt's span may have ended well before its commit failed, or may be lost."""
+        parent = context.get_current()
+        if not trace.get_current_span().get_span_context().is_valid:
+            parent = _extract(attempt.task_headers, parent)
+
+        attributes = _process_attributes(attempt)
+        attributes["messaging.operation.name"] = "fail"
+        attributes["messaging.operation.type"] = "settle"
+        span = self._tracer.start_span(f"fail {attempt.task_name or attempt.source}", parent, attributes=attributes)
+        _record_error(span, error)
+        span.end()
+
 
 @cache
 def _warn_of_missing_sdk() -> None:
@@ -178,13 +195,28 @@ def _process_span(tracer: trace.Tracer, attempt: AttemptInfo, attributes: _Attri
     except Defer:
         raise  # The record is only postponed.
     except Exception as error:
-        span.set_attribute("error.type", _qualified_name(type(error)))
-        span.set_status(trace.StatusCode.ERROR)
-        span.record_exception(error)
+        _record_error(span, error)
         raise
     finally:
         context.detach(token)
         span.end()
+
+
+def _record_error(span: trace.Span, error: BaseException) -> None:
+    span.set_attribute("error.type", _qualified_name(type(error)))
+    span.set_status(trace.StatusCode.ERROR)
+    if not _may_quote_data(error):
+        span.record_exception(error)
+
+
+def _may_quote_data(error: BaseException) -> bool:
+    """Return whether an exception's traceback has an error of serialization, whose message quotes the data."""
+    chain: list[BaseException] = []
+    link: BaseException | None = error
+    while link is not None and link not in chain:
+        chain.append(link)
+        link = link.__cause__ or link.__context__
+    return any(isinstance(link, SerializationError | DeserializationError) for link in chain)
 
 
 def _links_to_sends(records: Sequence[Record[Any, Any]]) -> list[trace.Link]:

@@ -10,11 +10,14 @@ Each attempt at a record or a task has a scope of its own, so its user, tags and
 
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar
 from functools import cache
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite import interceptors
+from kafkalite.errors import DeserializationError, SerializationError, WorkerError
 from kafkalite.extras import Extra
 from kafkalite.interceptors import AttemptInfo
 from kafkalite.log import ERROR
@@ -31,6 +34,14 @@ if TYPE_CHECKING:
 __all__ = ["KafkaliteIntegration"]
 
 NAME: Final = "sentry"
+FLUSH_SECONDS: Final = 2.0
+"""How long a failure waits until its event is sent."""
+OUTAGE_SECONDS: Final = 60.0
+"""After such a wait has timed out, failures do not wait for this long."""
+QUOTING_ERRORS: Final = (SerializationError.__name__, DeserializationError.__name__)
+"""The errors of kafkalite whose messages quote a key, a value or an argument."""
+
+_is_in_attempt: Final = ContextVar("kafkalite.sentry.is_in_attempt", default=False)
 
 
 class KafkaliteIntegration(Integration):
@@ -39,20 +50,31 @@ class KafkaliteIntegration(Integration):
     Workers are separate processes. Call `sentry_sdk.init` in a module that they import, or in the pool's `lifespan`.
 
     Args:
-        include_local_variables: Whether the events of an attempt keep the local variables of their frames, if the SDK
-            collects those. By default they do not, because they contain keys, values and the arguments of tasks.
+        include_data: Whether the events of an attempt may contain keys, values and the arguments of tasks. By default,
+            their frames have no local variables, and errors of serialization have no message.
     """
 
     identifier = "kafkalite"
 
-    def __init__(self, *, include_local_variables: bool = False) -> None:
-        self.include_local_variables = include_local_variables
+    def __init__(self, *, include_data: bool = False) -> None:
+        self.include_data = include_data
+        self._outage_ends_at = 0.0
 
     @staticmethod
     def setup_once() -> None:
         """Add the interceptor. The SDK calls this."""
         interceptors.add(NAME, around_attempt=_attempt_scope, on_failure=_capture_failure)
         add_global_event_processor(_drop_copy_of_failure)
+
+    def _flush(self) -> None:
+        """Send the queued events now, because the next attempt may crash this worker, or get it killed."""
+        began_at = monotonic()
+        if began_at < self._outage_ends_at:
+            return
+
+        sentry_sdk.flush(FLUSH_SECONDS)
+        if monotonic() - began_at >= FLUSH_SECONDS:
+            self._outage_ends_at = monotonic() + OUTAGE_SECONDS
 
 
 def _integration() -> KafkaliteIntegration | None:
@@ -70,24 +92,29 @@ def _attempt_scope(attempt: AttemptInfo) -> Iterator[None]:
         scope.clear_breadcrumbs()
         sentry_sdk.continue_trace({})  # Otherwise all attempts of a worker would share one trace id.
         _describe(scope, attempt)
-        yield
+        token = _is_in_attempt.set(True)
+        try:
+            yield
+        finally:
+            _is_in_attempt.reset(token)
 
 
 def _capture_failure(attempt: AttemptInfo, error: BaseException) -> None:
     client = sentry_sdk.get_client()
     if not client.is_active():
         _warn_of_missing_client()
-    if _integration() is None:
+    integration = _integration()
+    if integration is None:
         return
 
-    # After a crash or a timeout, the attempt's own scope has ended with its process.
-    with sentry_sdk.new_scope() as scope:
-        _describe(scope, attempt)
+    # There is no attempt's scope after a crash or a timeout, or if the record could not be deserialized.
+    with nullcontext() if _is_in_attempt.get() else _attempt_scope(attempt):
         mechanism = {"type": KafkaliteIntegration.identifier, "handled": False}
         # Version 2 takes the options for frames as an argument, and version 3 reads them from the client.
         options: dict[str, Any] = {"client_options": client.options} if sentry_sdk.VERSION.startswith("2.") else {}
         event, hint = event_from_exception(error, mechanism=mechanism, **options)
         sentry_sdk.capture_event(event, hint=hint)
+    integration._flush()  # noqa: SLF001  (the class belongs to this module)
 
 
 @cache
@@ -115,29 +142,39 @@ def _describe(scope: sentry_sdk.Scope, attempt: AttemptInfo) -> None:
     scope.set_context("kafkalite", {**details, "attempt": attempt.number})
 
     integration = _integration()
-    if integration is not None and not integration.include_local_variables:
-        scope.add_event_processor(_remove_local_variables)
+    if integration is not None and not integration.include_data:
+        scope.add_event_processor(_remove_data)
 
 
-def _remove_local_variables(event: "Event", _hint: "Hint") -> "Event":
+def _remove_data(event: "Event", _hint: "Hint") -> "Event":
     exceptions = event.get("exception", {}).get("values", ())
     threads = event.get("threads", {}).get("values", ())
     for entry in (*exceptions, *threads):
         for frame in entry.get("stacktrace", {}).get("frames", ()):
             frame.pop("vars", None)
+
+    # The causes of an exception come before it, and may quote the same data.
+    is_quoting = False
+    for exception in reversed(exceptions):
+        if exception.get("type") in QUOTING_ERRORS:
+            is_quoting = True
+        if is_quoting:
+            exception["value"] = "(omitted, because it may quote the data: see the log)"
     return event
 
 
 def _drop_copy_of_failure(event: "Event", hint: "Hint") -> "Event | None":
-    """Drop the event that the SDK's logging integration makes when a pool logs the text of its worker's failure.
-
-    In the worker itself, the log record has the exception, so the SDK recognizes the duplicate.
-    """
-    record = hint.get("log_record")
-    if record is None or record.name != "kafkalite.workers":
+    """Drop the events with which a pool's process would repeat a failure that its worker has reported."""
+    if _integration() is None:
         return event
 
-    is_copy = record.levelno >= ERROR and not record.exc_info
-    if is_copy and _integration() is not None:
+    # The pool logs the text of the failure. In the worker, the SDK recognizes the duplicate by its exception.
+    record = hint.get("log_record")
+    if record is not None and record.name == "kafkalite.workers" and record.levelno >= ERROR and not record.exc_info:
+        return None
+
+    # With on_error="raise", the record has also stopped the pool.
+    _, error, _ = hint.get("exc_info") or (None, None, None)
+    if isinstance(error, WorkerError) and error.record is not None:
         return None
     return event

@@ -184,7 +184,7 @@ class Mirror:
     def not_copied(self) -> list[str]:
         """What `run` has found in the source and left behind, as one line of text for each subject.
 
-        These are scheduled records, users and ACLs that the target lacks, and the offsets of groups that the target
+        These are scheduled records; users, ACLs and group settings that the target lacks; and offsets that the target
         cannot take. Each subject is also logged once, as a warning of the logger `kafkalite.mirror`.
         """
         return list(self._omissions.descriptions.values())
@@ -290,7 +290,7 @@ class MirrorSession:
 
     def run(self, stop: threading.Event, until: Literal["end"] | None) -> None:
         """Copy until `stop` is set, or everything is copied, and record what is left behind."""
-        self._omissions.find_users_and_acls(self._source, self._target)
+        self._omissions.find_configuration(self._source, self._target)
         try:
             self._poll(stop, until)
         except KeyboardInterrupt:
@@ -306,7 +306,7 @@ class MirrorSession:
         with suppress(KafkaliteError):
             self._omissions.find_scheduled(self._topics.values())
             if not is_cluster(self._target):
-                self._omissions.find_users_and_acls(self._source, self._target)
+                self._omissions.find_configuration(self._source, self._target)
 
     def _poll(self, stop: threading.Event, until: Literal["end"] | None) -> None:
         topics_due = groups_due = monotonic()

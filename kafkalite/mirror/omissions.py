@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Hashable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from kafkalite import KafkaliteError, Store
@@ -13,6 +14,7 @@ SCHEDULED: Final = "scheduled records"
 GROUP_OFFSETS: Final = "group offsets"
 USERS: Final = "users"
 ACLS: Final = "ACLs"
+GROUP_SETTINGS: Final = "group settings"
 
 
 class Omissions:
@@ -50,10 +52,17 @@ class Omissions:
             "due, or move the store with a backup",
         )
 
-    def find_users_and_acls(self, source: Store, target: Store) -> None:
-        """Look for users and ACLs that only the source has."""
+    def find_configuration(self, source: Store, target: Store) -> None:
+        """Look for users, ACLs and settings of groups that only the source has."""
         self._find_missing(USERS, source.admin.users, target.admin.users, "kafkalite user add")
         self._find_missing(ACLS, source.admin.acls, target.admin.acls, "kafkalite acl add")
+
+        group_ids: list[str] = []
+        with suppress(KafkaliteError):
+            group_ids = [group.group_id for group in source.admin.groups() if group.group_id]
+        list_source = partial(_group_settings, source, group_ids)
+        list_target = partial(_group_settings, target, group_ids)
+        self._find_missing(GROUP_SETTINGS, list_source, list_target, "kafkalite group config")
 
     def _find_missing(
         self,
@@ -78,3 +87,12 @@ class Omissions:
             self.add(subject, f"{subject} ({len(missing)}): create them in the target, with `{command}`")
         else:
             self.remove(subject)
+
+
+def _group_settings(store: Store, group_ids: Iterable[str]) -> set[tuple[str, str, str]]:
+    """Return the group id, the name and the value of each setting that these groups have."""
+    return {
+        (group_id, name, str(value))
+        for group_id in group_ids
+        for name, value in store.admin.group_settings(group_id).items()
+    }

@@ -307,6 +307,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "cli": "prints durations",
         "sql": "`now()`, records from the future, the age of tombstones, and polling",
         "mirror": "looks for new topics now and then",
+        "contrib.sentry": "notices that Sentry does not respond",
         "console": "rates, and limits of searches and queries",
     },
 }

@@ -19,14 +19,29 @@ USERS = [f"user-{number}" for number in range(20)]
 
 
 class FileTransport(Transport):
+    """Like the real transport, it loses the events that are still queued when its process is killed."""
+
+    def __init__(self, options: Any) -> None:
+        super().__init__(options)
+        self.queued: list[Any] = []
+
     def capture_envelope(self, envelope: Any) -> None:
         event = envelope.get_event()
         if event is not None:
-            with Path(f"events-{os.getpid()}.jsonl").open("a") as file:
-                print(json.dumps(event), file=file)
+            self.queued.append(event)
+
+    def flush(self, timeout: float, callback: Any = None) -> None:
+        with Path(f"events-{os.getpid()}.jsonl").open("a") as file:
+            while self.queued:
+                print(json.dumps(self.queued.pop()), file=file)
 
 
-sentry_sdk.init("http://key@localhost/1", transport=FileTransport, integrations=[KafkaliteIntegration()])
+sentry_sdk.init(
+    "http://key@localhost/1",
+    transport=FileTransport,
+    integrations=[KafkaliteIntegration()],
+    auto_enabling_integrations=False,  # They would import every framework that the other tests need.
+)
 app = Tasks("shop.klite")
 
 
@@ -78,4 +93,7 @@ if __name__ == "__main__":
     store.consumer_group("blocking", orders).run(handle, retries=1, backoff=0, on_error="skip", until="end")
     store.share_group("async", orders).run(handle_async, concurrency=8, retries=1, backoff=0, until="end")
     store.share_group("crashing", poison).run(crash, retries=0, until="end")
-    app.close()
+    store.share_group("decoding", store.topic("orders", value=int)).run(handle, until="end")
+
+    # With on_error="raise", the first record ends this program with a `WorkerError`.
+    store.consumer_group("stopping", orders).run(handle, retries=1, backoff=0, until="end")

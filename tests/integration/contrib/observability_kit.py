@@ -12,10 +12,10 @@ HERE = Path(__file__).parent
 SECRET = "card-4242"
 
 
-def run_program(python: str | Path, name: str, directory: Path, *arguments: str) -> None:
+def run_program(python: str | Path, name: str, directory: Path, *arguments: str, status: int = 0) -> None:
     shutil.copy(HERE / name, directory)
     with Child([str(python), name, *arguments], cwd=directory) as program:
-        program.succeed(timeout=240)
+        assert program.wait(timeout=240) == status
 
 
 def saved_spans(directory: Path) -> list[dict[str, Any]]:
@@ -54,4 +54,6 @@ def check_sentry_events(directory: Path) -> None:
     users = [None, *(f"user-{number}" for number in range(20))]
     expected = [(source, "LookupError", user) for source in ("charge", "blocking", "async") for user in users]
     expected += [("hang", "TaskTimeoutError", None), ("crashing", "WorkerError", None)]
+    expected += [("decoding", "DeserializationError", None)] * len(users)
+    expected += [("stopping", "LookupError", "user-0")]
     assert failures == Counter(expected)

@@ -36,6 +36,10 @@ def test_one_trace_passes_through_a_request_a_pool_and_a_task(tmp_path: Path) ->
     assert SECRET not in str(spans)
     assert not [span["name"] for span in spans if "tasks." in span["name"]]
 
+    *_, attempt, failure = ancestry(spans, "fail echo")
+    assert attempt["name"] == "process echo"
+    assert failure["status"]["status_code"] == "ERROR"
+
     (batch,) = ancestry(spans, "process clicks")
     sends = {span["context"]["span_id"] for span in spans if span["name"] == "send clicks"}
     assert batch["attributes"]["messaging.batch.message_count"] == 3
@@ -44,6 +48,6 @@ def test_one_trace_passes_through_a_request_a_pool_and_a_task(tmp_path: Path) ->
 
 
 def test_sentry_gets_one_event_for_each_permanent_failure(tmp_path: Path) -> None:
-    run_program(sys.executable, "failing_shop.py", tmp_path)
+    run_program(sys.executable, "failing_shop.py", tmp_path, status=1)
 
     check_sentry_events(tmp_path)

@@ -40,13 +40,17 @@ async def ship(task: TaskContext, card: str) -> None:
     task.transaction.send(app.store.topic("shipments"), card.encode())
 
 
+@app.task(name="echo")
+def echo(card: str) -> Any:
+    return map(int, [card])  # This fails only when the result is stored, after the attempt's span has ended.
+
+
 async def bill(record: Any) -> None:
     await ship.aenqueue(record.value.decode())
 
 
-def count(batch: Any) -> None:
-    if len(batch) == 1:
-        raise kafkalite.DoNotRetry
+def count(_batch: Any) -> None:
+    pass
 
 
 def post_order() -> None:
@@ -83,6 +87,7 @@ if __name__ == "__main__":
     instrument()  # The workers do not run this line.
     post_order()
     app.store.consumer_group("billing", "orders").run(bill, until="end")
+    echo.enqueue("not a number")
     app.run(burst=True)
 
     for shipment in app.store.topic("shipments").read():

@@ -12,7 +12,7 @@ from tests.kit.environments import python_with
 def test_version_2_of_sentry_gets_the_same_events(tmp_path: Path, requirement: str) -> None:
     python = python_with(tmp_path, requirement)
 
-    run_program(python, "failing_shop.py", tmp_path)
+    run_program(python, "failing_shop.py", tmp_path, status=1)
 
     check_sentry_events(tmp_path)
 

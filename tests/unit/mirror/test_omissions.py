@@ -130,6 +130,15 @@ def test_start_offsets_are_set_only_for_a_share_group_without_members(old: Store
         old.admin.alter_share_group_offsets("senders", {MAILS: 2})
 
 
+def test_group_settings_are_reported(old: Store, new: Store) -> None:
+    (group,) = old.admin.groups()
+    old.admin.alter_group(group.group_id, config={"share.delivery.count.limit": 9})
+
+    (description,) = migrate(old.path, new.path)
+
+    assert description.startswith("group settings (1): ")
+
+
 def test_scheduled_records_users_and_acls_are_reported_until_they_are_dealt_with(
     old: Store, new: Store, caplog: pytest.LogCaptureFixture
 ) -> None:
