@@ -256,7 +256,8 @@ class CompactReport(NamedTuple):
 
     Attributes:
         superseded: The number of records removed by compaction.
-        freed_bytes: The total size in bytes of the freed segments.
+        freed_bytes: The total size in bytes of the freed segments. The store's disk space changes by another amount,
+            because copies and preallocation change it too. `Admin.disk_usage` measures that.
         problems: What was not cleaned or purged completely, such as a partition with an unreadable batch, or segments
             that a backup or a check still needs. A purge is complete only if there are none.
         expired: The number of records removed by retention or `delete_finished`.

@@ -146,6 +146,8 @@ class DiskUsage:
         reserved_bytes: Space that is preallocated for the journal, or set aside for a time when the disk is full.
         reclaimable_bytes: Removed records that are still in the journal. `store.compact(purge=True)` frees them,
             and often most of the reserved space too.
+        overdue_bytes: An estimate of the part of `topic_bytes` for which retention or compaction is due, as in a store
+            that no application has open. A purge frees the expired records, and those that turn out to be superseded.
         is_estimate: Whether so many batches have changed since the last cleaning that they were only sampled. That
             affects how the journal is divided into topics, internal logs and reclaimable space.
         is_replicated: Whether the store has replicas on other hosts.
@@ -160,6 +162,7 @@ class DiskUsage:
     runtime_bytes: int
     reserved_bytes: int
     reclaimable_bytes: int
+    overdue_bytes: int
     is_estimate: bool
     is_replicated: bool
 
@@ -186,15 +189,16 @@ class DiskUsage:
         ]
 
     def reclaim_command(self, location: str) -> str | None:
-        """Return the shell command that frees `reclaimable_bytes`. It also works while the store is in use.
+        """Return the shell command for `reclaimable_bytes` and `overdue_bytes`. It also works on a store in use.
 
         Args:
             location: The store's path or URL.
 
         Returns:
-            The command, or `None` if that would free less than 2 MiB, or less than 5% of the store.
+            The command, or `None` if these are less than 2 MiB, or less than 5% of the store.
         """
-        if self.reclaimable_bytes < max(_MIN_RECLAIMABLE_BYTES, _MIN_RECLAIMABLE_RATIO * self.total_bytes):
+        max_gain = self.reclaimable_bytes + self.overdue_bytes
+        if max_gain < max(_MIN_RECLAIMABLE_BYTES, _MIN_RECLAIMABLE_RATIO * self.total_bytes):
             return None
         if self.is_replicated and not location.startswith("kafka://"):
             location = "kafka://HOST:PORT"  # Only the leader may change a replica's files.

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import kafkalite
 from kafkalite.cli import output
-from kafkalite.cli.options import is_url
+from kafkalite.cli.options import is_url, open_store
 from kafkalite.errors import StorePermissionError, UnsupportedError
 from kafkalite.log import printable
 from kafkalite.stats import DiskUsage
@@ -41,10 +41,19 @@ def measure(opened: kafkalite.Store, *, is_in_use: bool) -> DiskUsage | None:
     return dataclasses.replace(usage, runtime_bytes=0)
 
 
+def total_bytes(store: str) -> int | None:
+    """Return what `du` reports for a store that this process does not have open; None if `measure` has no answer."""
+    was_in_use = is_in_use(store)
+    with open_store(store) as opened:
+        usage = measure(opened, is_in_use=was_in_use)
+    return usage.total_bytes if usage else None
+
+
 def as_json(usage: DiskUsage, store: str) -> dict[str, Any]:
     """Return the members that describe the disk usage in a JSON object."""
     return {
         "disk_bytes": {part.name: part.size_bytes for part in usage.parts()},
+        "disk_overdue_bytes": usage.overdue_bytes,
         "disk_is_estimate": usage.is_estimate,
         "reclaim_command": usage.reclaim_command(store),
     }
@@ -69,7 +78,10 @@ def print_summary(usage: DiskUsage, store: str) -> None:
 def _notes(usage: DiskUsage, store: str) -> list[str]:
     notes = []
     if command := usage.reclaim_command(store):
-        size = output.size(usage.reclaimable_bytes)
+        size = output.size(usage.reclaimable_bytes + usage.overdue_bytes)
+        if usage.overdue_bytes:
+            notes.append(f"Retention or compaction is due for about {output.size(usage.overdue_bytes)} of the topics.")
+            size = f"up to {size}"
         notes.append(f"To reclaim {size}, and often most of the reserved space, run: {command}")
     if usage.is_estimate:
         notes.append(ESTIMATE)

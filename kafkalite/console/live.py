@@ -125,6 +125,7 @@ class Live:
             "parts": [part._asdict() for part in usage.parts()],
             "total_bytes": usage.total_bytes,
             "reclaimable_bytes": usage.reclaimable_bytes,
+            "overdue_bytes": usage.overdue_bytes,
             "reclaim_command": usage.reclaim_command(self._store.location),
             "is_estimate": usage.is_estimate,
         }

@@ -124,8 +124,10 @@ class TopicOperations:
 
     def clean(self) -> Row:
         """Apply retention and compaction now."""
+        bytes_before = self._store.admin.disk_usage().total_bytes
         report = self._store.compact()
-        return {"removed": report.expired + report.superseded, "freed_bytes": report.freed_bytes}
+        freed_bytes = max(0, bytes_before - self._store.admin.disk_usage().total_bytes)
+        return {"removed": report.expired + report.superseded, "freed_bytes": freed_bytes}
 
 
 def _rank(setting: str) -> int:

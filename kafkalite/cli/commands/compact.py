@@ -2,6 +2,7 @@
 
 import rich_click as click
 
+from kafkalite.cli import disk_report
 from kafkalite.cli.app import examples, fail
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
@@ -21,10 +22,19 @@ def compact(store: str, *, purge: bool, as_json: bool) -> None:
     Compacted topics keep the latest record of each key, and other topics what their retention settings allow.
     Applications that use such topics also do this periodically. Other processes may keep using the store.
 
+    "freed" is how much smaller the store has become on disk, as `du` shows it.
+
     A purge is complete if the exit status is 0: no removed value or header is left in any file of the store.
     """
+    bytes_before = disk_report.total_bytes(store)
     with open_store(store, write=True) as opened, progress_callback(f"compacting {store}", "items") as on_progress:
         done = opened.compact(purge=purge, progress=on_progress)
+
+    # The report counts whole segments. Copies, preallocation, and closing the store change the disk space too.
+    bytes_after = disk_report.total_bytes(store)
+    if bytes_before is not None and bytes_after is not None:
+        done = done._replace(freed_bytes=max(0, bytes_before - bytes_after))
+
     if as_json:
         print_json(done._asdict())
     else:

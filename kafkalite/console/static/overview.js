@@ -84,7 +84,8 @@ function describeDisk(stats, usage, largest) {
       ["Contents", (part) => part.description, "wide"],
       ["Size", (part) => size(part.size_bytes), "number"],
     ], usage.parts),
-    usage.reclaim_command && note(`To reclaim ${size(usage.reclaimable_bytes)}, and often most of the reserved space, run `, code(usage.reclaim_command), "."),
+    usage.reclaim_command && usage.overdue_bytes > 0 && note(`Retention or compaction is due for about ${size(usage.overdue_bytes)} of the topics.`),
+    usage.reclaim_command && note(`To reclaim ${usage.overdue_bytes ? "up to " : ""}${size(usage.reclaimable_bytes + usage.overdue_bytes)}, and often most of the reserved space, run `, code(usage.reclaim_command), "."),
     usage.is_estimate && note("The sizes of the newest batches are estimated until the next cleaning."),
     largest.length > 0 && table([
       ["Largest topics", (one) => link("topics", one.topic), "name"],

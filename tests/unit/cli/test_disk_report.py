@@ -5,6 +5,7 @@ import json
 import shlex
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 from typing import Any, Final
@@ -18,6 +19,7 @@ from kafkalite.config import MIB
 from kafkalite.metrics import StoreCollector
 from kafkalite.storage import disk_usage
 from kafkalite.storage.cleaner.cleaner import Cleaner
+from kafkalite.system import clock
 from tests.kit.cost import assert_flat, cost_of
 from tests.kit.disk_space import PREALLOCATED_BYTES, VALUE, delete_a_topic, du
 from tests.unit.cli.conftest import Run
@@ -263,3 +265,122 @@ def test_many_uncounted_batches_are_sampled_at_a_constant_cost(tmp_path: Path, m
         assert usage.topics["t"] == pytest.approx(partition.size_bytes, rel=0.05)
 
     assert_flat(costs[0], costs[1], slack=2000)  # The larger store has a few more segments.
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_deleted_a_topic", [False, True])
+@pytest.mark.parametrize("large_offsets", [range(300, 3000, 200), range(66, 3000, 734)], ids=["missed", "sampled"])
+def test_sampling_neither_invents_nor_hides_reclaimable_space(
+    path: Path, monkeypatch: pytest.MonkeyPatch, large_offsets: range, *, has_deleted_a_topic: bool
+) -> None:
+    with connect(path) as store:
+        if has_deleted_a_topic:
+            delete_a_topic(store)
+        topic = store.topic("t")
+        for offset in range(3000):
+            topic.append(VALUE * 10 if offset in large_offsets else b"x")
+
+    with kafkalite.connect(path, read_only=True) as store:
+        exact = store.admin.disk_usage()
+        monkeypatch.setattr(disk_usage, "MAX_ROWS", 64)
+        sampled = store.admin.disk_usage()
+
+    assert not exact.is_estimate
+    assert sampled.is_estimate
+    assert sampled.topics == pytest.approx(exact.topics, abs=1000)
+    assert sampled.reclaimable_bytes == pytest.approx(exact.reclaimable_bytes, abs=1000)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_counted", [False, True])
+@pytest.mark.parametrize(
+    ("settings", "overdue_mb"),
+    [
+        ({"retention_ms": 3_600_000}, 8),
+        ({"retention_ms": 9_000_000}, 4),
+        ({"retention_ms": 86_400_000}, 0),
+        ({"cleanup_policy": "compact", "min_compaction_lag_ms": 5_400_000}, 8),
+        ({"cleanup_policy": "compact", "min_compaction_lag_ms": 86_400_000}, 0),
+    ],
+)
+def test_what_has_become_due_in_a_closed_store_is_reported(
+    run: Run,
+    path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    settings: dict[str, Any],
+    overdue_mb: int,
+    *,
+    is_counted: bool,
+) -> None:
+    now_ms = clock.now_ms()
+    with connect(path) as store:
+        topic = store.topic("t", **settings)
+        for timestamp_ms in [now_ms - 3_000_000] * 8 + [now_ms] * 8:
+            topic.append_many([VALUE] * 50, keys=[b"k"] * 50, timestamps_ms=[timestamp_ms] * 50)
+        if is_counted:
+            store.compact()
+    monkeypatch.setattr(clock, "now_ms", lambda: now_ms + 7_200_000)
+
+    report = info(run, path)
+
+    assert report["disk_overdue_bytes"] == pytest.approx(overdue_mb * 1_000_000, rel=0.01)
+    assert ("To reclaim up to" in run("info", path).stdout) == bool(overdue_mb)
+    run("compact", path, "--purge")
+    assert info(run, path)["reclaim_command"] is None
+
+
+def test_bytes_beyond_the_retention_limit_are_overdue(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
+    with connect(path) as store:
+        topic = store.topic("t", retention_bytes=100_000)
+        for _ in range(50):
+            topic.append(VALUE)
+        before = store.admin.disk_usage()
+        store.compact()
+        after = store.admin.disk_usage()
+
+    assert before.overdue_bytes == pytest.approx(before.topic_bytes - after.topic_bytes, abs=2 * len(VALUE))
+    assert after.overdue_bytes == 0
+
+
+@pytest.mark.slow
+@pytest.mark.needs("holes")
+@pytest.mark.parametrize("options", [[], ["--purge"]])
+@pytest.mark.parametrize("workload", [delete_a_topic, fill_to_the_bound])
+def test_compact_prints_the_change_of_du(
+    run: Run, layout_path: Path, workload: Callable[[kafkalite.Store], None], options: list[str]
+) -> None:
+    with connect(layout_path) as store:
+        workload(store)
+        if "t" in store.topics():
+            store.topic("t").delete_records({0: 555})
+    bytes_before = du(layout_path)
+
+    report = json.loads(run("compact", layout_path, "--json", *options).stdout)
+
+    assert report["freed_bytes"] == pytest.approx(max(0, bytes_before - du(layout_path)), abs=65536)
+
+
+def test_the_files_of_group_members_are_counted(path: Path) -> None:
+    with connect(path) as store, ExitStack() as consumers:
+        store.topic("t").append(b"x")
+        for number in range(23):
+            consumers.enter_context(store.consumer_group(f"g{number}", ["t"])).poll(0)
+
+        assert store.admin.disk_usage().total_bytes == pytest.approx(du(path), rel=0.05)
+
+
+@pytest.mark.slow
+@pytest.mark.needs("holes")
+def test_the_console_reports_the_change_of_du(path: Path) -> None:
+    with connect(path) as store:
+        topic = store.topic("t", cleanup_policy="compact")
+        for _ in range(10):
+            topic.append_many([VALUE] * 50, keys=[b"%d" % number for number in range(50)])
+
+    with connect(path) as store, api_of(store, write=True) as api:
+        bytes_before = du(path)
+
+        report = api("clean")
+
+        assert report["freed_bytes"] == pytest.approx(max(0, bytes_before - du(path)), abs=65536)
