@@ -212,7 +212,7 @@ class GroupInfo(NamedTuple):
 
     @property
     def is_stalled(self) -> bool:
-        """Whether a record has waited for a minute, in which its member has committed nothing in any partition.
+        """Whether a record has waited for a minute, in which its member has moved none of its offsets.
 
         In a share group, no member has acknowledged anything in that minute. A group without members is not stalled,
         and neither is one on Apache Kafka, which does not report the times of commits.

@@ -101,13 +101,19 @@ groups:
         annotations:
           summary: "{{ $labels.consumergroup }} has lag and no members. Start its consumers, or delete the group."
       # Dead letter topics are recognized by their names. PREFIX.failed of a task queue has its own alert.
+      # All records of a topic that has just appeared are new, unless the scrapes themselves have just begun.
       - alert: KafkaliteDeadLetters
         expr: >
           max by (job, topic) (
             delta(kafka_topic_partition_current_offset{
               job=~"kafkalite.*", topic=~".+[._-](failed|dead-letters|dlq)"
-            }[15m])
-          ) > 0
+            }[15m]) > 0
+            or (
+              kafka_topic_partition_current_offset{job=~"kafkalite.*", topic=~".+[._-](failed|dead-letters|dlq)"} > 0
+              unless on (job, topic) last_over_time(kafka_topic_partition_current_offset[1h] offset 15m)
+              unless on (job) (up unless on (job) up offset 15m == 1)
+            )
+          )
           unless on (job, topic) label_replace(kafkalite_tasks_failed, "topic", "$1.failed", "prefix", "(.+)")
         labels: {severity: warning}
         annotations:

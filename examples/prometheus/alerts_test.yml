@@ -271,6 +271,8 @@ tests:
   - name: new dead letters, but neither old ones nor failed tasks
     interval: 1m
     input_series:
+      - series: 'up{job="kafkalite-shop", instance="a"}'
+        values: 1x35
       - series: 'kafka_topic_partition_current_offset{job="kafkalite-shop", topic="orders.failed", partition="0"}'
         values: 0x4 1x30
       - series: 'kafka_topic_partition_current_offset{job="kafkalite-shop", topic="mail.dead-letters", partition="0"}'
@@ -290,6 +292,23 @@ tests:
           - exp_labels: {severity: warning, job: kafkalite-shop, topic: orders.failed}
             exp_annotations:
               summary: orders.failed has new dead letters. Fix their cause, and run kafkalite resend.
+  - name: dead letters from before the first scrape of their topic
+    interval: 1m
+    input_series:
+      - series: 'up{job="kafkalite-shop", instance="a"}'
+        values: 1x40
+      - series: 'kafka_topic_partition_current_offset{job="kafkalite-shop", topic="orders.dlq", partition="0"}'
+        values: _x20 7x20
+      - series: 'kafka_topic_partition_current_offset{job="kafkalite-shop", topic="mail.dlq", partition="0"}'
+        values: _x20 0x20
+    alert_rule_test:
+      - {alertname: KafkaliteDeadLetters, eval_time: 38m, exp_alerts: []}
+      - alertname: KafkaliteDeadLetters
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kafkalite-shop, topic: orders.dlq}
+            exp_annotations:
+              summary: orders.dlq has new dead letters. Fix their cause, and run kafkalite resend.
   - name: newly failed tasks, but not old ones
     interval: 1m
     input_series:

@@ -30,7 +30,7 @@ def hints(group: GroupInfo) -> list[str]:
         listed = _listed([_member_name(member) for member in _stalled_members(group)])
         sentences.append(
             f"Records are waiting, but there is no progress in {listed}. "
-            "The code may be hung, busy with a slow record, waiting for a retry, or not committing."
+            "The code may be hung, busy with a slow record, waiting for a retry, restarting, or not committing."
         )
 
     unknown = [f"{partition.topic}-{partition.partition}" for partition in group.partitions if _is_unknown(partition)]
@@ -38,6 +38,13 @@ def hints(group: GroupInfo) -> list[str]:
         sentences.append(
             f"Nothing is committed in {_listed(unknown)}, so the lag there is unknown. "
             "If that lasts, a member may be hung on its first record."
+        )
+
+    blocked = [f"{partition.topic}-{partition.partition}" for partition in group.partitions if _is_blocked(partition)]
+    if blocked and group.epoch >= 0:  # Apache Kafka reports neither epochs nor timestamps.
+        sentences.append(
+            f"The next record in {_listed(blocked)} cannot be read yet. "
+            "If that lasts, look for a producer with an open transaction."
         )
 
     retried = [partition for partition in group.partitions if partition.failed_attempts]
@@ -57,6 +64,13 @@ def _listed(names: list[str]) -> str:
 def _is_unknown(partition: GroupPartition) -> bool:
     """Return whether a member has a partition with records, and nothing shows how far it has read."""
     return partition.owner is not None and partition.committed is None and partition.end > partition.start
+
+
+def _is_blocked(partition: GroupPartition) -> bool:
+    """Return whether a partition has unprocessed offsets, but no record that a member could get."""
+    if not partition.lag or partition.end == partition.start:
+        return False
+    return partition.oldest_timestamp_ms is None
 
 
 def _stalled_members(group: GroupInfo) -> list[GroupMember]:

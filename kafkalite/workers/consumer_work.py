@@ -401,6 +401,8 @@ class ConsumerWork:
         if turn is not None and turn.is_alone:
             self._running.wait_for(always)
         self._mark(taken, history.crashes)
+        if history is not NO_HISTORY and self._is_oldest(taken):
+            self._note_lost_worker(taken, history)
 
         retention_ms = taken.fetched.source.topic.retention_ms
         attempt = Attempt(records, records[0], state.log_id, history.attempts + 1, turn, retention_ms)
@@ -423,9 +425,22 @@ class ConsumerWork:
             self._discard(taken, f"killed its worker {history.crashes} times", history.crashes)
             return False
         if history.due_ms > clock.boot_ms():
+            is_oldest = self._is_oldest(taken)
             self._delay(taken, history.due_ms)
+            if is_oldest:
+                self._note_lost_worker(taken, history)
             return False
         return True
+
+    def _note_lost_worker(self, taken: Taken, history: History) -> None:
+        """Commit the retry note for an attempt that has ended its worker, which could not do that itself."""
+        if history.exceeded_limit:
+            note = retry_note.encode(history.attempts, f"a timeout after {history.exceeded_limit}")
+        elif history.crashes and not history.attempts:  # With both, it is unknown which came last.
+            note = retry_note.encode(history.crashes, "a crash of its worker")
+        else:
+            return
+        self._marks.annotate(taken.partition, taken.offset, note)
 
     def _isolate_failed_records(self, taken: Taken, histories: PartitionHistory) -> None:
         """Shorten a batch so that a record with a history starts an attempt. One that has failed runs by itself."""
@@ -460,11 +475,12 @@ class ConsumerWork:
         return self._decode(taken)
 
     def _mark(self, taken: Taken, crashes: int) -> None:
-        if not self._marks.is_needed(taken.partition, taken.offset, crashes):
-            return
-        # With order by key, an earlier record may be unfinished, and then this offset must not be committed.
-        if self._order.is_current(taken) and self._order.position_after(taken, 0) == taken.offset:
+        if self._marks.is_needed(taken.partition, taken.offset, crashes) and self._is_oldest(taken):
             self._marks.write(taken.partition, taken.offset, crashes, self._range_size)
+
+    def _is_oldest(self, taken: Taken) -> bool:
+        """Return whether the first offset may be committed. With order by key, an earlier record may be unfinished."""
+        return self._order.is_current(taken) and self._order.position_after(taken, 0) == taken.offset
 
     def _unmark(self, taken: Taken, finished_count: int) -> None:
         if self._marks.is_marked(taken.partition, taken.offset) and self._order.is_current(taken):
@@ -626,7 +642,7 @@ class ConsumerWork:
         if count == 1:
             state.reset_reruns()
             taken = self._taken[attempt]
-            is_oldest = self._order.is_current(taken) and self._order.position_after(taken, 0) == taken.offset
+            is_oldest = self._is_oldest(taken)
             retry_or_discard(self, attempt, failure, self._job, self._link)
 
             # The history has this attempt only if it has counted, and another one follows.
@@ -660,7 +676,7 @@ class ConsumerWork:
         if not self._order.is_current(taken):
             return
         state = self._state_of(taken)
-        state.history.update(offset, attempts=attempts, due_ms=due_ms)
+        state.history.update(offset, attempts=attempts, due_ms=due_ms, exceeded_limit="")
         position = self._order.position_after(taken, 0)
         self._link.send(Retrying(state.log_id, offset, attempts, due_ms, position))
 

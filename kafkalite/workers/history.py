@@ -20,7 +20,7 @@ class History(NamedTuple):
     due_ms: int = 0
     """When the next attempt may start, in ms since boot."""
     exceeded_limit: str = ""
-    """The time limit for which the supervisor has ended an attempt."""
+    """The time limit for which the supervisor has ended the last attempt, if it has."""
     stack: str = ""
     """Where that attempt hung."""
     crashes: int = 0

@@ -412,7 +412,7 @@ class Supervisor:
             case messages.Retrying():
                 history = self._histories[message.log_id]
                 history.forget_before(message.position)
-                history.update(message.offset, attempts=message.attempts, due_ms=message.due_ms)
+                history.update(message.offset, attempts=message.attempts, due_ms=message.due_ms, exceeded_limit="")
             case messages.BatchFailed():
                 self._histories[message.log_id].halve_batch(message.offset, message.record_count)
             case messages.FinishedAhead():

@@ -127,6 +127,8 @@ class ConsumerGroupTargetAssignmentMetadata(GroupKey):
     KIND = 6
     assignment_epoch: Int32
     assignment_timestamp_ms: Int64 = field(tag=0, default=0)
+    series_timestamp_ms: Int64 = field(tag=100, default=0)
+    """If this assignment closely follows others, the time of the first of them. Otherwise 0. Kafka lacks this field."""
 
 
 class ConsumerGroupTargetAssignmentMember(MemberKey):

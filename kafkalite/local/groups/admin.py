@@ -540,8 +540,15 @@ def _describe_consumer_group(engine: Engine, group_id: str) -> GroupInfo:
                 committed_at_ms = commit.commit_timestamp_ms
             activities.append(Activity(partition, owner, partition.oldest_timestamp_ms, committed_at_ms))
 
-    assigned_at_ms = engine.read(lambda snapshot: max(_assignment_times(snapshot, group_id), default=0))
-    return info._replace(partitions=mark_stalled(activities, assigned_at_ms))
+    return info._replace(partitions=mark_stalled(activities, engine.read(_assigned_at_ms, group_id)))
+
+
+def _assigned_at_ms(snapshot: Snapshot, group_id: str) -> int:
+    """Return when a group's latest series of assignments began. A classic group has only the time of its last one."""
+    times_ms = [group.current_state_timestamp_ms for group in records_of_kind(snapshot, GroupMetadata, group_id)]
+    targets = records_of_kind(snapshot, ConsumerGroupTargetAssignmentMetadata, group_id)
+    times_ms += [target.series_timestamp_ms or target.assignment_timestamp_ms for target in targets]
+    return max(times_ms, default=0)
 
 
 def _with_commit(engine: Engine, topic: TopicState, partition: GroupPartition, commit: OffsetCommit) -> GroupPartition:

@@ -42,6 +42,7 @@ from kafkalite.formats.codec.internal_records import (
 from kafkalite.formats.codec.record import GroupKey, InternalRecord
 from kafkalite.local.groups import joined_topics
 from kafkalite.local.groups.events import NONE, ConsumerGroupMember, MemberState, Partitions
+from kafkalite.local.groups.stalls import STALL_MS
 from kafkalite.local.groups.state_machine import GROUP_ITSELF, GroupStateMachine
 from kafkalite.model import TopicPartition
 from kafkalite.storage.engine import Engine
@@ -206,11 +207,21 @@ class LoadedGroup:
         group = self.group
         return [
             ConsumerGroupMetadata(group_id=group.group_id, epoch=group.epoch),
-            ConsumerGroupTargetAssignmentMetadata(
-                group_id=group.group_id, assignment_epoch=group.target_epoch, assignment_timestamp_ms=clock.now_ms()
-            ),
+            self._assignment_record(),
             ConsumerGroupPartitionMetadata(group_id=group.group_id, topics=tuple(self.initial_topics.values())),
         ]
+
+    def _assignment_record(self) -> ConsumerGroupTargetAssignmentMetadata:
+        group = self.group
+        now_ms = clock.now_ms()
+        record = ConsumerGroupTargetAssignmentMetadata(
+            group_id=group.group_id, assignment_epoch=group.target_epoch, assignment_timestamp_ms=now_ms
+        )
+
+        previous = find_record(self.snapshot, ConsumerGroupTargetAssignmentMetadata, group_id=group.group_id)
+        if previous is not None and now_ms - previous.assignment_timestamp_ms < STALL_MS:
+            record.series_timestamp_ms = previous.series_timestamp_ms or previous.assignment_timestamp_ms
+        return record
 
     def _member_records(self, member: ConsumerGroupMember) -> list[InternalRecord]:
         group_id = self.group.group_id
@@ -399,6 +410,14 @@ def committed_offset(snapshot: Snapshot, commits: OffsetCommits, topic: TopicSta
 def belongs_to(commit: OffsetCommit, topic: TopicState) -> bool:
     """Return whether an offset is for this topic, and not a deleted one of that name. Old records have no topic id."""
     return commit.topic_id in (NO_TOPIC_ID, topic.topic_id)
+
+
+def commit_time_ms(snapshot: Snapshot, group_id: str, topic: TopicState, number: int, offset: int) -> int:
+    """Return the time for a member's commit. One that does not move the offset keeps the old time: see `stalls`."""
+    previous = committed(snapshot, group_id, topic.name, number)
+    if previous is not None and previous.offset == offset and belongs_to(previous, topic):
+        return previous.commit_timestamp_ms
+    return clock.now_ms()
 
 
 class Committed(NamedTuple):

@@ -53,7 +53,7 @@ from kafkalite.local.groups.events import (
     Tick,
     TopicsChanged,
 )
-from kafkalite.local.groups.group_log import LoadedGroup, Owner, TopicLookup, committed_offset, load
+from kafkalite.local.groups.group_log import LoadedGroup, Owner, TopicLookup, commit_time_ms, committed_offset, load
 from kafkalite.local.groups.state_machine import GroupStateMachine
 from kafkalite.local.groups.step import StepResult, step
 from kafkalite.model import TopicPartition
@@ -736,13 +736,16 @@ class Membership:
     def _offset_records(self, snapshot: Snapshot, offsets: Offsets, metadata: Mapping[int, str]) -> list[KeyedRecord]:
         """Return the records that commit these offsets, without checking who owns the partitions."""
         topics = TopicLookup(snapshot)
-        timestamp_ms = clock.now_ms()
 
         records: list[KeyedRecord] = []
         for log_id, offset in offsets.items():
             owner = self.owned.get(log_id) or topics.owner(log_id)
             if owner is not None:
                 topic, number = owner
+                timestamp_ms = clock.now_ms()
+                # Most commits are known to move the offset, and need no lookup.
+                if self._committed.get(log_id, offset) == offset:
+                    timestamp_ms = commit_time_ms(snapshot, self.group_id, topic, number, offset)
                 value = self._encoder.value(offset, timestamp_ms, metadata.get(log_id, ""), topic_id=topic.topic_id)
                 records.append((self._encoder.key(topic.name, number), value))
         return records

@@ -1,12 +1,17 @@
 """When a group is stalled. The command line, the console and the metrics all show the result of this one rule.
 
-A *reader* is a member of a consumer group, or all members of a share group together. It is *active* when it commits an
+A *reader* is a member of a consumer group, or all members of a share group together. It is *active* when it moves an
 offset or acknowledges a record, in any of its partitions, and when it gets its assignment. A partition is *stalled* if
 a record has waited there for `STALL_MS`, and its reader has not been active for as long.
 
+Repetition is no activity. A commit of the same offset, such as a pool's note about a retry, keeps the earlier commit's
+time. Of a *series* of assignments, each within `STALL_MS` of the last, only the first counts: a consumer that keeps
+crashing causes one.
+
 So these are not stalled: a reader with an old backlog that it is working through, one that has just started, and one
 that was idle until a record arrived just now. Nor is a partition without a reader. One hung member of a consumer group
-is found although the others continue.
+is found although the others continue. One hung partition of a member is not, because it looks like a partition that
+waits for its turn.
 
 The store does not keep the time of an append, so a record waits from its own timestamp on.
 """
@@ -29,7 +34,7 @@ class Activity(NamedTuple):
     waiting_since_ms: int | None
     """None if no record is ready to be processed."""
     committed_at_ms: int
-    """The time of the last commit or acknowledgement in this partition, or 0."""
+    """When this partition's offset last moved, or a record was acknowledged there, or 0."""
 
 
 def mark_stalled(activities: Sequence[Activity], assigned_at_ms: int) -> tuple[GroupPartition, ...]:

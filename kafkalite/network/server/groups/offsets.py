@@ -5,7 +5,7 @@ records are read again. Only a transaction waits.
 
 Java's consumer commits all its offsets every five seconds, even if they are unchanged. Such a commit only renews an
 offset's time, for `offsets_retention_minutes`. So it is written only when that time is a thousandth of the retention
-old, or an hour.
+old, or an hour. Until then, a commit that changes only the metadata keeps the time too, because it is no progress.
 """
 
 from collections.abc import Callable, Mapping
@@ -59,7 +59,8 @@ def commit(
             return write(snapshot, accepted)
         minutes = engine.committer.settings["offsets_retention_minutes"]
         renewal_ms = MAX_RENEWAL_MS if minutes < 0 else min(MAX_RENEWAL_MS, minutes * 60)
-        records = [one for one in records if not _is_stored(snapshot, one, renewal_ms)]
+        records = [_with_stored_time(snapshot, record, renewal_ms) for record in records]
+        records = [(key, value) for key, value in records if value != snapshot.state(OFFSETS_LOG, key)]
         return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
 
     try:
@@ -76,17 +77,20 @@ def commit(
     return codes
 
 
-def _is_stored(snapshot: Snapshot, record: KeyedRecord, renewal_ms: int) -> bool:
-    """Return whether a commit differs from the stored one only in its time, and by less than `renewal_ms`."""
+def _with_stored_time(snapshot: Snapshot, record: KeyedRecord, renewal_ms: int) -> KeyedRecord:
+    """Give a commit the time of the stored one, if that has the same offset and is not older than `renewal_ms`."""
     key, value = record
     stored = snapshot.state(OFFSETS_LOG, key)
     if stored is None or value is None or stored[:OFFSET_END] != value[:OFFSET_END]:
-        return False
-    old, new = decode(OFFSETS_LOG, key, stored), decode(OFFSETS_LOG, key, value)
-    if not isinstance(old, OffsetCommit) or not isinstance(new, OffsetCommit):
-        return False
-    age_ms, new.commit_timestamp_ms = new.commit_timestamp_ms - old.commit_timestamp_ms, old.commit_timestamp_ms
-    return 0 <= age_ms < renewal_ms and new.value() == stored
+        return record
+
+    old = decode(OFFSETS_LOG, key, stored)
+    new = decode(OFFSETS_LOG, key, value)
+    if not isinstance(old, OffsetCommit) or not isinstance(new, OffsetCommit) or old.topic_id != new.topic_id:
+        return record
+    if 0 <= new.commit_timestamp_ms - old.commit_timestamp_ms < renewal_ms:
+        new.commit_timestamp_ms = old.commit_timestamp_ms
+    return key, new.value()
 
 
 def _refusal(engine: Engine, topic_partition: TopicPartition, committed: Committed) -> ErrorCode:

@@ -2,6 +2,8 @@
 
 import contextlib
 import json
+import os
+import re
 import socket
 import time
 from collections.abc import Iterator
@@ -43,6 +45,27 @@ def bill(record: kafkalite.Record[Any, Any]) -> None:
 def retry(location: str, kind: str, options: dict[str, Any]) -> None:
     with kafkalite.connect(location) as store:
         group_of(store, kind).run(bill, workers=1, retries=5, **options)
+
+
+def time_out(record: kafkalite.Record[Any, Any]) -> None:
+    if record.value == b"bad":
+        time.sleep(600)
+
+
+def crash(record: kafkalite.Record[Any, Any]) -> None:
+    if record.value == b"bad":
+        time.sleep(1)
+        os._exit(3)
+
+
+def fail_quickly(record: kafkalite.Record[Any, Any]) -> None:
+    if record.value == b"bad":
+        raise kafkalite.RetryAfter(0.1)
+
+
+def keep_failing(location: str, handler_name: str, options: dict[str, Any]) -> None:
+    with kafkalite.connect(location) as store:
+        group_of(store, "consumer").run(globals()[handler_name], workers=1, retries=100_000, **options)
 
 
 @pytest.fixture(params=["file", "server"])
@@ -103,3 +126,25 @@ def test_a_retried_record_is_revealed(run: Run, location: str, kind: str, option
     assert hints[-1] == described["hints"][-1]
     assert described["members"][0]["pid"] != pool.pid
     assert (described["members"][0]["pid"] is None) == location.startswith("kafka://")
+
+
+@pytest.mark.parametrize(
+    ("handler_name", "options", "error"),
+    [("time_out", {"job_timeout": 1}, "a timeout after job_timeout=1"), ("crash", {}, "a crash of its worker")],
+)
+def test_an_attempt_that_ends_its_worker_is_revealed(
+    run: Run, location: str, handler_name: str, options: dict[str, Any], error: str
+) -> None:
+    hint = re.compile(rf"Offset 1 of orders-0 failed in attempt \d+: {error}")
+    with function(f"{__name__}:keep_failing", location, handler_name, options):
+        until(lambda: hint.search(run("group", "describe", location, "billing").stdout))
+
+
+@pytest.mark.parametrize("location", ["file"], indirect=True)
+def test_failed_attempts_are_no_progress(run: Run, location: str) -> None:
+    def is_stalled_by_retries() -> bool:
+        text = run("group", "describe", location, "billing").stdout
+        return "Stalled" in text and "failed in attempt" in text
+
+    with function(f"{__name__}:keep_failing", location, "fail_quickly", {}):
+        until(is_stalled_by_retries)

@@ -1,5 +1,6 @@
 """Which groups are stalled, and what a description says about their oldest records and their members."""
 
+import contextlib
 import os
 import socket
 from typing import Any
@@ -171,3 +172,46 @@ def test_retry_note_survives_any_error_and_bytes_after_it() -> None:
 
     assert attempts == 3
     assert error == ("ValueError: a,b  " + "c" * 5000)[:200]
+
+
+def test_consumer_that_keeps_restarting_is_stalled(store: Store, manual_clock: ManualClock) -> None:
+    store.topic("orders").append_many([b"a", b"b"])
+    marks = []
+    for _ in range(4):
+        with contextlib.suppress(ValueError), join(store, "consumer") as group:
+            next(group.records())
+            marks.append(described(store).is_stalled)
+            manual_clock.advance(25)
+            raise ValueError
+    assert marks == [False, False, False, True]
+
+    manual_clock.jump(3600)
+    with join(store, "consumer") as group:
+        next(group.records())
+        assert not described(store).is_stalled
+
+
+def test_commit_of_the_same_offset_is_no_progress(store: Store, manual_clock: ManualClock) -> None:
+    store.topic("orders").append_many([b"a", b"b", b"c"])
+    with join(store, "consumer") as group:
+        process_one(group)
+        member = group._checked_member()
+        (partition,) = member.owned
+        for attempt in (1, 2):
+            manual_clock.advance(35)
+            member.commit({partition: 1}, {partition: retry_note.encode(attempt, "KeyError")}, is_explicit=True)
+
+        assert described(store).partitions[0].failed_attempts == 2
+        assert described(store).is_stalled
+        process_one(group)
+        assert not described(store).is_stalled
+
+
+def test_partition_without_a_readable_record_has_a_hint() -> None:
+    blocked = GroupPartition("orders", 0, owner=None, committed=0, end=5, lag=5)
+    readable = blocked._replace(partition=1, oldest_timestamp_ms=1)
+    expired = blocked._replace(partition=2, start=5)
+    info = GroupInfo("billing", "Empty", 1, "range", members=(), partitions=(blocked, readable, expired))
+
+    assert diagnosis.hints(info)[-1].startswith("The next record in orders-0 cannot be read yet")
+    assert "transaction" not in diagnosis.hints(info._replace(epoch=-1))[-1]
