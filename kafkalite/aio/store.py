@@ -36,6 +36,7 @@ from kafkalite.backend import Commit, Writer
 from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
+from kafkalite.local.writer import LocalWriter
 from kafkalite.model import Position, Progress, Raw, Record, Until
 from kafkalite.reports import BackupReport, CheckReport, CompactReport
 from kafkalite.scalars import accepts_numpy
@@ -75,13 +76,26 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         self._sync = store
         self._context = Context(store, threads)
 
-        self._appender = BatchQueue(partial(_commit_all, store._handle.writer), self._context.threads)
+        writer = store._handle.writer
+        self._appender = self._new_queue(partial(_commit_all, writer))
         """Collects the concurrent appends to all topics, and commits them together in a thread."""
-        lifecycle.reset_in_child(self._appender.reset)
+        self._shared_commits = None
+        """The same for transactions. A server combines the commits of a connection's transactions itself."""
+        if isinstance(writer, LocalWriter):
+            self._shared_commits = self._new_queue(writer.commit_transactions)
 
         self._children: weakref.WeakSet[_Child] = weakref.WeakSet()
         self._closing: Future[None] | None = None
         """The outcome of closing the blocking store, once that has started."""
+
+    def _new_queue(
+        self, commit_all: Callable[[Sequence[Commit]], Sequence[BaseException | None]]
+    ) -> BatchQueue[Commit, None]:
+        queue: BatchQueue[Commit, None] = BatchQueue(commit_all, self._context.threads)
+        lifecycle.reset_in_child(queue.reset)
+        # Closing the blocking store commits what is still queued, whoever closes it.
+        sync.close_with(self._sync, queue)
+        return queue
 
     @property
     def path(self) -> Path:
@@ -331,7 +345,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             ConfigError: `group` is not a consumer group.
         """
         self._context.check_open()
-        transaction = Transaction(self._context, self._sync.transaction, group)
+        transaction = Transaction(self._context, self._sync.transaction, group, self._shared_commits)
         self._children.add(transaction)
         return transaction
 
@@ -627,14 +641,16 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         """Close the blocking store in a thread, as the last work that the pools accept, and wait for the outcome."""
         # Another task's `close` may have come first, while this one was closing the children.
         if self._closing is None:
-            self._closing = self._context.threads.start(self._close_in_thread)
+            self._closing = self._context.threads.start(self._sync.close)
             self._context.threads.close()
         await outcome(self._closing)
 
-    def _close_in_thread(self) -> None:
-        """Commit the appends that are still queued, and then close the blocking store."""
-        self._appender.finish()
-        self._sync.close()
+
+async def commit_shared(store: Store, commit: Commit) -> None:
+    """Like `direct.commit_directly`, with one flush for the commits of all tasks. A cancellation does not stop it."""
+    assert store._shared_commits is not None
+    payload_bytes = sum(len(append.batch.payload) for append in commit.appends)
+    await store._shared_commits.submit(commit, payload_bytes)
 
 
 def _commit_all(writer: Writer, operations: Sequence[Commit]) -> list[BaseException | None]:

@@ -2,12 +2,16 @@
 
 It wraps the blocking transaction. Beginning and ending take locks, so they run in a thread, ordered by a `CallQueue`.
 A commit that has started always runs to completion: `shielded_outcome` defers a cancellation until then.
+
+That costs two threads' turns, and a flush for every few transactions. So a *shared* transaction, which is one of a
+local store without a producer or a group, begins in the event loop. Unless it is unusual, the loop also builds its
+commit, and the store's queue writes that together with those of other tasks.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, overload
 
@@ -20,10 +24,12 @@ from kafkalite.api import transaction as sync
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
+from kafkalite.backend import Commit
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.scalars import accepts_numpy
-from kafkalite.system.loop.threads import in_this_context, shielded_outcome
+from kafkalite.system.loop.batching import BatchQueue
+from kafkalite.system.loop.threads import in_this_context, shielded_outcome, wait_despite_cancellation
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -52,7 +58,11 @@ class Transaction:
     """
 
     def __init__(
-        self, context: Context, make: Callable[[Any], sync.Transaction], group: ConsumerGroup[Any, Any] | None
+        self,
+        context: Context,
+        make: Callable[[Any], sync.Transaction],
+        group: ConsumerGroup[Any, Any] | None,
+        shared_commits: "BatchQueue[Commit, None] | None" = None,
     ) -> None:
         """`make` creates the blocking transaction, given the blocking group or None."""
         if not isinstance(group, ConsumerGroup | None):
@@ -61,20 +71,35 @@ class Transaction:
         self._context = context
         if group is None:
             self._sync = make(None)
-            self._call_queue = CallQueue(context, "transaction")
+            self._shared_commits = shared_commits
         else:
             # The transaction uses the group's member, which allows one call at a time, so they share a queue.
             self._sync = make(group._sync)
+            self._shared_commits = None
             self._call_queue = group._call_queue
 
         self._is_open = False
         """Whether tasks may use the transaction. It is also False while a thread begins or ends it."""
+
+    @cached_property
+    def _call_queue(self) -> CallQueue:
+        """This is created on first use, because most shared transactions never need a thread of their own."""
+        return CallQueue(self._context, "transaction")
+
+    def _is_idle(self) -> bool:
+        """Return whether no thread is using the blocking transaction."""
+        return "_call_queue" not in vars(self) or self._call_queue.is_idle
 
     def __repr__(self) -> str:
         return f"<aio.Transaction that {self._sync._phase.value}>"
 
     async def __aenter__(self) -> Self:
         self._context.check_open()
+        if self._shared_commits is not None and self._is_idle():
+            self._sync.__enter__()
+            self._is_open = True
+            return self
+
         try:
             await self._call_queue.call(self._sync.__enter__)
         except asyncio.CancelledError:
@@ -94,8 +119,32 @@ class Transaction:
             self._call_queue.begin_if_open(commit_or_abort)
             return
 
+        if error is None:
+            await self._commit(commit_or_abort, may_try_again=False)
+            return
         with noted_on(error, "aborting the transaction"):
             await shielded_outcome(self._call_queue.begin(commit_or_abort))
+
+    async def _commit(self, commit_alone: Callable[[], None], *, may_try_again: bool) -> None:
+        """Commit with other tasks' transactions if that is possible, and otherwise call `commit_alone` in a thread."""
+        commit = None
+        if self._shared_commits is not None and self._is_idle() and not self._context.is_closed:
+            commit = self._sync._begin_shared_commit()
+        if commit is None or self._shared_commits is None:
+            await shielded_outcome(self._call_queue.begin(commit_alone))
+            return
+
+        outcome = self._shared_commits.submit(commit, self._sync._batches.bytes)
+        cancellation = await wait_despite_cancellation(outcome)
+        try:
+            if not self._sync._end_shared_commit(commit, outcome.exception(), may_try_again=may_try_again):
+                await shielded_outcome(self._call_queue.begin(commit_alone))
+        except Exception as failure:
+            if cancellation is None:
+                raise
+            raise cancellation from failure
+        if cancellation is not None:
+            raise cancellation
 
     # Reading
 
@@ -353,7 +402,7 @@ class Transaction:
         self._check_open()
 
         # A connection may have to look up the topic. A call that is running, such as a `get`, holds the transaction.
-        if self._context.is_remote or not self._call_queue.is_idle:
+        if self._context.is_remote or not self._is_idle():
             return await self._call_queue.call(in_this_context(partial(method, handle, *args, **kwargs)))
 
         if not self._context.can_read_now():
@@ -451,8 +500,12 @@ class Transaction:
         """
         self._check_open()
         self._is_open = False
+        commit_alone = partial(self._sync.commit, timeout)
         try:
-            await shielded_outcome(self._call_queue.begin(partial(self._sync.commit, timeout)))
+            if timeout is None:
+                await self._commit(commit_alone, may_try_again=True)
+            else:
+                await shielded_outcome(self._call_queue.begin(commit_alone))
         finally:
             # The transaction is still open if the store was busy or full.
             self._is_open = self._sync._phase is sync.TransactionPhase.OPEN

@@ -78,8 +78,14 @@ RECORD_OVERHEAD: Final = 24
 HEADER_OVERHEAD: Final = 16
 """The bytes that are counted for each header, in addition to its name and value."""
 
+MAX_SHARED_BYTES: Final = 64 * 1024
+"""An event loop encodes a transaction up to this size itself, which takes about as long as handing it to a thread."""
+
 MAX_UNEXPLAINED_CONFLICTS: Final = 3
 """A conflict may seem not to be due to the late writes, because a key that they found absent is absent again."""
+
+_NO_COMMIT: Final = Commit()
+"""Stands for the commit of a transaction that has failed before it was built. It is only read."""
 
 
 class TransactionPhase(Enum):
@@ -930,7 +936,7 @@ class Transaction:
         """
         self._phase = TransactionPhase.COMMITTING
         self._failure_reason = ""
-        commit = Commit()
+        commit = _NO_COMMIT
         deadline = Deadline(seconds)
 
         try:
@@ -953,15 +959,42 @@ class Transaction:
                     if unexplained_conflicts == MAX_UNEXPLAINED_CONFLICTS:
                         raise
         except BaseException as failure:
-            # The writer sets `is_done` once it has processed the commit, and `error` if that has failed.
-            is_untouched = not commit.is_done and commit.error is None
-            if may_try_again and isinstance(failure, StoreBusyError) and is_untouched:
-                self._phase = TransactionPhase.OPEN
-            else:
-                self._handle_failed_commit(commit, failure, may_try_again)
+            self._handle_failed_commit(commit, failure, may_try_again)
             raise
 
         self._finish(TransactionPhase.COMMITTED, commit, None)
+
+    def _begin_shared_commit(self) -> Commit | None:
+        """Return the commit of a store's own transaction without a group, for asyncio to store together with others.
+
+        This never blocks. It returns None, and changes nothing, if the transaction needs `_commit` or is not open.
+        """
+        with self._lock:
+            is_open = self._phase is TransactionPhase.OPEN and not self._failure_reason
+            if not is_open or self._batches.forks != lifecycle.forks or self._store_handle.read_only:
+                return None
+            if self._group_offsets or self._late_writes or self._uses_reserve:
+                return None
+            if not self._batches.all or self._batches.bytes > MAX_SHARED_BYTES:
+                return None
+
+            commit = self._new_commit(None)
+            self._phase = TransactionPhase.COMMITTING
+            return commit
+
+    def _end_shared_commit(self, commit: Commit, failure: BaseException | None, *, may_try_again: bool) -> bool:
+        """Apply the outcome of a shared commit. Return False if the transaction is open again, and needs `_commit`."""
+        with self._lock:
+            if failure is None:
+                self._finish(TransactionPhase.COMMITTED, commit, None)
+                return True
+            if isinstance(failure, StoreFullError):
+                # This transaction may fit by itself, or after it has made room.
+                self._phase = TransactionPhase.OPEN
+                return False
+
+            self._handle_failed_commit(commit, failure, may_try_again)
+            raise failure
 
     def _await_offsets(self, deadline: Deadline) -> MemberOffsets | None:
         """Return the group's offsets. None may be committed before the earlier sends of this process are stored."""
@@ -1024,6 +1057,12 @@ class Transaction:
 
         If this returns, the caller raises `failure` again. An interrupt, such as Ctrl-C, is never replaced.
         """
+        # The writer sets `is_done` once it has processed the commit, and `error` if that has failed.
+        is_untouched = not commit.is_done and commit.error is None
+        if may_try_again and isinstance(failure, StoreBusyError) and is_untouched:
+            self._phase = TransactionPhase.OPEN
+            return
+
         is_refused = commit.error is not None and not isinstance(commit.error, OutcomeUnknownError)
         is_interrupt = not isinstance(failure, KafkaliteError)
         if commit.is_done and commit.error is None and is_interrupt:

@@ -73,7 +73,14 @@ class LocalWriter:
     def commit_transaction(self, commit: Commit, timeout: float) -> None:
         from kafkalite.local.transactions.commit import TransactionCommit  # noqa: PLC0415
 
-        TransactionCommit(self._engine, commit, self._id_claim, self._max_block_seconds).run(self, timeout)
+        TransactionCommit(self._engine, commit, self._id_claim).run(self, timeout, self._max_block_seconds)
+
+    def commit_transactions(self, commits: Sequence[Commit]) -> list[BaseException | None]:
+        """Like `commit_transaction` for each commit, but with one flush. Return the error of each, or None."""
+        from kafkalite.local.transactions.commit import commit_together  # noqa: PLC0415
+
+        assert self._id_claim is None
+        return commit_together(self._engine, self, commits, self._max_block_seconds)
 
     def resolve_in_doubt(self, timeout: float | None) -> None:
         self._engine.resolve_in_doubt(timeout)

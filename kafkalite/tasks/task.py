@@ -153,7 +153,11 @@ class Task(Generic[P, R]):
         if isinstance(tx, Transaction):
             # In another thread, only half of the task might be added by the time that the transaction commits.
             return self._add(state, tx)
-        return await self._app._connection.threads.call(partial(self._add, state, None))
+
+        connection = self._app._connection
+        if connection.is_open and (task_id := await self._app.task_store.try_add_async(state)):
+            return TaskResult(self._app, task_id, self.name)
+        return await connection.threads.call(partial(self._add, state, None))
 
     def get_result(self, task_id: str) -> TaskResult[R]:
         """Return the result of a call of this task, in any process.

@@ -24,6 +24,8 @@ from msgspec.structs import replace
 
 from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction, aio
 from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve, write_at_commit
+from kafkalite.api.writing.direct import commit_directly, new_commit
+from kafkalite.backend import Commit
 from kafkalite.errors import ConfigError, NotScheduledError, OffsetOutOfRangeError, StoreFullError
 from kafkalite.noop import always
 from kafkalite.system.clock import Deadline, now_ms
@@ -43,6 +45,10 @@ BRIEF_SECONDS: Final = 8.0
 RESPONSE_SECONDS: Final = 1.0
 INTERRUPTIONS: Final = ("interruptions",)
 """This entry changes whenever a task is taken from a worker, so that pools need not poll each of their tasks."""
+
+
+def _queue_value(state: TaskState) -> bytes:
+    return f"{state.generation} {state.name}".encode()
 
 
 class TaskId:
@@ -218,6 +224,10 @@ class TaskStore:
         `is_exempt` disables back pressure. `can_run` is for `unique_keys.claim`.
         """
         if tx is None:
+            if self._is_plain(state) and not is_exempt:
+                with suppress(StoreFullError):  # A transaction can make room.
+                    commit_directly(self.store, self._plain_commit(state))
+                    return TaskId(state.id)
             with self.store.transaction() as own_tx:
                 return self.add(state, own_tx, is_exempt=is_exempt, can_run=can_run)
 
@@ -232,6 +242,26 @@ class TaskStore:
             # Others use the same key all the time. A conflict on it must not make the caller repeat its own work.
             write_at_commit(tx, partial(self._add_unique, state, task_id, can_run))
         return task_id
+
+    async def try_add_async(self, state: TaskState) -> TaskId | None:
+        """Store a new task with one flush for all that are waiting. Return None if `add` must do that in a thread."""
+        from kafkalite.aio.store import commit_shared  # noqa: PLC0415  (a blocking program needs no asyncio)
+
+        if self._is_plain(state):
+            with suppress(StoreFullError):
+                await commit_shared(self.astore, self._plain_commit(state))
+                return TaskId(state.id)
+        return None
+
+    def _is_plain(self, state: TaskState) -> bool:
+        """Return whether a new task is just two records in a local store, in topics that are open already."""
+        is_small_and_due = state.run_after is None and len(state.arguments) <= MAX_INLINE_BYTES
+        return is_small_and_due and state.unique is None and self.topics.is_queue_open(state) and not self.is_remote
+
+    def _plain_commit(self, state: TaskState) -> Commit:
+        """Return what `_enqueue` would send for a plain task."""
+        values = ((self.topics.queue_of(state), _queue_value(state)), (self.topics.states, encode(state)))
+        return new_commit(self.store, key_of(state.id), values, self.free_space)
 
     def _add_unique(
         self, state: TaskState, task_id: TaskId, can_run: Callable[[TaskState], bool], tx: Transaction
@@ -261,7 +291,7 @@ class TaskStore:
             tx.send(self.topics.arguments, bytes(state.arguments), key=key, partition=0)
             state = replace(state, arguments=NULL)
 
-        value = f"{state.generation} {state.name}".encode()
+        value = _queue_value(state)
         delivery = tx.send(self.topics.queue_of(state), value, key=key, partition=0, deliver_at=state.run_after)
         self._write(tx, previous, replace(state, schedule_id=delivery.schedule_id or None), None)
 

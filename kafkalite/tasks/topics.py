@@ -123,6 +123,10 @@ class TaskTopics:
         """Return the topic that delivers a task to workers, creating it if necessary."""
         return self.queue(state.queue_name, level_of(state))
 
+    def is_queue_open(self, state: TaskState) -> bool:
+        """Return whether `queue_of` returns without using the store."""
+        return (state.queue_name, level_of(state)) in self._queues
+
     def queue_topic_name(self, name: str, level: str) -> str:
         """Return the name of the topic for one priority level of a queue."""
         return f"{self.prefix}.queue.{topic_part(name)}.{level}"

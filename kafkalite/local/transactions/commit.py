@@ -11,6 +11,7 @@ An operation's `decide` function computes its appends under the store's write lo
 delays or a transactional id needs none, and is an ordinary commit. It gets `decide` only when it is withdrawn.
 """
 
+from collections.abc import Sequence
 from operator import attrgetter
 
 from kafkalite.backend import Commit, Writer
@@ -25,70 +26,106 @@ from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.preconditions import check_expectation
 from kafkalite.storage.prepared import prepare_all
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system.clock import Deadline
 
 _schedule_ids = attrgetter("schedule_ids")
+
+
+def commit_together(
+    engine: Engine, writer: Writer, commits: Sequence[Commit], max_block_seconds: float
+) -> list[BaseException | None]:
+    """Commit transactions without a transactional id, with one flush. Return what `run` would raise for each."""
+    attempts = [TransactionCommit(engine, commit, None) for commit in commits]
+    shared_failure = None
+    try:
+        for attempt in attempts:
+            attempt.prepare()
+        writer.commit_all(commits, max_block_seconds)
+    except Exception as error:  # noqa: BLE001  (raised for each transaction)
+        shared_failure = error
+
+    # If the store does not respond, the first transaction uses up the time for finding out the outcomes.
+    deadline = Deadline(max_block_seconds)
+    outcomes: list[BaseException | None] = []
+    for commit, attempt in zip(commits, attempts, strict=True):
+        try:
+            attempt.conclude(commit.error or shared_failure, deadline)
+        except Exception as error:  # noqa: BLE001  (raised in the transaction's own task)
+            outcomes.append(error)
+        else:
+            outcomes.append(None)
+    return outcomes
 
 
 class TransactionCommit:
     """One attempt to commit a transaction."""
 
-    def __init__(
-        self, engine: Engine, commit: Commit, id_claim: TransactionalIdClaim | None, max_block_seconds: float
-    ) -> None:
+    def __init__(self, engine: Engine, commit: Commit, id_claim: TransactionalIdClaim | None) -> None:
         self._engine = engine
         self._commit = commit
         self._appends = commit.appends
         self._id_claim = id_claim
-        self._max_block_seconds = max_block_seconds
         self._is_withdrawn = False
 
-    def run(self, writer: Writer, timeout: float) -> None:
+    def run(self, writer: Writer, timeout: float, max_block_seconds: float) -> None:
         """Commit, with the outcomes of `Writer.commit_transaction`.
 
         A normal return means that the transaction is stored. `OutcomeUnknownError` means that it may be, and any other
         error that it is not. After an interrupt, it is stored if the commit `is_done` and has no `error`.
         """
+        self.prepare()
+        try:
+            writer.commit_all((self._commit,), timeout)
+            if self._commit.error is not None:
+                raise self._commit.error
+        except BaseException as failure:  # noqa: BLE001  (`conclude` raises it, unless the commit is stored)
+            self.conclude(failure, Deadline(max_block_seconds))
+        else:
+            self._commit.decide = None  # This breaks the reference cycle between this object and the commit.
+
+    def prepare(self) -> None:
+        """Give the commit a `decide` function, if it needs one."""
         commit = self._commit
         if commit.member_offsets or commit.group_offsets or self._id_claim or any(map(_schedule_ids, commit.appends)):
             # What the commit needs from the records is decoded now, before the write lock is held.
             self._appends = prepare_all(self._appends)
             commit.decide = self._decide
 
+    def conclude(self, failure: BaseException | None, deadline: Deadline) -> None:
+        """Find out what has become of the commit, after the writer has returned or failed. Raises as `run` does."""
         try:
-            writer.commit_all((commit,), timeout)
-            if commit.error is not None:
-                raise commit.error
-        except BaseException as failure:
-            if isinstance(failure, StoreBusyError) and failure.__cause__ is None and not commit.is_done:
-                # The commit is untouched, so the caller may try again.
-                raise
-
-            is_outcome_known = commit.is_done
-            if not is_outcome_known:
-                is_outcome_known = self._withdraw(failure)
-            # Another thread may have finished the commit during the withdrawal, so `is_done` is read again.
-            is_appended = commit.is_done and commit.error is None
-
-            if is_outcome_known and not is_appended:
-                if isinstance(failure, OutcomeUnknownError) and self._is_withdrawn:
-                    commit.error = StoreBusyError(
-                        f"the transaction was withdrawn, and nothing was committed: {failure}"
-                    )
-                    raise commit.error from None
-                if commit.error is None:
-                    commit.error = failure
-                raise
-
-            if is_appended and not isinstance(failure, KafkaliteError):
-                # An interrupt, such as Ctrl-C, propagates. The caller sees in `commit` that the transaction is stored.
-                raise
-            # If only the flush has failed, and another one succeeds, the transaction is committed after all.
-            if not is_appended or not self._retry_flush():
-                raise OutcomeUnknownError(str(failure)) from failure
+            if failure is not None:
+                self._resolve(failure, deadline)
         finally:
-            if commit.is_done:
-                # Break the reference cycle between this object and the commit.
-                commit.decide = None
+            if self._commit.is_done:
+                self._commit.decide = None
+
+    def _resolve(self, failure: BaseException, deadline: Deadline) -> None:
+        commit = self._commit
+        if isinstance(failure, StoreBusyError) and failure.__cause__ is None and not commit.is_done:
+            # The commit is untouched, so the caller may try again.
+            raise failure
+
+        is_outcome_known = commit.is_done
+        if not is_outcome_known:
+            is_outcome_known = self._withdraw(failure, deadline)
+        # Another thread may have finished the commit during the withdrawal, so `is_done` is read again.
+        is_appended = commit.is_done and commit.error is None
+
+        if is_outcome_known and not is_appended:
+            if isinstance(failure, OutcomeUnknownError) and self._is_withdrawn:
+                commit.error = StoreBusyError(f"the transaction was withdrawn, and nothing was committed: {failure}")
+                raise commit.error from None
+            if commit.error is None:
+                commit.error = failure
+            raise failure
+
+        if is_appended and not isinstance(failure, KafkaliteError):
+            # An interrupt, such as Ctrl-C, propagates. The caller sees in `commit` that the transaction is stored.
+            raise failure
+        # If only the flush has failed, and another one succeeds, the transaction is committed after all.
+        if not is_appended or not self._retry_flush(deadline):
+            raise OutcomeUnknownError(str(failure)) from failure
 
     def _decide(self, snapshot: Snapshot) -> list[Append]:
         """Check the preconditions under the write lock, and return everything that the transaction appends."""
@@ -117,7 +154,7 @@ class TransactionCommit:
             appends += self._id_claim.committed(snapshot)
         return appends
 
-    def _withdraw(self, failure: BaseException) -> bool:
+    def _withdraw(self, failure: BaseException, deadline: Deadline) -> bool:
         """Withdraw a commit that another thread may be working on. Return whether its outcome is known now."""
         # If the engine leaves the commit in its queue, it raises `OutcomeUnknownError` or sets that as the cause.
         if not isinstance(failure, OutcomeUnknownError) and not isinstance(failure.__cause__, OutcomeUnknownError):
@@ -128,15 +165,15 @@ class TransactionCommit:
         self._commit.decide = self._decide
         try:
             # This empty commit is queued after the transaction, which is therefore appended or refused when it ends.
-            self._engine.decide(lambda _: [], self._max_block_seconds, waits=False)
+            self._engine.decide(lambda _: [], deadline.left(), waits=False)
         except KafkaliteError:
             return False
         return True
 
-    def _retry_flush(self) -> bool:
+    def _retry_flush(self, deadline: Deadline) -> bool:
         """Flush again after the flush of the appended transaction failed. Return whether it is on disk."""
         try:
-            self._engine.flush(self._max_block_seconds)
+            self._engine.flush(deadline.left())
         except KafkaliteError:
             return False
         return True

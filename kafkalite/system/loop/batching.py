@@ -38,6 +38,7 @@ class BatchQueue(Generic[T, R]):
         self._process = process
         self._threads = threads
         self._pool = pool
+        self._is_closed = False
         self.reset()
 
     def reset(self) -> None:
@@ -59,6 +60,9 @@ class BatchQueue(Generic[T, R]):
         loop = asyncio.get_running_loop()
         future: asyncio.Future[R] = loop.create_future()
         with self._guard:
+            if self._is_closed:
+                future.set_exception(ClosedError("the store was closed meanwhile: open it again with aio.connect()"))
+                return future
             self._entries.append(_Entry(item, size, future))
 
         if self._scheduled_in is not loop:
@@ -67,9 +71,10 @@ class BatchQueue(Generic[T, R]):
             loop.call_soon(self._start)
         return future
 
-    def finish(self) -> None:
-        """Process every item submitted so far. This blocks: call it in a thread."""
+    def close(self) -> None:
+        """Process every item submitted so far, and fail all later ones. This blocks: call it in a thread."""
         with self._guard:
+            self._is_closed = True
             self._guard.wait_for(lambda: not self._is_running)
             self._is_running = True
         self._process_batches()
@@ -85,7 +90,7 @@ class BatchQueue(Generic[T, R]):
         try:
             self._threads.start(self._process_batches, self._pool)
         except ClosedError:
-            # The store is being closed, and `finish` processes the remaining items.
+            # The store is being closed, and `close` processes the remaining items.
             with self._guard:
                 self._is_running = False
                 self._guard.notify_all()

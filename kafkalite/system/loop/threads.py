@@ -139,18 +139,23 @@ def _wrap_future(thread_future: "Future[T]") -> "asyncio.Future[T]":
 
 async def shielded_outcome(thread_future: "Future[T]") -> T:
     """Like `outcome`, but defer a cancellation until the work completes. An error of the work becomes its cause."""
-    cancellation: asyncio.CancelledError | None = None
     loop_future = _wrap_future(thread_future)
-    while not loop_future.done():
-        try:
-            # Unlike a plain `await`, `asyncio.wait` does not pass a cancellation on to the future.
-            await asyncio.wait([loop_future])
-        except asyncio.CancelledError as error:
-            cancellation = error
-
+    cancellation = await wait_despite_cancellation(loop_future)
     if cancellation is not None:
         raise cancellation from loop_future.exception()
     return loop_future.result()
+
+
+async def wait_despite_cancellation(future: "asyncio.Future[Any]") -> asyncio.CancelledError | None:
+    """Wait until a future is done. If the task is canceled meanwhile, return the exception that it must raise."""
+    cancellation = None
+    while not future.done():
+        try:
+            # Unlike a plain `await`, `asyncio.wait` does not pass a cancellation on to the future.
+            await asyncio.wait([future])
+        except asyncio.CancelledError as error:
+            cancellation = error
+    return cancellation
 
 
 def call_in_loop(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *arguments: Any) -> None:
