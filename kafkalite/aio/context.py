@@ -17,7 +17,7 @@ from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, Threads, in_this_context, outcome
 from kafkalite.system.loop.waiting import LogWatcher
-from kafkalite.system.wakeup import Interest, Sleeper
+from kafkalite.system.wakeup import Interest, Wakeup
 
 T = TypeVar("T")
 
@@ -67,14 +67,14 @@ class Context:
         loop = asyncio.get_running_loop()
         if self._watcher is None or self._watcher.loop is not loop:
             self._abandon_closed_loop()
-            self._watcher = LogWatcher(self._new_sleeper, loop)
+            self._watcher = LogWatcher(self._wakeup, loop)
         return self._watcher
 
-    def _new_sleeper(self) -> Sleeper:
-        """Open the pipe through which the store's writers, in any process, wake the watcher."""
+    def _wakeup(self) -> Wakeup:
+        """Return the wake-ups through which the store's writers, in any process, reach the watcher."""
         assert self._engine is not None
         # `wakeup` is looked up on each call, because the engine of a forked child has a new one.
-        return self._engine.wakeup.sleeper()
+        return self._engine.wakeup
 
     def can_read_now(self) -> bool:
         """Return whether a lookup can run in the event loop now. On a connection, it never can."""

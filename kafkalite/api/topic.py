@@ -29,7 +29,7 @@ from kafkalite import accelerator
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserialized
 from kafkalite.api.display import Tail, plural
-from kafkalite.api.following import Follower
+from kafkalite.api.following import Follower, follow_indexed_key
 from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
 from kafkalite.api.history import KeyReader
@@ -798,7 +798,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         wait: Wait | None = None,
     ) -> Reader:
         """Choose and open the reader for the arguments of `read`. Here, a `key` of None means all keys."""
-        if timeout is not None and until is None:
+        if timeout is not None and until is None and self._backend.is_remote:
             # The timeout also limits the requests that opening a remote reader makes.
             return calls.patiently(timeout, self._reader, partition, key, start, until, None, wait)
 
@@ -832,7 +832,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             return self._history_to_end(history, wait)
         if until is None:
             partition_of = self._encoder.partition_of if partition is None else None
-            return Follower(self._handle, source, wait, history, partition_of)
+            return follow_indexed_key(self._handle, source, wait, history, partition_of, is_brief=timeout is not None)
         return history
 
     def _history_to_end(self, history: KeyReader, wait: Wait | None, max_records: int | None = None) -> Reader:

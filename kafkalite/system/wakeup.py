@@ -17,15 +17,21 @@ loop gets every slot, and wakes the tasks that wait for it.
 
 Containers have the same pids, so the random part makes a name unique, and a pipe is abandoned when it has no reader.
 Only Windows uses the pid. An abandoned entry is removed by the next process that notifies it or opens the store.
+
+Creating an entry costs more than a wake-up, so a wait leaves its entry *idle*, and the next wait with the same filter
+takes it. An idle entry belongs to the `Interest` that used it last. It is removed when that is released or garbage
+collected, or the store is closed. It arms nothing, so writers meet it only while they wake another reader of its logs.
+If their messages fill the pipe, further ones are dropped, and the next wait merely checks for records once more.
 """
 
 import functools
 import select
 import sys
+import weakref
 from array import array
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError
@@ -36,6 +42,8 @@ from kafkalite.system.shared_page import ARMED_MASK, SharedPage
 
 MAX_SLEEP: Final = 1.0
 POLL_SLEEP: Final = 0.01
+MAX_IDLE_ENTRIES: Final = 16
+"""How many idle entries a process keeps for a store. This bounds what readers that are not waiting cost writers."""
 MAX_SLOTS: Final = 128
 """A message is cut after this many slots, and a full pipe drops it. So a sleeper that reads as many checks all logs."""
 RECEIVE_BYTES: Final = 4096
@@ -49,8 +57,9 @@ _FILTER_BITS: Final = 240
 
 
 class Interest:
-    """The logs that a reader waits for, and the epoch slot of its group. Reuse it: its cost grows with the logs.
+    """The logs that a reader waits for, and the epoch slot of its group.
 
+    Reuse it: its cost grows with the logs, and the reader's entry is kept between waits only as long as it exists.
     A member of a group also waits for the catalog, which is log 0.
     """
 
@@ -108,6 +117,14 @@ Wait = Callable[[Interest, Callable[[], bool], Deadline], object]
 """Sleep until one of these logs grows and the function returns True, or the deadline passes, as `Wakeup.wait` does."""
 
 
+class _IdleEntry(NamedTuple):
+    """An entry that no wait is using."""
+
+    sleeper: "Sleeper"
+    user: object
+    """Who may take it: a wait with this filter, or this watcher of an event loop."""
+
+
 class Wakeup:
     """The wake-ups of one store in one process."""
 
@@ -115,8 +132,8 @@ class Wakeup:
         """`directory` is the store's `run/`. With None, this process wakes no reader, and its own readers poll."""
         self.page = page
         self._directory = disk.OpenFile(disk.open_directory(directory)) if directory else None
-        self._idle_sleepers: dict[str, Sleeper] = {}
-        """The entries that earlier waits have kept, and that no thread is using, by filter."""
+        self._idle: dict[weakref.ref[Interest], _IdleEntry] = {}
+        """The idle entries by owner, oldest first. Whoever pops one has it alone, so finalizers need no lock."""
 
     def notify(self, log_ids: Iterable[int]) -> None:
         """Wake all readers that wait for one of these logs. Call this after publishing.
@@ -173,52 +190,74 @@ class Wakeup:
                 if unfinished_suffix or not native.is_listening(directory.fd, name):
                     disk.unlink(Path(name), directory.fd)
 
-    def wait(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline, *, keeps: bool = False) -> bool:
-        """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline.
-
-        If the wait `keeps` its entry, the next such wait need not create one. Call `close_kept` after the last.
-        """
-        # Avoid creating an entry that would be removed again at once.
-        if not keeps and ready():
-            return True
+    def wait(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
+        """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline."""
 
         def end_sleep() -> None:
             """Wake this wait through one of its own slots, so that a signal handler's deferred `close()` can run."""
             first_slot, _ = interest.slot_ranges[0]
             self.notify([first_slot])
 
-        sleeper = self._idle_sleepers.pop(interest.filter, None) if keeps else None
+        sleeper = self.take_idle(interest.filter)
         if sleeper is None:
+            # Avoid creating an entry for a reader that need not sleep.
+            if ready():
+                return True
             sleeper = self.sleeper(interest)
+
         try:
             while True:
                 # Arm before the check, so that records which are published after the check cause a wake-up.
                 sleeper.arm(interest)
-                if ready():
-                    return True
-                if deadline.passed():
-                    return False
+                is_ready = ready()
+                if is_ready or deadline.passed():
+                    break
                 # If a signal handler has called `close()`, this raises to unwind the call, so that the close can run.
                 lifecycle.before_waiting(end_sleep)
                 sleeper.sleep(deadline.left())
-        finally:
-            is_kept = False
-            if keeps and sleeper.receiver:
-                # Another thread may already have kept an entry with the same filter.
-                is_kept = self._idle_sleepers.setdefault(interest.filter, sleeper) is sleeper
+            self.keep_idle(sleeper, interest, interest.filter)
+        except BaseException:
+            self.release(interest)
+            sleeper.close()
+            raise
+        return is_ready
 
-            if not is_kept:
-                sleeper.close()
-            elif self._directory is None:
-                # Another thread has closed the store, perhaps too early to find this entry.
-                self.close_kept()
+    def take_idle(self, user: object) -> "Sleeper | None":
+        """Take an entry that `keep_idle` has kept for this user, if there is one."""
+        for owner, entry in self._idle.copy().items():
+            if entry.user != user:
+                continue
+            # Another thread may have taken the entry, and may even have left a different one for the same owner.
+            taken = self._idle.pop(owner, None)
+            if taken is None:
+                continue
+            if taken.user == user:
+                return taken.sleeper
+            taken.sleeper.close()
+        return None
 
-    def close_kept(self) -> None:
-        """Remove the entries that waits have kept."""
-        for slot_filter in list(self._idle_sleepers):
-            sleeper = self._idle_sleepers.pop(slot_filter, None)
-            if sleeper is not None:  # Another thread may have taken the entry.
-                sleeper.close()
+    def keep_idle(self, sleeper: "Sleeper", interest: Interest, user: object) -> None:
+        """Keep an entry for the next wait of `user`, until `interest` is released or garbage collected."""
+        entry = _IdleEntry(sleeper, user)
+        owner = weakref.ref(interest, self._remove_idle)
+        # A sleeper that polls is not kept, so that the next wait tries again to create an entry.
+        if sleeper.receiver is None or self._idle.setdefault(owner, entry) is not entry:
+            sleeper.close()
+        elif self._directory is None:
+            # Another thread has closed the store, perhaps too early to find this entry.
+            self._remove_idle(owner)
+        elif len(self._idle) > MAX_IDLE_ENTRIES:
+            for old_owner in list(self._idle.copy())[:-MAX_IDLE_ENTRIES]:
+                self._remove_idle(old_owner)
+
+    def release(self, interest: Interest) -> None:
+        """Remove the idle entry, if any, of a reader that will not wait again."""
+        self._remove_idle(weakref.ref(interest))
+
+    def _remove_idle(self, owner: "weakref.ref[Interest]") -> None:
+        entry = self._idle.pop(owner, None)
+        if entry is not None:
+            entry.sleeper.close()
 
     def sleeper(self, interest: Interest | None = None) -> "Sleeper":
         """Return a `Sleeper` for callers that wait in their own way. `wait` shows how to use it."""
@@ -226,9 +265,10 @@ class Wakeup:
         return Sleeper(self.page, self._directory, slot_filter)
 
     def close(self) -> None:
-        # Clear the directory first: a wait that keeps its entry after `close_kept` then sees that it must remove it.
+        # Clear the directory first: a wait that keeps its entry after this loop then sees that it must remove it.
         self._directory = None
-        self.close_kept()
+        for owner in self._idle.copy():
+            self._remove_idle(owner)
 
 
 def is_readable(fd: int, seconds: float) -> bool:

@@ -230,6 +230,12 @@ class OwnedPartitions:
         self._interest = excluded, interest
         return interest
 
+    def release_interest(self) -> None:
+        """Remove the named pipe that the last wait has kept."""
+        if self._interest is not None:
+            _, interest = self._interest
+            self._engine.wakeup.release(interest)
+
     def _may_read(self, log_id: int, ends: Mapping[int, int] | None) -> bool:
         """Return whether a partition is neither paused nor at its end."""
         return log_id not in self.paused and (ends is None or not self._is_at_end(log_id, ends))

@@ -114,6 +114,7 @@ class LocalMember:
             self._sends.try_flush()
 
     def leave(self, *, is_final: bool) -> None:
+        self._assignment.release_interest()
         heartbeat_service(self._engine).remove(self.membership)
         self.membership.leave(is_final=is_final)
 

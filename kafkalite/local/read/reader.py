@@ -162,7 +162,11 @@ class LocalReader:
             if self._growing and self._has_new_partitions():
                 continue
             # `logs` has all unfinished partitions, whether or not they have a turn.
-            if not self._pending.logs or (deadline is not None and deadline.passed()):
+            if not self._pending.logs:
+                if self._interest is not None:
+                    self._engine.wakeup.release(self._interest)
+                raise StopIteration
+            if deadline is not None and deadline.passed():
                 raise StopIteration
 
             wait = self._wait or self._engine.wakeup.wait

@@ -14,7 +14,6 @@ the offsets before which the member acquires records. With None, there is no lim
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareEnds
@@ -51,7 +50,7 @@ from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.system.member_file import MemberFile, new_name
-from kafkalite.system.wakeup import Interest, Wait
+from kafkalite.system.wakeup import NO_LOGS, Interest, Wait
 
 MAX_LETTERS_PER_COMMIT: Final = 250
 REMOTE_PREFIX: Final = "remote-"
@@ -106,6 +105,8 @@ class LocalShareMember:
         self._keys_with_batches: set[SharePartitionKey] = set()
         """The partitions whose readers may have a batch."""
         self._watched_count = 0
+        self._interest = NO_LOGS
+        """What the last wait was for. The member's named pipe is kept as long as this is."""
         self._wait_candidates: Sequence[SharePartitionKey] = ()
         """The candidates that ended the last wait. Like any others, they may have no work by the time of the step."""
         self._ranks = {source.topic.name: rank for rank, source in enumerate(config.sources)}
@@ -308,6 +309,10 @@ class LocalShareMember:
         if ends is not None:
             # Only a wait for the end depends on what other members finish, which they append to `SHARE_LOG`.
             interest = Interest([*interest.slots, SHARE_LOG])
+        if interest is not self._interest and interest.slots != self._interest.slots:
+            self._engine.wakeup.release(self._interest)
+            self._interest = interest
+
         seconds = deadline.timeout()
         if scan.recheck_ms is not None:
             # The clock counts whole milliseconds. One more ensures that the time has come.
@@ -327,9 +332,8 @@ class LocalShareMember:
             return new_scan.recheck_ms is not None and new_scan.recheck_ms < planned_ms - 1
 
         if sleep is None:
-            # The named pipe is kept for the next wait. The member's last exchange closes it.
-            sleep = partial(self._engine.wakeup.wait, keeps=True)
-        sleep(interest, is_ready, Deadline(seconds))
+            sleep = self._engine.wakeup.wait
+        sleep(self._interest, is_ready, Deadline(seconds))
         return True
 
     def wake(self) -> None:
@@ -363,7 +367,7 @@ class LocalShareMember:
                 # Without its file the member counts as dead, which frees its records even if the commit failed.
                 file, self._file = self._file, None
                 self._engine.member_files.end(file)
-                self._engine.wakeup.close_kept()
+                self._engine.wakeup.release(self._interest)
 
     def _plan(self, exchange: Exchange, step: ShareStep) -> None:
         """Choose the partitions of a step. Each acquisition starts at another one."""

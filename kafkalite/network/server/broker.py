@@ -61,7 +61,7 @@ class Broker:
         self.engine = engine_of(store)
         self.threads = Threads(run_limited)
         self._changes = Changes(self.engine, self.engine.positions())
-        self.watch = LogWatcher(self.engine.wakeup.sleeper, asyncio.get_running_loop(), self._changed_logs)
+        self.watch = LogWatcher(lambda: self.engine.wakeup, asyncio.get_running_loop(), self._changed_logs)
         self.topics = ServedTopics(store)
         self.authorizer = Authorizer(self.engine, settings["super_users"])
         self.throttle = Throttle(self.authorizer)

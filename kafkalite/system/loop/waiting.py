@@ -1,8 +1,9 @@
 """Waiting in a loop until a log grows: the loop watches the wake-up pipe, and no thread waits.
 
-All tasks of a loop that wait for one store share a pipe, which exists while any of them waits, or a server runs. A
-wake-up names the *slots* of the logs that grew, and only the tasks that wait for one of them check again. A slot is the
-log's byte in the shared page, which a reader sets (*arms*) to request a wake-up. `system.wakeup` has the details.
+All tasks of a loop that wait for one store share a pipe. The last one to stop waiting leaves it idle, as a blocking
+reader does. A wake-up names the *slots* of the logs that grew, and only the tasks that wait for one of them check
+again. A slot is the log's byte in the shared page, which a reader sets (*arms*) to request a wake-up. `system.wakeup`
+has the details.
 
 A writer may be killed before it notifies anyone, so each task also checks once a second. A server has too many for
 that. Instead, its watcher reads once a second which logs have changed.
@@ -18,7 +19,7 @@ from kafkalite.noop import do_nothing
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.event_loop import when_readable
 from kafkalite.system.shared_page import ARMED_MASK
-from kafkalite.system.wakeup import Interest, Sleeper
+from kafkalite.system.wakeup import Interest, Sleeper, Wakeup
 
 MAX_LISTED_SLOTS: Final = 32
 """A task with more slots is listed once, under `_MANY`, and its slots are compared with those of every wake-up."""
@@ -33,12 +34,12 @@ class LogWatcher:
 
     def __init__(
         self,
-        new_sleeper: Callable[[], Sleeper],
+        get_wakeup: Callable[[], Wakeup],
         loop: asyncio.AbstractEventLoop,
         changed_logs: Callable[[], Collection[int] | None] | None = None,
     ) -> None:
         self.loop = loop
-        self._new_sleeper = new_sleeper
+        self._get_wakeup = get_wakeup
         self._changed_logs = changed_logs
         self._next_check: asyncio.TimerHandle | None = None
         self._user_count = 0
@@ -51,14 +52,15 @@ class LogWatcher:
     async def until(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
         """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline."""
         sleeper = self.enter()
+        next_interest = None
         try:
             while True:
                 # Arm before the check, so that records which are published after the check cause a wake-up.
                 sleeper.arm(interest)
-                if ready():
-                    return True
-                if deadline.passed():
-                    return False
+                is_ready = ready()
+                if is_ready or deadline.passed():
+                    next_interest = interest
+                    return is_ready
 
                 # A wake-up may be lost. With `changed_logs`, one timer covers that for all tasks. Otherwise each task
                 # limits its own sleep.
@@ -67,7 +69,7 @@ class LogWatcher:
                 max_sleep = math.inf if self._changed_logs else sleeper.max_sleep
                 await self._sleep(interest, min(deadline.left(), max_sleep))
         finally:
-            self.leave()
+            self.leave(next_interest)
 
     def _schedule_check(self, changed_logs: Callable[[], Collection[int] | None], sleeper: Sleeper) -> None:
         self._next_check = self.loop.call_later(sleeper.max_sleep, self._check_for_changes, changed_logs, sleeper)
@@ -108,15 +110,19 @@ class LogWatcher:
     def enter(self) -> Sleeper:
         """Open the pipe if necessary, and keep it until `leave`. Opening one costs more than waking a task."""
         if self._sleeper is None:
-            sleeper = self._new_sleeper()
+            wakeup = self._get_wakeup()
+            # Watchers do not share idle pipes, because on Windows a socket belongs to the first loop that reads it.
+            sleeper = wakeup.take_idle(self)
+            if sleeper is None:
+                sleeper = wakeup.sleeper()
             self._sleeper = sleeper
             if sleeper.receiver is not None:
                 self._unwatch = when_readable(self.loop, sleeper.receiver, functools.partial(self._on_wakeup, sleeper))
         self._user_count += 1
         return self._sleeper
 
-    def leave(self) -> None:
-        """Undo `enter`, and close the pipe if no other task needs it."""
+    def leave(self, next_interest: Interest | None = None) -> None:
+        """Undo `enter`. If no other task needs the pipe, keep it for a reader that may wait again, or else close it."""
         self._user_count -= 1
         if self._user_count or self._sleeper is None:
             return
@@ -130,7 +136,10 @@ class LogWatcher:
         # A closed loop no longer watches the pipe.
         if sleeper.receiver is not None and not self.loop.is_closed():
             self._unwatch()
-        sleeper.close()
+        if next_interest is None:
+            sleeper.close()
+        else:
+            self._get_wakeup().keep_idle(sleeper, next_interest, self)
 
     async def _sleep(self, interest: Interest, seconds: float) -> None:
         """Sleep until `wake` is called for one of the interest's slots, or for at most `seconds`."""

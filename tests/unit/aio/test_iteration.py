@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import gc
 import itertools
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -247,6 +248,7 @@ async def test_a_cancelled_wait_has_taken_nothing_and_leaves_no_socket(path: Pat
         following = topic.read(until=None)
         seen: list[bytes | None] = []
         for count in range(60):
+            kept = set(sockets(store))  # A task that is canceled before it waits leaves that of an earlier wait.
             task = asyncio.create_task(anext(following))  # type: ignore[arg-type]
             await turns(count % 6)
             if count % 3 == 2:
@@ -256,10 +258,12 @@ async def test_a_cancelled_wait_has_taken_nothing_and_leaves_no_socket(path: Pat
             try:
                 seen.append((await task).value)  # type: ignore[attr-defined]
             except asyncio.CancelledError:
-                assert sockets(store) == []
+                assert set(sockets(store)) <= kept
         while len(seen) < 20:
             seen.append((await anext(following)).value)
         assert seen == [b"%d" % count for count in range(60) if count % 3 == 2]
+        del following, task
+        gc.collect()
         assert sockets(store) == []
 
 

@@ -132,7 +132,7 @@ def test_a_loop_wakes_only_the_tasks_of_a_log(
     service = engine_of(store).wakeup
 
     async def run() -> list[int]:
-        watch = LogWatcher(service.sleeper, asyncio.get_running_loop())
+        watch = LogWatcher(lambda: service, asyncio.get_running_loop())
         checks = [iter([False, True]) for _ in range(3)]
         tasks = [
             asyncio.create_task(watch.until(Interest(logs), check.__next__, Deadline(None)))

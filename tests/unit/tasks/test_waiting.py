@@ -1,0 +1,73 @@
+"""What waiting for results costs: one wait starts no scan, and many are not woken for each other's tasks."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from kafkalite.api.following import Follower, LoneFollower, Scan
+from kafkalite.system.loop.waiting import LogWatcher
+from kafkalite.system.wakeup import Interest
+from kafkalite.tasks import Tasks
+from tests.kit.following import count_calls, sleepers
+from tests.unit.local.read.waiting import on_wait
+from tests.unit.tasks.kit import declare, deliver
+
+pytestmark = pytest.mark.real_time
+
+
+def test_get_starts_no_scan(app: Tasks, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls = Counter[str]()
+    count_calls(monkeypatch, calls, Scan, "__init__")
+    job = declare(app, lambda: 7)
+
+    for _ in range(3):
+        result = job.enqueue()
+        with on_wait(lambda result=result: deliver(app, result)):  # type: ignore[misc]
+            assert result.get(60) == 7
+
+    assert calls.total() == 0
+
+
+def test_aget_starts_no_scan(app: Tasks, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls = Counter[str]()
+    count_calls(monkeypatch, calls, Scan, "__init__")
+    job = declare(app, lambda: 7)
+    results = [job.enqueue() for _ in range(3)]
+    undelivered = results.copy()
+    sleep = LogWatcher._sleep
+
+    async def deliver_and_sleep(watcher: LogWatcher, interest: Interest, seconds: float) -> None:
+        deliver(app, undelivered.pop(0))
+        await sleep(watcher, interest, seconds)
+
+    async def wait_for_each() -> list[int]:
+        return [await result.aget(60) for result in results]
+
+    monkeypatch.setattr(LogWatcher, "_sleep", deliver_and_sleep)
+
+    assert asyncio.run(wait_for_each()) == [7, 7, 7]
+    assert calls.total() == 0
+
+
+def test_a_commit_does_not_wake_the_waiters_of_other_tasks(app: Tasks, monkeypatch: pytest.MonkeyPatch) -> None:
+    job = declare(app, lambda: 7)
+    results = [job.enqueue() for _ in range(30)]
+    calls = Counter[str]()
+
+    async def finish_last_task() -> None:
+        waits = [asyncio.create_task(result.aget(60)) for result in results]
+        async with asyncio.timeout(60):
+            while sleepers() < len(results) - 1:  # noqa: ASYNC110  (a follower does not announce its sleep)
+                await asyncio.sleep(0.001)
+        count_calls(monkeypatch, calls, Follower, "take")
+        count_calls(monkeypatch, calls, LoneFollower, "take")
+
+        deliver(app, results[-1])
+        assert await waits[-1] == 7
+        for wait in waits:
+            wait.cancel()
+
+    asyncio.run(finish_last_task())
+
+    assert calls.total() <= 4
