@@ -162,8 +162,11 @@ class Platform(Protocol):
     def is_listening(self, directory: int, name: str, /) -> bool:
         """Return whether an entry may still have its `Receiver`. Its name begins with its creator's pid and a dash."""
 
-    def notify(self, directory: int, name: str, message: bytes, /) -> bool:
-        """Send at most 512 bytes to a `Receiver`, without blocking, and return `is_listening`. A full one gets none."""
+    def notify(self, directory: int, name: str, message: bytes, max_unread_bytes: int, /) -> bool:
+        """Send at most 512 bytes to a `Receiver`, without blocking, and return `is_listening`. A full one gets none.
+
+        A platform that can count a receiver's unread bytes also returns False if it has `max_unread_bytes`.
+        """
 
     # Processes
 

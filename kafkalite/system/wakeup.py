@@ -21,7 +21,7 @@ Only Windows uses the pid. An abandoned entry is removed by the next process tha
 Creating an entry costs more than a wake-up, so a wait leaves its entry *idle*, and the next wait with the same filter
 takes it. An idle entry belongs to the `Interest` that used it last. It is removed when that is released or garbage
 collected, or the store is closed. It arms nothing, so writers meet it only while they wake another reader of its logs.
-If their messages fill the pipe, further ones are dropped, and the next wait merely checks for records once more.
+Even that ends: a writer removes a pipe with `MAX_UNREAD_BYTES`, and a reader that finds as many replaces its entry.
 """
 
 import functools
@@ -48,6 +48,8 @@ MAX_SLOTS: Final = 128
 """A message is cut after this many slots, and a full pipe drops it. So a sleeper that reads as many checks all logs."""
 RECEIVE_BYTES: Final = 4096
 """How many bytes of wake-ups are read at a time."""
+MAX_UNREAD_BYTES: Final = 512
+"""An entry with this many bytes of unread wake-ups *expires*: writers treat it as abandoned."""
 _SLOT_BYTES: Final = 2
 """A message is an array of slots, of the type "H"."""
 _CATALOG_SLOT: Final = 0
@@ -156,7 +158,7 @@ class Wakeup:
         self.notify([ARMED_MASK - slot for slot in group_slots])
 
     def _send(self, slots: list[int]) -> None:
-        """Send the slots to each entry whose filter matches one of them. Remove it instead if its process is gone."""
+        """Send the slots to each entry whose filter matches one of them. Remove it if it is abandoned or expired."""
         # This reference keeps the descriptor open, even if another thread closes the store.
         directory = self._directory
         if directory is None:
@@ -172,7 +174,7 @@ class Wakeup:
 
             with interrupts.suppress(OSError, ValueError, KafkaliteError):  # The entry may just have been removed.
                 message = array("H", slots[:MAX_SLOTS]).tobytes()
-                is_listening = native.notify(directory.fd, name, message)
+                is_listening = native.notify(directory.fd, name, message, MAX_UNREAD_BYTES)
                 if not is_listening:
                     disk.unlink(Path(name), directory.fd)
 
@@ -287,21 +289,35 @@ class Sleeper:
     """An entry of `run/`, whose `receiver` becomes readable when an armed log has grown.
 
     In a loop, `arm`, check for records, and sleep. Sleep with `sleep`, or in an event loop that watches `receiver`
-    for at most `max_sleep` seconds and then calls `drain`. At the end, `close`. Without a receiver, it polls.
+    for at most `max_sleep` seconds and then calls `drain`, and `renew` if it `has_expired`. At the end, `close`.
+    Without a receiver, it polls.
     """
 
     def __init__(self, page: SharedPage, directory: disk.OpenFile | None, slot_filter: str) -> None:
         self._page = page
         self._directory = directory
+        self._filter = slot_filter
         self._owner_pid = disk.process_id()
-        random_part = disk.random_bytes(_RANDOM_NAME_BYTES).hex()
-        self._name = f"{self._owner_pid}-{random_part}-{slot_filter}{_SUFFIX}"
-
         self.receiver: Receiver | None = None
+        self._listen()
+
+    def _listen(self) -> None:
+        """Create the entry, under a new name."""
+        random_part = disk.random_bytes(_RANDOM_NAME_BYTES).hex()
+        self._name = f"{self._owner_pid}-{random_part}-{self._filter}{_SUFFIX}"
+        self.has_expired = False
+        """Whether `drain` has found so many wake-ups that a writer may have removed the entry."""
+
+        directory = self._directory
         if directory is not None:
             # If there is no room for the entry, or the process has dropped its privileges, the sleeper polls instead.
             with interrupts.suppress(OSError, ImportError):
                 self.receiver = native.listen(directory.fd, self._name, disk.access_of(directory.fd))
+
+    def renew(self) -> None:
+        """Replace an expired entry. Wake-ups may have been lost, so the caller must arm and check for records again."""
+        self._remove_entry()
+        self._listen()
 
     @property
     def max_sleep(self) -> float:
@@ -320,6 +336,8 @@ class Sleeper:
             clock.sleep(seconds)
         elif is_readable(self.receiver.fileno(), seconds):
             self.drain()
+            if self.has_expired:
+                self.renew()
 
     def drain(self, received: bytes = b"") -> list[int] | None:
         """Read the pending wake-ups, and return their slots, or None if some may be missing.
@@ -333,12 +351,18 @@ class Sleeper:
                     break
                 received += message
 
+        if len(received) >= MAX_UNREAD_BYTES:
+            self.has_expired = True
         slot_count, extra_bytes = divmod(len(received), _SLOT_BYTES)
         if extra_bytes or slot_count >= MAX_SLOTS:
             return None
         return array("H", received).tolist()
 
     def close(self) -> None:
+        self._remove_entry()
+        self._directory = None
+
+    def _remove_entry(self) -> None:
         """Close the receiver and remove its name. A forked child leaves the name: it is the parent's."""
         if self.receiver is not None:
             self.receiver.close()
@@ -346,6 +370,4 @@ class Sleeper:
             # If the name cannot be removed now, `Wakeup.notify` removes it later.
             with interrupts.suppress(OSError, KafkaliteError):
                 disk.unlink(Path(self._name), self._directory.fd)
-
         self.receiver = None
-        self._directory = None

@@ -116,10 +116,13 @@ class LogWatcher:
             if sleeper is None:
                 sleeper = wakeup.sleeper()
             self._sleeper = sleeper
-            if sleeper.receiver is not None:
-                self._unwatch = when_readable(self.loop, sleeper.receiver, functools.partial(self._on_wakeup, sleeper))
+            self._watch(sleeper)
         self._user_count += 1
         return self._sleeper
+
+    def _watch(self, sleeper: Sleeper) -> None:
+        if sleeper.receiver is not None:
+            self._unwatch = when_readable(self.loop, sleeper.receiver, functools.partial(self._on_wakeup, sleeper))
 
     def leave(self, next_interest: Interest | None = None) -> None:
         """Undo `enter`. If no other task needs the pipe, keep it for a reader that may wait again, or else close it."""
@@ -163,7 +166,12 @@ class LogWatcher:
 
     def _on_wakeup(self, sleeper: Sleeper, received: bytes) -> None:
         """Empty the pipe, and wake the tasks of the slots that were in it, or all tasks if slots may have been lost."""
-        self.wake(sleeper.drain(received))
+        slots = sleeper.drain(received)
+        if sleeper.has_expired:
+            self._unwatch()
+            sleeper.renew()
+            self._watch(sleeper)
+        self.wake(slots)
 
 
 def _wake(future: "asyncio.Future[None]") -> None:

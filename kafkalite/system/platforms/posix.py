@@ -15,6 +15,7 @@ import resource
 import shlex
 import stat
 import sys
+import termios
 import time
 from collections.abc import Callable, Sequence
 from functools import cache
@@ -31,6 +32,7 @@ _OPEN_MAX: Final = 10240
 """The open files that macOS allows a process whose limit is "unlimited". On Linux the limit is always a number."""
 _STAT_BLOCK_BYTES: Final = 512
 """The unit of `st_blocks`, whatever the block size of the file system."""
+_C_INT_BYTES: Final = 4
 _PERMISSION_BITS: Final = 0o777
 _CHMOD_LETTERS: Final = {os.R_OK: "r", os.W_OK: "w", os.X_OK: "X"}
 
@@ -300,6 +302,10 @@ class Fifo:
     def recv(self, size: int) -> bytes:
         return os.read(self.fileno(), size)
 
+    def unread_bytes(self) -> int:
+        count = fcntl.ioctl(self.fileno(), termios.FIONREAD, bytes(_C_INT_BYTES))
+        return int.from_bytes(count, sys.byteorder)
+
 
 def listen(directory: int, name: str, access: FileAccess) -> Fifo:
     """Create a named pipe in a directory, through which other processes can `notify` this one."""
@@ -343,12 +349,13 @@ def is_listening(directory: int, name: str) -> bool:
     return True
 
 
-def notify(directory: int, name: str, message: bytes) -> bool:
-    """Write a message to a pipe of `listen`, and return whether it has a reader. A full pipe drops the message."""
+def notify(directory: int, name: str, message: bytes, max_unread_bytes: int) -> bool:
+    """Write a message to a pipe of `listen`, and return whether it has a reader that empties it."""
+    # The tests come after the write, so that they do not delay the reader.
     with contextlib.closing(Fifo(directory, name)) as fifo:
         fifo.send(message)
-    # The test comes last, so that it does not delay the reader.
-    return is_listening(directory, name)
+        unread_bytes = fifo.unread_bytes()
+    return unread_bytes < max_unread_bytes and is_listening(directory, name)
 
 
 # Processes

@@ -607,7 +607,7 @@ def is_listening(_directory: int, name: str) -> bool:
     return _is_running(int(pid))
 
 
-def notify(directory: int, name: str, message: bytes) -> bool:
+def notify(directory: int, name: str, message: bytes, _max_unread_bytes: int) -> bool:
     """Send a message to the socket whose port `listen` has written to this file. Return False if it is gone."""
     import socket  # noqa: PLC0415  (needed only for waiting and waking)
 

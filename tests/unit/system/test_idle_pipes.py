@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -137,22 +137,45 @@ def test_idle_pipes_are_limited_and_end_with_the_store(path: Path) -> None:
     assert all(sleeper.receiver is None for sleeper in sleepers)
 
 
-@pytest.mark.needs("fork")
-def test_a_forked_child_neither_uses_nor_removes_an_idle_pipe(path: Path, created: list[str]) -> None:
-    with kafkalite.connect(path) as store:
+def expire_idle_pipe(store: Store) -> None:
+    """Send the wake-ups for log 16 that another reader of it would request, two bytes each."""
+    service = engine_of(store).wakeup
+    for _ in range(wakeup.MAX_UNREAD_BYTES // 2):
+        service.page.arm(16)
+        service.notify([16])
+
+
+@pytest.mark.real_time
+@pytest.mark.needs("special files")
+@pytest.mark.parametrize("in_loop", [False, True], ids=["blocking", "asyncio"])
+def test_writers_remove_an_unread_pipe_and_its_reader_replaces_it(
+    path: Path, monkeypatch: pytest.MonkeyPatch, *, in_loop: bool
+) -> None:
+    monkeypatch.setattr(wakeup, "MAX_SLEEP", 60)
+    with kafkalite.connect(path) as store, asyncio.Runner() as runner:
+        service = engine_of(store).wakeup
+        watcher = LogWatcher(lambda: service, runner.get_loop())
         interest = Interest([16])
-        wait_briefly(store, interest)
-        before = pipes(path)
 
-        pid = vars(os)["fork"]()
-        if pid == 0:
-            try:
-                store.topic("t")
-                wait_briefly(store, interest)
-                del interest
-            finally:
-                os._exit(len(created))
-        _, status = os.waitpid(pid, 0)
+        def wait(ready: Callable[[], bool], deadline: Deadline) -> None:
+            if in_loop:
+                runner.run(watcher.until(interest, ready, deadline))
+            else:
+                service.wait(interest, ready, deadline)
 
-        assert os.waitstatus_to_exitcode(status) == 2
-        assert pipes(path) == before
+        wait(lambda: False, Deadline(0))
+        expire_idle_pipe(store)
+        assert pipes(path) == []
+
+        # The old pipe ends the first sleep. Only a new one can end the second.
+        answers = iter([False, False, True])
+
+        def notify_and_answer() -> bool:
+            service.notify([16])
+            return next(answers)
+
+        deadline = Deadline(30)
+        wait(notify_and_answer, deadline)
+
+        assert not deadline.passed()
+        assert len(pipes(path)) == 1

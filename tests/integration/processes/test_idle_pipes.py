@@ -1,0 +1,33 @@
+"""A pipe that a reader has kept belongs to its process."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+
+
+@pytest.mark.needs("fork")
+def test_a_forked_child_neither_uses_nor_removes_an_idle_pipe(tmp_path: Path) -> None:
+    with kafkalite.connect(tmp_path / "s.klite") as store:
+        topic = store.topic("t")
+        inherited = topic.read(until=None, timeout=0.1)
+        assert list(inherited) == []
+        (parents_pipe,) = tmp_path.rglob("*.wake")
+
+        pid = vars(os)["fork"]()
+        if pid == 0:
+            pipe_count = 0
+            try:
+                del inherited
+                records = topic.read(until=None, timeout=0.1)
+                list(records)
+                pipe_count = len(list(tmp_path.rglob("*.wake")))
+                del records
+            finally:
+                os._exit(pipe_count)
+        _, status = os.waitpid(pid, 0)
+
+        assert os.waitstatus_to_exitcode(status) == 2
+        assert list(tmp_path.rglob("*.wake")) == [parents_pipe]
