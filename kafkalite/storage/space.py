@@ -68,6 +68,9 @@ class Space:
         environment.on_map_full = self._grow_index
         environment.on_disk_full = self._release_for_index
         environment.bound = self._bound()
+        if environment.bound:
+            # The map enforces the bound, but it may have grown while the store was being opened.
+            environment.map.remove_headroom()
 
     # Measuring
 
@@ -143,6 +146,9 @@ class Space:
             stays_small = size <= segment.FIRST_SIZE and segment.is_small(self._segments.used_bytes())
             if self._page.is_full[0] or not stays_small:
                 self.admit(Priority.APPEND, size)
+                # The commit that needs this segment may be large. A small store gets no headroom, because it relies on
+                # a full map to create its reserve (`_grow_index`).
+                self._index.prepare_for_growth()
         else:
             if priority > Priority.APPEND:
                 size = self._segments.fit(min_size, min_size, self.room(priority))

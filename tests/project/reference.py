@@ -143,7 +143,7 @@ LIMITS = (
         "initial memory map of a store's index",
         "kafkalite.storage.index.index_map:MIN_SIZE",
         "bytes",
-        "the map doubles as the index grows; `StoreFullError` if `ulimit -v` leaves no room for that",
+        "the map at least doubles as the index grows; `StoreFullError` if `ulimit -v` leaves no room for that",
     ),
     Limit(
         "reader slots in one container or host; each process that has the store open takes one",

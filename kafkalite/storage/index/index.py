@@ -72,6 +72,7 @@ from kafkalite.config import MIB
 from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError, StoreGoneError
 from kafkalite.log import log
 from kafkalite.noop import do_nothing, never
+from kafkalite.storage.index import index_map
 from kafkalite.storage.index.index_map import IndexMap, copy_compactly
 from kafkalite.storage.index.reader_table import MAX_READERS
 from kafkalite.storage.index.reader_tables import STATE_WORD, UNANNOUNCED, ReaderTables, ReadTransaction
@@ -419,6 +420,14 @@ class Index:
             self.bound = bound
             # No transaction has failed. The error only makes `enlarge_or_raise` call `_resize_map`, under its locks.
             self.enlarge_or_raise(lmdb.MapResizedError("the map may be larger than the bound allows"))
+
+    def prepare_for_growth(self) -> None:
+        """Give the map headroom, unless it enforces a bound or a copy is running. Under WRITE, between transactions."""
+        if self.bound or not is_free_within(self.copying, 0):
+            return
+        with self.reading, self.copying:
+            if not (self.is_closed or self.map.failure):
+                self.map.add_headroom(index_map.GROWTH_HEADROOM)
 
     def _wait_for_free_pages(self) -> bool:
         """If readers keep a large part of a bounded store from reuse, wait for them briefly. Under WRITE.

@@ -1,8 +1,12 @@
-"""The index's map: it starts small, and doubles whenever the index outgrows it.
+"""The index's map: it starts small, and at least doubles whenever the index outgrows it.
 
 LMDB maps a fixed range of its file. A write that needs more fails with `MapFullError`, and a transaction in a process
 whose map has become too small fails with `MapResizedError`. Nothing is committed then. `Index` enlarges the map and
 repeats the transaction.
+
+Other writers wait during each repetition, and the size of a transaction is not known in advance. So where a longer map
+costs nothing but address space, a map that grows also gets *headroom*, and one repetition is enough. A store
+whose journal grows gets it in advance (`Index.prepare_for_growth`), which usually saves that one too.
 
 On Windows, LMDB sets the file's length to that of the map. A shorter map than another process's would fail, or cut off
 that process's pages. So a map is never shorter than the file, and processes measure and map the file under a lock on
@@ -32,8 +36,10 @@ from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 MIN_SIZE: Final = MIB
 """The size of a new index's map."""
-HEADROOM: Final = 64 * 1024 * MIB
-"""The address space that a map gets in addition while it cannot be resized."""
+GROWTH_HEADROOM: Final = 1024 * MIB
+"""The address space that a map gets in addition when it grows."""
+COPY_HEADROOM: Final = 64 * 1024 * MIB
+"""The address space that a map gets in addition during a copy, when it cannot be resized."""
 LOCK_TIMEOUT: Final = 60.0
 _TRANSACTION_NUMBER: Final = Struct("N")
 _TRANSACTION_NUMBER_AT: Final = calcsize("N4H 2IPN I2H5N I2H5N N")
@@ -55,7 +61,7 @@ class IndexMap:
         # This lock excludes only threads. If other processes may resize the file, a file lock replaces it below.
         self._lock = ProcessLock("index's resize")
         self._size_without_headroom = 0
-        """The map's size before `add_headroom`, or 0 if it has none."""
+        """The map's size without its headroom, or 0 if it has none."""
         self.failure = ""
         """Why the environment had to be closed; empty while it works."""
 
@@ -143,15 +149,15 @@ class IndexMap:
                 disk.preallocate(self._file.fd, disk.file_size(self._file.fd), self.length() + increment)
         self._lock.holding(LOCK_TIMEOUT, lambda: self._resize(self.length()))
 
-    def add_headroom(self) -> None:
-        """Make the map so large that it will not need resizing, if that costs nothing but unlimited address space.
+    def add_headroom(self, headroom: int = COPY_HEADROOM) -> None:
+        """Make the map at least `headroom` bytes longer than the file, if that costs only unlimited address space.
 
         No transaction of this process may be open, as for `remove_headroom`.
         """
-        is_free = not disk.MAP_EXTENDS_FILE and sys.maxsize > HEADROOM and not disk.address_space_limit()
-        if is_free and not self._size_without_headroom and disk.can_map(2 * HEADROOM):
-            size = self.size()
-            self._resize(max(size, self.length()) + HEADROOM)
+        # A map that already has more headroom keeps it: a copy may be about to begin.
+        if self.size() < self.length() + headroom and _is_free(headroom):
+            size = self._size_without_headroom or self.size()
+            self._resize(max(size, self.length()) + headroom)
             self._size_without_headroom = size
 
     def remove_headroom(self) -> None:
@@ -159,7 +165,13 @@ class IndexMap:
             self._resize(max(self._size_without_headroom, self.length()))
 
     def _enlarge(self) -> None:
-        self._resize(max(2 * self.size(), self.length()))
+        # There is only one resize, because a write transaction may begin as soon as the map is large enough.
+        size = max(2 * self.size(), self.length())
+        if _is_free(size + GROWTH_HEADROOM):
+            self._resize(size + GROWTH_HEADROOM)
+            self._size_without_headroom = size
+        else:
+            self._resize(size)
 
     def _resize(self, size: int) -> None:
         """Set the size of the map. Where that sets the length of the file, the caller holds the resize lock."""
@@ -196,6 +208,14 @@ class IndexMap:
             self._tables.close(is_inherited=is_inherited)
         # An `OpenFile` closes its descriptor when the last reference to it is dropped.
         self._file = None
+
+
+def _is_free(size: int) -> bool:
+    """Return whether mapping `size` more bytes takes no disk space, and no address space that may be needed."""
+    is_64_bit = sys.maxsize > 2**32
+    if disk.MAP_EXTENDS_FILE or disk.address_space_limit() or not is_64_bit:
+        return False
+    return disk.can_map(2 * size)
 
 
 def copy_compactly(env: lmdb.Environment, source: Path, target: Path) -> bool:

@@ -22,6 +22,7 @@ START = f"""
 import sys, threading, kafkalite
 from kafkalite.storage.index import index_map
 index_map.MIN_SIZE = {TINY}
+index_map.GROWTH_HEADROOM = 0
 """
 WAIT = """
 with kafkalite.connect(sys.argv[1]) as store:
@@ -57,7 +58,9 @@ for turn in range(4):
 
 @pytest.fixture(autouse=True)
 def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the map start small and only double, so that it grows often."""
     monkeypatch.setattr(index_map, "MIN_SIZE", TINY)
+    monkeypatch.setattr(index_map, "GROWTH_HEADROOM", 0)
 
 
 @pytest.mark.matrix

@@ -182,7 +182,7 @@ def test_a_leader_whose_map_is_full_after_the_confirmation_stays_the_leader(
     assert engine_of(first).committer.leadership is leader
     assert engine_of(first).read(Snapshot.share_members, b"") == [(b"member", b"kept")]
     for store, size in zip(copies, sizes, strict=True):
-        assert engine_of(store).index.map.size() == 4 * size
+        assert engine_of(store).index.map.size() >= 4 * size
         assert [one.value for one in store.topic("keys").read()] == [b"early", b"once"]
         assert getattr(store.topic("keys").get(b"a"), "value", None) == b"early"
 
