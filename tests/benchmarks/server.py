@@ -66,7 +66,14 @@ def produce(bootstrap: str, topic: str, count: int, value: bytes = VALUE) -> flo
 
 def consume(bootstrap: str, topic: str, count: int) -> float:
     """Records a second, from the first one that comes to the last one."""
-    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "benchmark", "enable.auto.commit": False})
+    settings: dict[str, str | int] = {
+        "bootstrap.servers": bootstrap,
+        "group.id": "benchmark",
+        "enable.auto.commit": False,
+        # By default, librdkafka stops fetching for a second when its queue is full, which is longer than this run.
+        "fetch.queue.backoff.ms": 10,
+    }
+    consumer = Consumer(settings)
     consumer.assign([TopicPartition(topic, 0, 0)])
     first = found = len(consumer.consume(1, PATIENCE_S))
     begin = time.perf_counter()
