@@ -1,12 +1,10 @@
 """`python -m tests.benchmarks.lone` measures one job, or one small transaction, at a time, within 30 seconds.
 
-Jobs are compared with huey on SQLite, and transactions with SQLite, in alternating rounds. A worker pool gets its next
-job only when it is idle again. Its CPU time includes that of all its processes, which is read from Linux's `/proc`.
+Jobs are compared with huey on SQLite, and transactions with SQLite, in alternating rounds.
 """
 
 import argparse
 import contextlib
-import fcntl
 import itertools
 import platform
 import sqlite3
@@ -22,11 +20,8 @@ from typing import Final
 
 import kafkalite
 from tests.benchmarks import jobs, queues, report
-from tests.kit.procs import AckFile
 
 VALUE: Final = bytes(100)
-PAUSE_S: Final = 0.004
-"""The pause after each job of a pool."""
 
 Measure = Callable[[int], tuple[float, float]]
 """Repeats an operation, and returns the CPU time and the wall time of one, in nanoseconds."""
@@ -66,40 +61,6 @@ def huey_job(directory: Path, durable: bool) -> Iterator[Measure]:
     enqueue = app.task()(lambda _: None)
     with contextlib.closing(app.storage):
         yield partial(timed, lambda: (enqueue(VALUE), app.execute(app.dequeue())))
-
-
-def cpu_ns_in(directory: Path) -> int:
-    """Return the CPU time of the processes that run in a directory."""
-    total = 0
-    for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):  # it has exited, or belongs to another user
-            if (process / "cwd").readlink() == directory:
-                total += time.clock_gettime_ns(~int(process.name) << 3 | 2)  # as `clock_getcpuclockid` computes it
-    return total
-
-
-@contextlib.contextmanager
-def pool(queue: type[queues.Queue], directory: Path, durable: bool) -> Iterator[Measure]:
-    numbers = itertools.count()
-    with queue.opened(directory, durable=durable) as client, jobs.workers(queue, directory, durable=durable) as wait:
-        with (directory / queues.GATE).open("w") as gate:
-            fcntl.flock(gate, fcntl.LOCK_EX)
-            for number in itertools.islice(numbers, queues.WORKERS):
-                client.enqueue(number)
-                wait(number + 1)
-
-        def measure(count: int) -> tuple[float, float]:
-            cpu, enqueued = -cpu_ns_in(directory), {}
-            for number in itertools.islice(numbers, count):
-                enqueued[number] = time.monotonic_ns()
-                cpu += int(timed(partial(client.enqueue, number), 1)[0])
-                time.sleep(PAUSE_S)
-            wait(total := max(enqueued) + 1)
-            cpu += cpu_ns_in(directory)
-            started = jobs.start_times(AckFile(directory / queues.STARTS).read(), total)
-            return cpu / count, statistics.median(started[number] - at for number, at in enqueued.items())
-
-        yield measure
 
 
 @contextlib.contextmanager
@@ -148,7 +109,6 @@ def sqlite_transaction(kind: str, directory: Path, durable: bool) -> Iterator[Me
 ROWS: Final[dict[str, tuple[System, System]]] = {
     "job: append, poll": (partial(our_job, commits=False), huey_job),
     "job: append, poll, accept, commit": (partial(our_job, commits=True), huey_job),
-    "job: worker pool": (partial(pool, queues.Kafkalite), partial(pool, queues.Huey)),
     "transaction: two records": (partial(our_transaction, "plain"), partial(sqlite_transaction, "plain")),
     "transaction: with a lookup": (partial(our_transaction, "get"), partial(sqlite_transaction, "get")),
     "transaction: with offsets": (partial(our_transaction, "offsets"), partial(sqlite_transaction, "offsets")),
@@ -170,9 +130,7 @@ class Outcome:
     def notes(self) -> Iterator[str]:
         yield (
             f"Medians, with Python {platform.python_version()}. The peer is huey {queues.Huey.version()} for jobs, and "
-            "SQLite for transactions. huey deletes a job before it runs, so it writes no acknowledgment. A pool has "
-            f"{queues.WORKERS} workers, and its wall time ends when the job starts. Its jobs are {PAUSE_S * 1000:g} ms "
-            f"apart, and huey's CPU time includes polling every {queues.POLL_S * 1000:g} ms."
+            "SQLite for transactions. huey deletes a job before it runs, so it writes no acknowledgment."
         )
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.benchmarks import jobs, lone, pipelines, queues, replicas, report
+from tests.benchmarks import everyday, jobs, lone, pipelines, queues, replicas, report
 
 
 @pytest.mark.needs("etcd")
@@ -49,6 +49,21 @@ def test_pipelines_are_measured(target: str, tmp_path: Path) -> None:
     assert section.count("transactional pool") == 2
     assert section.count("32 calls") == 4
     assert list(tmp_path.iterdir()) == [page]
+
+
+@pytest.mark.needs("redis-server")
+def test_everyday_work_is_measured_and_leaves_no_process_behind(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_bytes((jobs.PROJECT / "docs" / "benchmarks.md").read_bytes())
+
+    assert everyday.main(["--rounds", "1", "--directory", str(tmp_path), "--markdown", str(page)]) == 0
+
+    section = page.read_text("utf-8").partition(everyday.MARK)[2].partition(report.END)[0]
+    assert section.count(" µs |") == 2 * len(everyday.ROWS)
+    assert list(tmp_path.iterdir()) == [page]
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # It has exited, or belongs to another user.
+            assert not (process / "cwd").readlink().is_relative_to(tmp_path)
 
 
 def test_lone_jobs_and_transactions_are_measured(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
