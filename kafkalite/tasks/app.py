@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from importlib import import_module
 from typing import (
+    TYPE_CHECKING,
     Any,
     Concatenate,
     Literal,
@@ -20,25 +21,28 @@ from typing import (
     overload,
 )
 
-from kafkalite import Store, aio
+import kafkalite
+from kafkalite import Store
 from kafkalite.api.handle import refusing_writes
 from kafkalite.config import ConfigMapping, without_login
 from kafkalite.errors import ConfigError
-from kafkalite.tasks import pool
-from kafkalite.tasks.call import Call
 from kafkalite.tasks.connection import Connection
 from kafkalite.tasks.context import TaskContext
 from kafkalite.tasks.cron import Schedule
-from kafkalite.tasks.options import TaskOptions, check_options
+from kafkalite.tasks.options import Limits, TaskOptions, check_options
 from kafkalite.tasks.queues import check_queues
 from kafkalite.tasks.result import TaskResult
-from kafkalite.tasks.runner import Limits, Runner
 from kafkalite.tasks.signature import decode_untyped_result
 from kafkalite.tasks.state import Status, TaskState
 from kafkalite.tasks.stopping import Stopper
 from kafkalite.tasks.task import Task
 from kafkalite.tasks.task_store import TaskStore
 from kafkalite.tasks.topics import RESULT_TTL
+
+if TYPE_CHECKING:
+    from kafkalite.tasks.call import Call
+    from kafkalite.tasks.pool import Handler
+    from kafkalite.tasks.runner import Runner
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -116,7 +120,7 @@ class Tasks:
         return self.task_store.store
 
     @property
-    def astore(self) -> aio.Store:
+    def astore(self) -> "kafkalite.aio.Store":
         """The same store for asyncio."""
         return self.task_store.astore
 
@@ -252,6 +256,8 @@ class Tasks:
                 object.
             WorkerError: Workers cannot start.
         """
+        from kafkalite.tasks import pool  # noqa: PLC0415  (a process that only enqueues does not need it)
+
         check_options(queues=queues)
         self._check_annotations()
 
@@ -351,10 +357,12 @@ class Tasks:
         self.task_store.apply_settings(list(self._tasks))
         return self._runner().run_due(skip_delays=skip_delays)
 
-    def _runner(self) -> Runner:
+    def _runner(self) -> "Runner":
+        from kafkalite.tasks.runner import Runner  # noqa: PLC0415  (a process that only enqueues does not need it)
+
         return Runner(self.task_store, self._limits, self._prepare)
 
-    def _prepare(self, state: TaskState, arguments: bytes) -> Call:
+    def _prepare(self, state: TaskState, arguments: bytes) -> "Call":
         if state.name not in self._tasks:
             raise LookupError(f"this worker has no task {state.name!r}: restart it with code that imports the task")
         return self._tasks[state.name]._call(arguments)
@@ -377,7 +385,7 @@ def _import_all(modules: list[str], begin: Callable[[], object]) -> None:
     begin()
 
 
-def _start_worker(module: str, variable: str, connection: Connection) -> pool.Handler:
+def _start_worker(module: str, variable: str, connection: Connection) -> "Handler":
     """Give a worker the pool's connection, since the code on disk may name another store by now."""
     app = getattr(sys.modules[module], variable)
     if isinstance(app, Task):

@@ -17,10 +17,6 @@ from kafkalite.workers.time_limits import await_in_loop, cancelable
 _loops_by_pid: Final[dict[int, asyncio.AbstractEventLoop]] = {}
 
 
-class NotCalledError(Exception):
-    """Raised by an adapter if a task's function has refused its arguments, and so has not started."""
-
-
 class Call(NamedTuple):
     """How the current code runs a task."""
 

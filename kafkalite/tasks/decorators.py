@@ -16,7 +16,10 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from kafkalite import interrupts
-from kafkalite.tasks.call import NotCalledError
+
+
+class NotCalledError(Exception):
+    """Raised by an adapter if a task's function has refused its arguments, and so has not started."""
 
 
 class Supplied(NamedTuple):

@@ -2,9 +2,10 @@
 
 import re
 from datetime import datetime, timedelta
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NamedTuple, TypedDict, TypeGuard
 
-from kafkalite import Backoff, Transaction, aio
+import kafkalite
+from kafkalite import Backoff, Transaction
 from kafkalite.errors import ConfigError
 from kafkalite.tasks.topics import MAX_TTL, PREFIX
 
@@ -26,6 +27,13 @@ class TaskOptions(TypedDict, total=False):
     cron: str
     timezone: str
     discard_result: bool
+
+
+class Limits(NamedTuple):
+    """When a task fails for reasons other than its own errors."""
+
+    max_lost_workers: int = 5
+    max_blocked_time: timedelta = timedelta(days=7)
 
 
 def check_options(**options: object) -> None:
@@ -67,9 +75,16 @@ def _check_option(name: str, value: object) -> None:
         case "run_after":
             require(_is_start_time(value), "an aware datetime, or a timedelta from now")
         case "transaction":
-            require(isinstance(value, Transaction | aio.Transaction), "a transaction of the tasks' store")
+            require(isinstance(value, Transaction) or is_async_transaction(value), "a transaction of the tasks' store")
         case _:
             raise AssertionError(f"the option {name} has no check")
+
+
+def is_async_transaction(value: object) -> "TypeGuard[kafkalite.aio.Transaction]":
+    """Return whether a value is an `aio.Transaction`, without making a blocking program import asyncio."""
+    if value is None or isinstance(value, Transaction):
+        return False
+    return isinstance(value, kafkalite.aio.Transaction)
 
 
 def is_seconds(value: Any) -> bool:

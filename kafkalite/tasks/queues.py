@@ -5,12 +5,14 @@ that the pool's own code does not name.
 """
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from kafkalite import ShareGroup
 from kafkalite.errors import ConfigError
 from kafkalite.tasks.logs import logger
 from kafkalite.tasks.topics import LEVELS, TaskTopics
+
+if TYPE_CHECKING:
+    from kafkalite import ShareGroup
 
 MAX_DELIVERIES: Final = 32767
 """The highest limit that a share group can have. A task's state has the limits that apply to it."""
@@ -32,11 +34,11 @@ class Subscription:
             names += sorted(self._topics.existing_queue_topics().difference(names))
         return [name for level in LEVELS for name in names if name.endswith(f".{level}")]
 
-    def group(self) -> ShareGroup[Any, Any]:
+    def group(self) -> "ShareGroup[Any, Any]":
         """Return the share group for the workers."""
         return self._group_of(self._names)
 
-    def changed_group(self) -> ShareGroup[Any, Any] | None:
+    def changed_group(self) -> "ShareGroup[Any, Any] | None":
         """Return a new share group if topics have appeared or disappeared."""
         names = self.current_names()
         if names == self._names:
@@ -48,7 +50,7 @@ class Subscription:
         self._names = names
         return group
 
-    def _group_of(self, names: list[str]) -> ShareGroup[Any, Any]:
+    def _group_of(self, names: list[str]) -> "ShareGroup[Any, Any]":
         topics = self._topics
         return topics.store.share_group(topics.prefix, names, priority=True, max_delivery_count=MAX_DELIVERIES)
 

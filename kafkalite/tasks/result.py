@@ -1,6 +1,5 @@
 """`TaskResult`: reads, awaits, cancels and retries one enqueued call."""
 
-import asyncio
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from typing import (
@@ -124,6 +123,8 @@ class TaskResult(Generic[R]):
         deadline = Deadline(timeout)
         look_up = partial(self._look_up, deadline)
         max_seconds = None if timeout is None else timeout + SERVER_SECONDS
+
+        import asyncio  # noqa: PLC0415  (slow to import, and the running loop has imported it)
 
         async with asyncio.timeout(max_seconds):
             while True:

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -35,10 +35,12 @@ from kafkalite.common.unstored_sends import temporary_barrier
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.tasks import unique_keys, worker_notes
-from kafkalite.tasks.call import Call, NotCalledError
+from kafkalite.tasks.call import Call
 from kafkalite.tasks.context import TaskContext
+from kafkalite.tasks.decorators import NotCalledError
 from kafkalite.tasks.leases import MAX_START_SECONDS
 from kafkalite.tasks.logs import logger, rarely
+from kafkalite.tasks.options import Limits
 from kafkalite.tasks.state import (
     TaskState,
     canceled,
@@ -81,13 +83,6 @@ MAX_WAIT_SECONDS: Final = 15.0
 CHECK_SECONDS: Final = 0.02
 """The least time between the checks of two such tasks."""
 MAX_DEFERRAL_SECONDS: Final = 86400
-
-
-class Limits(NamedTuple):
-    """When a task fails for reasons other than its own errors."""
-
-    max_lost_workers: int = 5
-    max_blocked_time: timedelta = timedelta(days=7)
 
 
 class Runner:

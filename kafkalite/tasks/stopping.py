@@ -2,10 +2,12 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from kafkalite import ShareGroup
 from kafkalite.system import lifecycle
+
+if TYPE_CHECKING:
+    from kafkalite import ShareGroup
 
 
 class Stopper:
@@ -26,7 +28,7 @@ class Stopper:
             group.stop()
 
     @contextmanager
-    def watching(self, group: ShareGroup[Any, Any]) -> Iterator[None]:
+    def watching(self, group: "ShareGroup[Any, Any]") -> Iterator[None]:
         """Stop a group if that is requested before or during the block."""
         self._groups.add(group)
         try:

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import (
+    TYPE_CHECKING,
     Any,
     Final,
     Generic,
@@ -16,15 +17,18 @@ from typing import (
     TypeVar,
 )
 
-from kafkalite import Backoff, Transaction, aio, interrupts
+import kafkalite
+from kafkalite import Backoff, Transaction, interrupts
 from kafkalite.errors import ConfigError
-from kafkalite.tasks.call import Call
 from kafkalite.tasks.context import TaskContext, task_transactions
 from kafkalite.tasks.decorators import call_opaque
-from kafkalite.tasks.options import check_options
+from kafkalite.tasks.options import check_options, is_async_transaction
 from kafkalite.tasks.result import Application, TaskResult
 from kafkalite.tasks.signature import Signature
 from kafkalite.tasks.state import TaskState, new_state, now
+
+if TYPE_CHECKING:
+    from kafkalite.tasks.call import Call
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -71,7 +75,7 @@ class Task(Generic[P, R]):
         priority: int | None = None,
         queue_name: str | None = None,
         unique: str | None = None,
-        transaction: Transaction | aio.Transaction | None = None,
+        transaction: "Transaction | kafkalite.aio.Transaction | None" = None,
     ) -> Self:
         """Choose how the task is enqueued. `None` leaves an option unchanged.
 
@@ -124,7 +128,7 @@ class Task(Generic[P, R]):
             OutcomeUnknownError: Over `kafka://`, no retry got a response. The task may still run.
         """
         tx = self._options.get("transaction")
-        if isinstance(tx, aio.Transaction):
+        if is_async_transaction(tx):
             raise ConfigError(f"the transaction of task {self.name} is asynchronous: use `await task.aenqueue()`")
         return self._add(self._new_state(args, kwargs), tx)
 
@@ -148,7 +152,7 @@ class Task(Generic[P, R]):
         state = self._new_state(args, kwargs)
         tx = self._options.get("transaction")
 
-        if isinstance(tx, aio.Transaction):
+        if is_async_transaction(tx):
             return await tx.apply(partial(self._add, state))
         if isinstance(tx, Transaction):
             # In another thread, only half of the task might be added by the time that the transaction commits.
@@ -200,7 +204,9 @@ class Task(Generic[P, R]):
             return False
         return True
 
-    def _call(self, arguments: bytes) -> Call:
+    def _call(self, arguments: bytes) -> "Call":
+        from kafkalite.tasks.call import Call  # noqa: PLC0415  (only workers need it, and their runner has imported it)
+
         self._check_return_type()
         args, kwargs = self._signature.decode_arguments(arguments)
 

@@ -22,7 +22,8 @@ from typing import Final, TypeVar, get_args
 
 from msgspec.structs import replace
 
-from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction, aio
+import kafkalite
+from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction
 from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve, write_at_commit
 from kafkalite.api.writing.direct import commit_directly, new_commit
 from kafkalite.backend import Commit
@@ -84,9 +85,9 @@ class TaskStore:
                 counting.recount(self.topics)
 
     @cached_property
-    def astore(self) -> aio.Store:
+    def astore(self) -> "kafkalite.aio.Store":
         """The store, for asyncio."""
-        return aio.Store(self.store, self.threads)
+        return kafkalite.aio.Store(self.store, self.threads)
 
     @property
     def is_remote(self) -> bool:
@@ -184,7 +185,7 @@ class TaskStore:
 
     async def wait_async(self, task: Unfinished, seconds: float) -> None:
         """Sleep until a task's state has changed, or the time is up."""
-        states = aio.Topic(self.astore, self.topics.states)
+        states = kafkalite.aio.Topic(self.astore, self.topics.states)
         with suppress(OffsetOutOfRangeError):
             changes = states.read(0, key=key_of(task.state.id), start=task.offset + 1, until=None, timeout=seconds)
             await anext(changes, None)

@@ -1,7 +1,7 @@
 """The backend that Django calls."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from asgiref.sync import sync_to_async
 from django.core import checks
@@ -9,14 +9,15 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.asyncio import async_unsafe
 
 from kafkalite.contrib.django import compat, loading, on_commit, testcases
-from kafkalite.contrib.django.calling import Caller
 from kafkalite.contrib.django.options import parse_options
 from kafkalite.contrib.django.schedules import load_schedule
 from kafkalite.contrib.django.stores import SharedStore
 from kafkalite.errors import ConfigError
-from kafkalite.tasks.runner import Runner
 from kafkalite.tasks.state import new_state
 from kafkalite.tasks.task_store import TaskStore
+
+if TYPE_CHECKING:
+    from kafkalite.tasks.runner import Runner
 
 
 class KafkaliteBackend(compat.tasks.backends.base.BaseTaskBackend):  # type: ignore[misc]
@@ -199,6 +200,10 @@ class KafkaliteBackend(compat.tasks.backends.base.BaseTaskBackend):  # type: ign
         except ImportError as error:
             raise compat.invalid_task_error(self.api, str(error)) from None
 
-    def _runner(self, timeout: float | None = None) -> Runner:
+    def _runner(self, timeout: float | None = None) -> "Runner":
+        # These import the pool, which a process that only enqueues does not need.
+        from kafkalite.contrib.django.calling import Caller  # noqa: PLC0415
+        from kafkalite.tasks.runner import Runner  # noqa: PLC0415
+
         caller = Caller(self, self._options, timeout)
         return Runner(self.task_store, self._options.limits, caller.prepare, caller.on_finished)

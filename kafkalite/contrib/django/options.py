@@ -8,8 +8,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from kafkalite.errors import ConfigError
-from kafkalite.tasks.options import check_options
-from kafkalite.tasks.runner import Limits
+from kafkalite.tasks.options import Limits, check_options
 from kafkalite.tasks.topics import RESULT_TTL, topic_part
 
 DEFAULTS: Final[dict[str, Any]] = {

@@ -16,16 +16,18 @@ A server has more pools, so that no kind of request can occupy the threads of an
     LOGINS       password hashes, for peers that have not logged in
 """
 
-import asyncio
 import operator
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kafkalite.errors import ClosedError
 from kafkalite.system.background import BackgroundThread
+
+if TYPE_CHECKING:
+    import asyncio
 
 T = TypeVar("T")
 
@@ -120,6 +122,8 @@ def _wrap_future(thread_future: "Future[T]") -> "asyncio.Future[T]":
 
     Unlike with `asyncio.wrap_future`, canceling the wrapper does not cancel work that is still queued.
     """
+    import asyncio  # noqa: PLC0415  (slow to import, and the running loop has imported it)
+
     loop = asyncio.get_running_loop()
     loop_future: asyncio.Future[T] = loop.create_future()
 
@@ -146,8 +150,10 @@ async def shielded_outcome(thread_future: "Future[T]") -> T:
     return loop_future.result()
 
 
-async def wait_despite_cancellation(future: "asyncio.Future[Any]") -> asyncio.CancelledError | None:
+async def wait_despite_cancellation(future: "asyncio.Future[Any]") -> "asyncio.CancelledError | None":
     """Wait until a future is done. If the task is canceled meanwhile, return the exception that it must raise."""
+    import asyncio  # noqa: PLC0415  (slow to import, and the running loop has imported it)
+
     cancellation = None
     while not future.done():
         try:
@@ -158,7 +164,7 @@ async def wait_despite_cancellation(future: "asyncio.Future[Any]") -> asyncio.Ca
     return cancellation
 
 
-def call_in_loop(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *arguments: Any) -> None:
+def call_in_loop(loop: "asyncio.AbstractEventLoop", call: Callable[..., object], *arguments: Any) -> None:
     """Schedule a call in an event loop, from any thread. Does nothing if the loop is closed."""
     try:
         loop.call_soon_threadsafe(call, *arguments)
