@@ -21,14 +21,6 @@ from kafkalite import errors
 from kafkalite import extras as _extras
 from kafkalite import subinterpreters as _subinterpreters  # noqa: F401  (it refuses a second interpreter)
 from kafkalite.api import habits as _habits
-from kafkalite.api.admin import Admin
-from kafkalite.api.batches import RecordBatch
-from kafkalite.api.connect import connect
-from kafkalite.api.producer import Producer
-from kafkalite.api.query_result import QueryResult, Row
-from kafkalite.api.store import Store
-from kafkalite.api.topic import Topic
-from kafkalite.api.writing.delivery import Delivery
 from kafkalite.errors import (
     KafkaliteError,
     KafkaTimeoutError,
@@ -37,22 +29,10 @@ from kafkalite.errors import (
     QueryError,
     StoreFullError,
 )
-from kafkalite.formats.serde import JSON, MSGPACK, Serde, json, optional
-from kafkalite.model import (
-    Acl,
-    BrokerInfo,
-    GroupInfo,
-    GroupMember,
-    GroupMetadata,
-    GroupPartition,
-    OffsetRanges,
-    Record,
-    RecordMetadata,
-    ScheduledRecord,
-    SettingInfo,
-    ShareRecord,
-    TopicPartition,
-)
+
+# Exit handlers run in reverse order. The one that closes the stores must be registered before those of the application,
+# so that these can still use their stores.
+from kafkalite.system import lifecycle as _lifecycle  # noqa: F401
 from kafkalite.version import __version__
 
 if TYPE_CHECKING:
@@ -60,13 +40,37 @@ if TYPE_CHECKING:
     from kafkalite import interceptors as interceptors
     from kafkalite import reports as reports
     from kafkalite import stats as stats
+    from kafkalite.api.admin import Admin
+    from kafkalite.api.batches import RecordBatch
+    from kafkalite.api.connect import connect
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.dead_letters import DeadLetter, dead_letters, resend
+    from kafkalite.api.producer import Producer
+    from kafkalite.api.query_result import QueryResult, Row
     from kafkalite.api.retries import Defer, DoNotRetry, RetryAfter
     from kafkalite.api.share_group import ShareGroup
+    from kafkalite.api.store import Store
+    from kafkalite.api.topic import Topic
     from kafkalite.api.transaction import Transaction
+    from kafkalite.api.writing.delivery import Delivery
     from kafkalite.common.backoff import Backoff
+    from kafkalite.formats.serde import JSON, MSGPACK, Serde, json, optional
     from kafkalite.local.vacuum import vacuum
+    from kafkalite.model import (
+        Acl,
+        BrokerInfo,
+        GroupInfo,
+        GroupMember,
+        GroupMetadata,
+        GroupPartition,
+        OffsetRanges,
+        Record,
+        RecordMetadata,
+        ScheduledRecord,
+        SettingInfo,
+        ShareRecord,
+        TopicPartition,
+    )
     from kafkalite.network.server.controlled import ControlledServer
     from kafkalite.network.server.server import Server, serve
     from kafkalite.storage.copy.repartition import repartition
@@ -130,25 +134,52 @@ __all__ = [
 ]
 
 _LAZY = {
+    "Acl": "kafkalite.model",
+    "Admin": "kafkalite.api.admin",
     "Backoff": "kafkalite.common.backoff",
+    "BrokerInfo": "kafkalite.model",
     "ConsumerGroup": "kafkalite.api.consumer_group",
     "ControlledServer": "kafkalite.network.server.controlled",
     "DeadLetter": "kafkalite.api.dead_letters",
     "Defer": "kafkalite.api.retries",
+    "Delivery": "kafkalite.api.writing.delivery",
     "DoNotRetry": "kafkalite.api.retries",
+    "GroupInfo": "kafkalite.model",
+    "GroupMember": "kafkalite.model",
+    "GroupMetadata": "kafkalite.model",
+    "GroupPartition": "kafkalite.model",
+    "JSON": "kafkalite.formats.serde",
+    "MSGPACK": "kafkalite.formats.serde",
+    "OffsetRanges": "kafkalite.model",
+    "Producer": "kafkalite.api.producer",
+    "QueryResult": "kafkalite.api.query_result",
+    "Record": "kafkalite.model",
+    "RecordBatch": "kafkalite.api.batches",
+    "RecordMetadata": "kafkalite.model",
     "RetryAfter": "kafkalite.api.retries",
+    "Row": "kafkalite.api.query_result",
+    "ScheduledRecord": "kafkalite.model",
+    "Serde": "kafkalite.formats.serde",
     "Server": "kafkalite.network.server.server",
+    "SettingInfo": "kafkalite.model",
     "ShareGroup": "kafkalite.api.share_group",
+    "ShareRecord": "kafkalite.model",
+    "Store": "kafkalite.api.store",
+    "Topic": "kafkalite.api.topic",
+    "TopicPartition": "kafkalite.model",
     "Transaction": "kafkalite.api.transaction",
     "check": "kafkalite.storage.repair.repair",
+    "connect": "kafkalite.api.connect",
     "dead_letters": "kafkalite.api.dead_letters",
-    "resend": "kafkalite.api.dead_letters",
+    "json": "kafkalite.formats.serde",
+    "optional": "kafkalite.formats.serde",
     "repair": "kafkalite.storage.repair.repair",
     "repartition": "kafkalite.storage.copy.repartition",
-    "vacuum": "kafkalite.local.vacuum",
+    "resend": "kafkalite.api.dead_letters",
     "serve": "kafkalite.network.server.server",
+    "vacuum": "kafkalite.local.vacuum",
 }
-"""Names that are imported on first use (PEP 562): importing groups and maintenance would double the import time."""
+"""Names that are imported on first use (PEP 562), so that a program, or `kafkalite --help`, pays for what it uses."""
 _LAZY_MODULES = ("aio", "interceptors", "reports", "stats")
 """Public modules that are imported on first use, so that `import kafkalite` is enough to reach them."""
 _ALIASES = {"check": "check_store"}
@@ -165,7 +196,8 @@ def _load(name: str) -> Any:
         return importlib.import_module(f"kafkalite.{name}")
     if name in _LAZY:
         module = importlib.import_module(_LAZY[name])
-        return getattr(module, _ALIASES.get(name, name))
+        value = getattr(module, _ALIASES.get(name, name))
+        return globals().setdefault(name, value)  # Later uses do not come here.
 
     if name in errors.__all__:
         raise AttributeError(f"module 'kafkalite' has no attribute {name!r}: it is kafkalite.errors.{name}")

@@ -7,20 +7,23 @@ names the object, the value and the fix. Any other exception is a bug and keeps 
 pipe print nothing.
 
 `LazyGroup` has a table of commands and their modules. It imports a module when its command is used, so no command waits
-for the imports of another. rich omits color and progress where the output is not a terminal, and respects NO_COLOR.
+for the imports of another. The root's help and the completion of a command's name import no command at all.
+
+rich omits color and progress where the output is not a terminal, and respects NO_COLOR.
 """
 
 import contextlib
 import errno
 import logging
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 from importlib import import_module
 from typing import Any, NoReturn
 
 import rich_click as click
 from click.exceptions import Exit
+from click.shell_completion import CompletionItem
 from rich.console import Console
 from rich.text import Text
 
@@ -86,6 +89,32 @@ class LazyGroup(click.RichGroup):
 class RootCommand(LazyGroup):
     """The root command. It turns the exceptions of all commands into error lines and exit statuses."""
 
+    _is_listing = False
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return a command. For a list of the commands, return a placeholder that has only its summary."""
+        if self._is_listing and cmd_name in self.lazy_commands:
+            return click.RichCommand(name=cmd_name, help=SUMMARIES[cmd_name])
+        return super().get_command(ctx, cmd_name)
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Write the help, without importing the commands."""
+        with self._listing():
+            super().format_help(ctx, formatter)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        """Complete the name of a command, without importing the commands."""
+        with self._listing():
+            return super().shell_complete(ctx, incomplete)
+
+    @contextlib.contextmanager
+    def _listing(self) -> Iterator[None]:
+        self._is_listing = True
+        try:
+            yield
+        finally:
+            self._is_listing = False
+
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, and flush its output."""
         try:
@@ -145,16 +174,53 @@ def show_error(error: Exception) -> None:
 
 
 COMMAND_GROUPS = {
-    "Everyday use": ["info", "topic", "produce", "consume", "sql", "console"],
-    "Tasks and workers": ["tasks", "work", "group", "resend"],
-    "Servers and Kafka": ["serve", "user", "acl", "mirror", "cluster"],
-    "Backup and maintenance": ["backup", "restore", "compact", "vacuum", "check", "repair"],
-    "Monitoring and tools": ["top", "metrics", "log", "bench", "completion"],
+    "Everyday use": {
+        "info": "Show a store: its settings, topics, disk usage, journal, and the processes that have it open.",
+        "topic": "Create, list, describe, alter, repartition, trim and delete topics.",
+        "produce": "Send the lines or rows of FILES, or of standard input, to a topic.",
+        "consume": "Print the records of topics.",
+        "sql": "Run SQL over topics.",
+        "console": "Browse and administer a store in a web UI: topics, records, groups, schemas and SQL.",
+    },
+    "Tasks and workers": {
+        "tasks": "Run background tasks, and list, show, retry and cancel them.",
+        "work": "Pass the records of topics to a Python function, in worker processes that share the partitions.",
+        "group": "List, describe, seek, configure and delete consumer groups and share groups.",
+        "resend": "Resend the records of a dead letter topic, once you have fixed the cause of the failure.",
+    },
+    "Servers and Kafka": {
+        "serve": "Serve a store to Kafka clients, as a single-broker cluster.",
+        "user": "Add, list and delete the users who may log in to the store's server (`kafkalite serve`).",
+        "acl": (
+            "Add, list and delete access control lists: what each user may do on the store's server (`kafkalite "
+            "serve`)."
+        ),
+        "mirror": "Copy topics from FROM to TO, each record exactly once, and follow new records until Ctrl-C.",
+        "cluster": "Replicate a store across several hosts, so that it survives the loss of one.",
+    },
+    "Backup and maintenance": {
+        "backup": (
+            "Copy a consistent snapshot of STORE to TARGET, which must not exist. Other processes may keep writing."
+        ),
+        "restore": "Create a store from a continuous backup, and check it.",
+        "compact": "Clean the store now: apply retention and compaction, merge small batches, and free disk space.",
+        "vacuum": "Erase removed records and their keys, and shrink the store. No process may have the store open.",
+        "check": "Read and verify a whole store: every record, every offset, every row of the index.",
+        "repair": "Repair a store that no process has open.",
+    },
+    "Monitoring and tools": {
+        "top": "Monitor a store until Ctrl-C: appends, flushes, the cleaner, topics, groups and their lag.",
+        "metrics": "Serve the metrics of a store to Prometheus, until Ctrl-C.",
+        "log": "Inspect the journal of a store, frame by frame.",
+        "bench": "Measure throughput and latency of a store, as kafka-producer-perf-test prints them.",
+        "completion": "Print the completion script of a shell.",
+    },
 }
-COMMANDS = {name: f"kafkalite.cli.commands.{name}:{name}" for names in COMMAND_GROUPS.values() for name in names}
+"""The panels of `--help`, with each command's summary. A test compares these with the commands' docstrings."""
+SUMMARIES = {name: summary for summaries in COMMAND_GROUPS.values() for name, summary in summaries.items()}
+COMMANDS = {name: f"kafkalite.cli.commands.{name}:{name}" for name in SUMMARIES}
 """Each top-level command is the object of the same name in the module of the same name."""
 if not HAS_NETWORK:
-    # `--help` imports every command that is listed.
     COMMANDS = {name: target for name, target in COMMANDS.items() if name not in NETWORK_COMMANDS}
 
 HELP_LAYOUT = {
@@ -167,7 +233,7 @@ HELP_LAYOUT = {
 @click.group(
     cls=RootCommand,
     lazy_commands=COMMANDS,
-    panels=[click.RichCommandPanel(title, names) for title, names in COMMAND_GROUPS.items()],
+    panels=[click.RichCommandPanel(title, list(summaries)) for title, summaries in COMMAND_GROUPS.items()],
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog=examples("kafkalite info shop.klite", "kafkalite consume shop.klite orders -o -10"),
 )

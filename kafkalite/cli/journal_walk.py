@@ -22,7 +22,6 @@ from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.journal.segment import Extent, Header
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
-from kafkalite.storage.repair.salvage import Owners
 from kafkalite.system import disk
 
 
@@ -171,6 +170,8 @@ class LogNames:
     """The names of logs, from the catalog's records in the frames read so far."""
 
     def __init__(self) -> None:
+        from kafkalite.storage.repair.salvage import Owners  # noqa: PLC0415  (`info` needs no repair)
+
         self._owners = Owners()
 
     def learn(self, found: Frame) -> None:

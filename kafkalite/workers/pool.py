@@ -33,7 +33,6 @@ from kafkalite.workers.groups import AnyGroup, PooledConsumerGroup, PooledShareG
 from kafkalite.workers.lifetime import Lifetime
 from kafkalite.workers.messages import Handling
 from kafkalite.workers.slot import PoolStatus
-from kafkalite.workers.supervisor import Hooks, Supervisor
 
 WATCH_SECONDS: Final = 0.5
 
@@ -86,6 +85,8 @@ def run(
     Returns:
         The final status.
     """
+    from kafkalite.workers.supervisor import Hooks, Supervisor  # noqa: PLC0415  (each worker imports this module)
+
     if greenlets.is_patched() or greenlets.is_patched("socket"):
         raise ConfigError(
             "a worker pool cannot run after gevent's monkey patching: patch in the web server's entry point, not in a "

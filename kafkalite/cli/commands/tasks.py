@@ -17,7 +17,6 @@ import rich_click as click
 from kafkalite import Store
 from kafkalite.cli import output, position
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
-from kafkalite.cli.commands.work import load_handler
 from kafkalite.cli.options import F, json_option, open_store, store_or_url_argument
 from kafkalite.cli.service import ServiceCommand
 from kafkalite.system import log_lines
@@ -48,6 +47,8 @@ def run(app: str, **options: Any) -> None:
 
     After SIGTERM or Ctrl-C, workers finish their running tasks. A second signal kills them.
     """
+    from kafkalite.cli.commands.work import load_handler  # noqa: PLC0415  (the other commands need no pool)
+
     found: Any = load_handler(app, ".")
     if isinstance(found, Tasks):
         options["imports"] = [app.partition(":")[0]]

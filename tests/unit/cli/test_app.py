@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 
 import kafkalite
 from kafkalite.cli import cli
-from kafkalite.cli.app import COMMANDS, CommandFailedError, RootCommand, examples, fail
+from kafkalite.cli.app import COMMANDS, SUMMARIES, CommandFailedError, RootCommand, examples, fail
 from kafkalite.errors import ClosedError, ConfigError, StoreNotFoundError
 from tests.kit.table import for_each
 
@@ -118,6 +118,12 @@ def all_commands(group: click.Group, *names: str) -> Iterator[tuple[tuple[str, .
 
 
 ALL = dict(all_commands(cli))
+
+
+def test_summaries_are_the_first_paragraphs_of_the_commands_help() -> None:
+    first_paragraphs = {name: str(ALL[name,].help).partition("\n\n")[0] for name in COMMANDS}
+
+    assert first_paragraphs == SUMMARIES
 
 
 @pytest.mark.slow(wine=True)
