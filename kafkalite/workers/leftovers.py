@@ -11,6 +11,7 @@ These are not found:
 """
 
 import asyncio
+import concurrent.futures
 import functools
 import inspect
 import os
@@ -20,7 +21,7 @@ import threading
 import traceback
 import weakref
 from collections.abc import Callable
-from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, ContextVar
 from multiprocessing.process import BaseProcess
 from typing import Any, Final, Self
@@ -120,7 +121,8 @@ def _install() -> None:
     _wrap(BaseProcess, "start", _start_process)
     _wrap(subprocess.Popen, "__init__", _start_program)
     _wrap(ThreadPoolExecutor, "submit", _submit_to_thread)
-    _wrap(ProcessPoolExecutor, "submit", _submit)
+    # This class cannot be imported once the main thread has ended, when a pool must still be able to report that.
+    _wrap(concurrent.futures.ProcessPoolExecutor, "submit", _submit)
     _wrap(asyncio.BaseEventLoop, "run_in_executor", _run_in_executor)
 
 
@@ -190,7 +192,7 @@ def _submit_to_thread(owner: Leftovers, submit: Any, executor: Any, function: An
 
 def _run_in_executor(_: Leftovers, run: Any, loop: Any, /, executor: Any, *args: Any, **kwargs: Any) -> Any:
     """Wrap the executor class of another library when it is first used."""
-    is_standard = isinstance(executor, ThreadPoolExecutor | ProcessPoolExecutor | None)
+    is_standard = isinstance(executor, ThreadPoolExecutor | concurrent.futures.ProcessPoolExecutor | None)
     if not is_standard and inspect.isfunction(inspect.getattr_static(type(executor), "submit", None)):
         _wrap(type(executor), "submit", _submit)
     return run(loop, executor, *args, **kwargs)
