@@ -58,7 +58,6 @@ class KafkaliteIntegration(Integration):
 
     def __init__(self, *, include_data: bool = False) -> None:
         self.include_data = include_data
-        self._outage_ends_at = 0.0
 
     @staticmethod
     def setup_once() -> None:
@@ -66,7 +65,14 @@ class KafkaliteIntegration(Integration):
         interceptors.add(NAME, around_attempt=_attempt_scope, on_failure=_capture_failure)
         add_global_event_processor(_drop_copy_of_failure)
 
-    def _flush(self) -> None:
+
+class _Flusher:
+    """Waits for Sentry, unless that has timed out recently."""
+
+    def __init__(self) -> None:
+        self._outage_ends_at = 0.0
+
+    def flush(self) -> None:
         """Send the queued events now, because the next attempt may crash this worker, or get it killed."""
         began_at = monotonic()
         if began_at < self._outage_ends_at:
@@ -75,6 +81,9 @@ class KafkaliteIntegration(Integration):
         sentry_sdk.flush(FLUSH_SECONDS)
         if monotonic() - began_at >= FLUSH_SECONDS:
             self._outage_ends_at = monotonic() + OUTAGE_SECONDS
+
+
+_flusher: Final = _Flusher()
 
 
 def _integration() -> KafkaliteIntegration | None:
@@ -103,8 +112,7 @@ def _capture_failure(attempt: AttemptInfo, error: BaseException) -> None:
     client = sentry_sdk.get_client()
     if not client.is_active():
         _warn_of_missing_client()
-    integration = _integration()
-    if integration is None:
+    if _integration() is None:
         return
 
     # There is no attempt's scope after a crash or a timeout, or if the record could not be deserialized.
@@ -114,7 +122,7 @@ def _capture_failure(attempt: AttemptInfo, error: BaseException) -> None:
         options: dict[str, Any] = {"client_options": client.options} if sentry_sdk.VERSION.startswith("2.") else {}
         event, hint = event_from_exception(error, mechanism=mechanism, **options)
         sentry_sdk.capture_event(event, hint=hint)
-    integration._flush()  # noqa: SLF001  (the class belongs to this module)
+    _flusher.flush()
 
 
 @cache
