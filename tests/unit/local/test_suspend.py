@@ -7,6 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.local.share_groups.member import LocalShareMember
+from kafkalite.local.share_groups.membership import Client
 from kafkalite.system import clock
 from kafkalite.workers.in_flight import read_calls
 from kafkalite.workers.memory import Seat
@@ -42,7 +43,9 @@ def test_a_clients_lock_counts_sleep(
 ) -> None:
     manual_clock.suspend(HOUR)
     with store.share_group("g", "t") as local:
-        monkeypatch.setattr(LocalShareMember.__init__, "__defaults__", ("a client's id", None))
+        monkeypatch.setattr(
+            LocalShareMember.__init__, "__defaults__", (Client("a client", remote_host="127.0.0.1"), None)
+        )
         with store.share_group("g", "t") as served:
             assert served.poll(timeout=0)
             assert not local.poll(timeout=0)
