@@ -28,6 +28,7 @@ import atexit
 import contextlib
 import functools
 import gc
+import importlib
 import itertools
 import operator
 import sys
@@ -447,10 +448,22 @@ def _start_child(*, is_unprepared: bool = False) -> None:
     _reset_finished_pid = _reset_started_pid
 
 
+def _wait_for_imports() -> None:
+    """Let other threads finish importing kafkalite's modules. A child would wait forever for such a module's lock."""
+    # Python has no public way to list the imports that are in progress.
+    module_locks = getattr(sys.modules["_frozen_importlib"], "_module_locks", {})
+    for name in list(module_locks.copy()):
+        if name.startswith("kafkalite."):
+            with interrupts.suppress(Exception):  # The importing thread gets the same error.
+                importlib.import_module(name)
+
+
 # If a signal handler raises, Python abandons the interrupted function, drops the exception, and continues to fork. So
 # the parent's functions are registered twice: the second call finishes what Ctrl-C interrupted.
 disk.at_fork(before=_prepare_fork, after_in_parent=_release_fork_locks)
 disk.at_fork(before=_prepare_fork, after_in_parent=_release_fork_locks, after_in_child=_start_child)
+# This is registered last, so that it runs first, while the forking thread holds no lock.
+disk.at_fork(before=_wait_for_imports)
 
 
 def keep_forever(inherited: object) -> None:

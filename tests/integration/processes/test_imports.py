@@ -158,3 +158,30 @@ store = kafkalite.connect("shop.klite")
 orders = store.topic("orders")
 """
     assert run(code) == "1\n"
+
+
+FORK_DURING_IMPORT = """
+import faulthandler, os, sys, threading
+import kafkalite
+
+class ImportObserver:
+    def find_spec(self, name, path, target=None):
+        if name == "kafkalite.aio.store":
+            has_begun.set()
+
+has_begun = threading.Event()
+sys.meta_path.insert(0, ImportObserver())
+threading.Thread(target=lambda: kafkalite.aio).start()
+has_begun.wait()
+
+if os.fork() == 0:
+    faulthandler.dump_traceback_later(60, exit=True)
+    kafkalite.aio.Store
+    os._exit(0)
+sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+def test_a_child_can_use_a_module_that_another_thread_was_importing_at_the_fork() -> None:
+    subprocess.run([sys.executable, "-W", "ignore", "-c", FORK_DURING_IMPORT], check=True)
