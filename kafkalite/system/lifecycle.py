@@ -28,7 +28,6 @@ import atexit
 import contextlib
 import functools
 import gc
-import importlib
 import itertools
 import operator
 import sys
@@ -336,6 +335,9 @@ class _LockOwner(Protocol):
     is_held: bool
 
 
+IMPORT_POLL_SECONDS: Final = 0.005
+MAX_IMPORT_POLLS: Final = 400
+
 _held_for_fork: Final[dict[int, list[tuple[threading.RLock, _LockOwner | None]]]] = {}
 """The locks from `hold_for_fork`, by the identity of the forking thread.
 
@@ -449,13 +451,24 @@ def _start_child(*, is_unprepared: bool = False) -> None:
 
 
 def _wait_for_imports() -> None:
-    """Let other threads finish importing kafkalite's modules. A child would wait forever for such a module's lock."""
+    """Let other threads finish importing kafkalite's modules. A child would wait forever for such a module's lock.
+
+    The wait is limited, because the import may need a lock that an earlier hook of this fork holds, as `logging` does.
+    """
+    for _ in range(MAX_IMPORT_POLLS):
+        if not _is_other_thread_importing():
+            return
+        threading.Event().wait(IMPORT_POLL_SECONDS)
+
+
+def _is_other_thread_importing() -> bool:
     # Python has no public way to list the imports that are in progress.
-    module_locks = getattr(sys.modules["_frozen_importlib"], "_module_locks", {})
-    for name in list(module_locks.copy()):
-        if name.startswith("kafkalite."):
-            with interrupts.suppress(Exception):  # The importing thread gets the same error.
-                importlib.import_module(name)
+    lock_references = getattr(sys.modules["_frozen_importlib"], "_module_locks", {})
+    for name, reference in lock_references.copy().items():
+        owner = getattr(reference(), "owner", None)
+        if name.startswith("kafkalite.") and owner not in (None, threading.get_ident()):
+            return True
+    return False
 
 
 # If a signal handler raises, Python abandons the interrupted function, drops the exception, and continues to fork. So

@@ -16,4 +16,4 @@ def test_missing_package_is_named_instead_of_its_dependency(method: str, package
 
     source: Any = SimpleNamespace(columns=["n"], is_endless=False, may_retract=False, table=without)
     with pytest.raises(UnsupportedError, match=f"pip install {package}"):
-        getattr(QueryResult(source), method)()
+        getattr(QueryResult(source, lambda: None), method)()

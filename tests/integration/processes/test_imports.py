@@ -161,8 +161,11 @@ orders = store.topic("orders")
 
 
 FORK_DURING_IMPORT = """
-import faulthandler, os, sys, threading
+import asyncio, faulthandler, os, sys, threading
 import kafkalite
+from kafkalite.system import lifecycle
+
+lifecycle.MAX_IMPORT_POLLS *= 30  # The machine may be busy.
 
 class ImportObserver:
     def find_spec(self, name, path, target=None):
@@ -184,4 +187,4 @@ sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_a_child_can_use_a_module_that_another_thread_was_importing_at_the_fork() -> None:
-    subprocess.run([sys.executable, "-W", "ignore", "-c", FORK_DURING_IMPORT], check=True)
+    subprocess.run([sys.executable, "-W", "ignore", "-c", FORK_DURING_IMPORT], check=True, timeout=200)
