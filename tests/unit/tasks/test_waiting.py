@@ -10,6 +10,7 @@ from kafkalite.system.loop.waiting import LogWatcher
 from kafkalite.system.wakeup import Interest
 from kafkalite.tasks import Tasks
 from tests.kit.following import count_calls, sleepers
+from tests.unit.aio.kit import soon
 from tests.unit.local.read.waiting import on_wait
 from tests.unit.tasks.kit import declare, deliver
 
@@ -57,9 +58,7 @@ def test_a_commit_does_not_wake_the_waiters_of_other_tasks(app: Tasks, monkeypat
 
     async def finish_last_task() -> None:
         waits = [asyncio.create_task(result.aget(60)) for result in results]
-        async with asyncio.timeout(60):
-            while sleepers() < len(results) - 1:  # noqa: ASYNC110  (a follower does not announce its sleep)
-                await asyncio.sleep(0.001)
+        await soon(lambda: sleepers() >= len(results) - 1)
         count_calls(monkeypatch, calls, Follower, "take")
         count_calls(monkeypatch, calls, LoneFollower, "take")
 
