@@ -258,7 +258,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
     def send(
         self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[SendOptions]
     ) -> Delivery[RecordMetadata]: ...
-    def send(  # noqa: PLR0915  (the hot path is inlined)
+    def send(  # noqa: C901, PLR0915  (the hot path is inlined)
         self,
         topic: Any,
         value: Any,

@@ -476,7 +476,7 @@ class Transaction:
     def send(
         self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[TxSendOptions]
     ) -> Delivery[RecordMetadata]: ...
-    def send(
+    def send(  # noqa: C901  (the hot path is inlined)
         self,
         topic: Any,
         value: Any,

@@ -590,14 +590,18 @@ class TopicEncoder(Generic[K, V]):
         if not validate and (timestamp_column is None or _are_timestamps(timestamp_column, -INT64_LIMIT)):
             return columns
 
-        if timestamp_column and not _are_timestamps(timestamp_column, 0):
+        self._check_timestamps_and_sizes(columns, due_ms, max_block)
+        return columns
+
+    def _check_timestamps_and_sizes(self, columns: "RawColumns", due_ms: int | None, max_block: float | None) -> None:
+        """Apply the topic's limits to serialized records. Their timestamps are converted to ints if necessary."""
+        if columns.timestamps_ms and not _are_timestamps(columns.timestamps_ms, 0):
             # This slower pass converts NumPy's integers, and raises for the first timestamp that is invalid.
-            columns.timestamps_ms = list(map(_valid_timestamp, timestamp_column))
+            columns.timestamps_ms = list(map(_valid_timestamp, columns.timestamps_ms))
         if columns.timestamps_ms:
             self.checked_timestamp(max(columns.timestamps_ms), due_ms, max_block)
         for size in columns.sizes_over(self.state.max_record_bytes):
             self.check_size(size, max_block)
-        return columns
 
     def by_partition(self, columns: "RawColumns", partition: int | None) -> "list[tuple[int, RawColumns]]":
         """Split columns into (partition, its records). Records keep their order, and a partition may occur again."""

@@ -565,7 +565,7 @@ class Committer:
             # The next segment is prepared once the current one is half full. A small store grows only when it must.
             self.wants_segment = (tail & BYTE_MASK) > segment_size // 2 and not segment.is_small(segment_size)
 
-    def _append_in_python(self, operations: Sequence[Operation]) -> None:
+    def _append_in_python(self, operations: Sequence[Operation]) -> None:  # noqa: C901  (the hot path, under WRITE)
         """Append one group in one transaction, and mark its operations as done."""
         transaction_id = NO_TRANSACTION
         group = NO_GROUP
@@ -660,7 +660,9 @@ class Committer:
             group.merge_flushed(self._page.flushed())
         return group
 
-    def _build(self, transaction: lmdb.Transaction, group: _Group, operations: Sequence[Operation]) -> int:
+    def _build(  # noqa: C901  (it runs for every operation under WRITE, so its checks are inlined)
+        self, transaction: lmdb.Transaction, group: _Group, operations: Sequence[Operation]
+    ) -> int:
         """Add the first operations that fit together to the group, and return their number.
 
         Only a group's first operation may fail, begin a new segment, or have `decide` or preconditions, which must see
@@ -798,7 +800,7 @@ class Committer:
             # A flush always reaches the tail, so any position inside the batch's frame will do.
             self.flush_end = position + 1
 
-    def _add(  # noqa: PLR0915  (it runs for every batch under WRITE, so its phases are inlined)
+    def _add(  # noqa: C901, PLR0915  (it runs for every batch under WRITE, so its phases are inlined)
         self, transaction: lmdb.Transaction, group: _Group, operation: Operation, end_flag: int = frame.COMMIT
     ) -> None:
         """Check an operation, assign its offsets, and add its frames and rows to the group.

@@ -255,7 +255,7 @@ class Engine:
             raise operation.error
         return operation
 
-    def commit_all(
+    def commit_all(  # noqa: C901  (every commit passes through here, so its checks are inlined)
         self, operations: Sequence[Operation], timeout: float | None = DEFAULT_TIMEOUT, waits: bool = True
     ) -> None:
         """Make several atomic commits that share a transaction and a flush. Each has its own `Operation.error`.

@@ -263,6 +263,16 @@ def _apply_cleaning(transaction: lmdb.Transaction, journal: Journal, log_id: int
     )
 
 
+def _apply_marker(view: memoryview, producer_id: int, undecided: dict[int, int]) -> int:
+    """Remove the transaction that a control batch ends from `undecided`. Return how many records that commits."""
+    marker_type = control.decode(parse(view), view[HEADER_SIZE:]).type
+    if marker_type == control.COMMIT:
+        return undecided.pop(producer_id, 0)
+    if marker_type == control.ABORT:
+        undecided.pop(producer_id, 0)
+    return 0
+
+
 def _add_batches(journal: Journal, log_id: int, tally: _LogTally, rows: Sequence[BatchRow]) -> _LogTally:
     """Count a log's next batches. Raises `UnreadableBatchError`, unless the log is known to be damaged.
 
@@ -287,12 +297,7 @@ def _add_batches(journal: Journal, log_id: int, tally: _LogTally, rows: Sequence
                 count -= _records_before(journal, log_id, row, base_offset, count, end)
 
             if attributes & CONTROL:
-                view = batch_reads.read(journal, log_id, row)
-                marker_type = control.decode(parse(view), view[HEADER_SIZE:]).type
-                if marker_type == control.COMMIT:
-                    records += undecided.pop(producer_id, 0)
-                elif marker_type == control.ABORT:
-                    undecided.pop(producer_id, 0)
+                records += _apply_marker(batch_reads.read(journal, log_id, row), producer_id, undecided)
                 if is_new:
                     markers += 1
             elif attributes & TRANSACTIONAL:

@@ -42,7 +42,7 @@ def check_options(**options: object) -> None:
         _check_option(name, value)
 
 
-def _check_option(name: str, value: object) -> None:
+def _check_option(name: str, value: object) -> None:  # noqa: C901  (it parses options, with one case for each)
     def require(is_valid: bool, expected: str) -> None:
         if not is_valid:
             raise ConfigError(f"{name}={value!r:.200} is not valid: pass {expected}")

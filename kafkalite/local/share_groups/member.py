@@ -434,7 +434,9 @@ class LocalShareMember:
             with suppress(KafkaliteError):
                 forget_deleted(self._engine, self._config.group_id, key.topic, key.partition, retry_keys)
 
-    def _read(self, step: ShareStep, exchange: Exchange, max_bytes: int | None) -> None:
+    def _read(  # noqa: C901  (it runs for every acquisition, so its phases are inlined)
+        self, step: ShareStep, exchange: Exchange, max_bytes: int | None
+    ) -> None:
         """Read the acquired records into the exchange, and acknowledge the offsets that are not delivered.
 
         After that, raises the `CorruptRecordError` of the first damaged batch, if there is one.

@@ -377,7 +377,7 @@ class ShareState:
         """Start the next acquisition at another partition."""
         self._turn += 1
 
-    def scan_partitions(
+    def scan_partitions(  # noqa: C901  (it runs for each partition after every wake-up, so its checks are inlined)
         self, snapshot: Snapshot, keys: Sequence[SharePartitionKey], ends: Mapping[SharePartitionKey, int] | None
     ) -> PartitionScan:
         """Find the partitions that have work before `ends`, and whether any record is unfinished. Takes no lock."""
@@ -577,7 +577,7 @@ class ShareState:
             if new_locks != locks:
                 snapshot.set_share_locks(key.state_key, _pack_locks(new_locks))
 
-    def _step(
+    def _step(  # noqa: C901  (the hot path is inlined)
         self,
         snapshot: WritableSnapshot,
         step: ShareStep,

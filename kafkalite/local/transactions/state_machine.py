@@ -246,23 +246,25 @@ def step(before: TransactionalId, event: Event) -> TransactionStep:
     if allowed_states is None:
         raise _invalid_transition(before, event)
 
-    match event:
-        case Claim():
-            transition = _claim(before, event)
-        case Add():
-            transition = TransactionStep(_add(before, event))
-        case Whole():
-            transition = TransactionStep(
-                _without_transaction(before, TransactionalIdState.COMPLETE_COMMIT, event.now_ms)
-            )
-        case End():
-            transition = _end(before, event)
-        case Expire():
-            transition = _expire(before, event)
-
+    transition = _transition(before, event)
     assert transition.after.state in allowed_states, (before, event, transition)
     transition.after.check()
     return transition
+
+
+def _transition(before: TransactionalId, event: Event) -> TransactionStep:
+    """Apply an event that `step` has found to be allowed."""
+    match event:
+        case Claim():
+            return _claim(before, event)
+        case Add():
+            return TransactionStep(_add(before, event))
+        case Whole():
+            return TransactionStep(_without_transaction(before, TransactionalIdState.COMPLETE_COMMIT, event.now_ms))
+        case End():
+            return _end(before, event)
+        case Expire():
+            return _expire(before, event)
 
 
 def _was_forgotten(before: TransactionalId, event: Whole) -> bool:

@@ -109,7 +109,9 @@ def folded(name: bytes) -> bytes:
     return name.lower().replace(b".", b"_")
 
 
-def write(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
+def write(  # noqa: C901  (its loop runs for every row under WRITE, so it is inlined)
+    transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | None]]
+) -> None:
     """Set rows, or delete those whose value is None, and update the secondary rows."""
     amounts: _Amounts = {}
     state_bytes = 0

@@ -83,6 +83,17 @@ class ModeledFollower(NamedTuple):
     unread_values: list[int]
 
 
+def read_and_compare(follower: ModeledFollower, count: int) -> None:
+    for _ in range(count):
+        expected_value = follower.unread_values.pop(0)
+        assert next(follower.records).value == expected_value
+
+
+def close_scans() -> None:
+    for scan in scans():
+        scan.close()
+
+
 def test_followers_that_come_and_go_get_each_record_once(topic: Topic, seed: int) -> None:
     rng = random.Random(seed)
     topic.alter(partitions=3)
@@ -112,14 +123,11 @@ def test_followers_that_come_and_go_get_each_record_once(topic: Topic, seed: int
             append(range(first_value, first_value + len(keys)), keys)
         elif action == "read":
             follower = rng.choice(followers)
-            for _ in range(rng.randint(0, len(follower.unread_values))):
-                expected_value = follower.unread_values.pop(0)
-                assert next(follower.records).value == expected_value
+            read_and_compare(follower, count=rng.randint(0, len(follower.unread_values)))
         elif action == "leave":
             followers.pop(rng.randrange(len(followers)))
         else:
-            for scan in scans():
-                scan.close()
+            close_scans()
 
     # A final record for each key exposes any duplicate that a follower would return before it.
     append(range(-6, 0), list(values_by_key))
