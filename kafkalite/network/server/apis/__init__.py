@@ -12,9 +12,10 @@ from typing import Final
 from kafkalite.network.server.endpoint import Endpoint
 
 _DECLARED: Final[list[Endpoint]] = [
-    getattr(import_module(f"{__name__}.{one.name}"), one.name) for one in iter_modules(__path__)
+    getattr(import_module(f"{__name__}.{module.name}"), module.name) for module in iter_modules(__path__)
 ]
-ENDPOINTS: Final[Mapping[int, Endpoint]] = {one.api.key: one for one in sorted(_DECLARED, key=lambda one: one.api.key)}
+_DECLARED.sort(key=lambda endpoint: endpoint.api.key)
+ENDPOINTS: Final[Mapping[int, Endpoint]] = {endpoint.api.key: endpoint for endpoint in _DECLARED}
 """All served APIs, by key."""
 assert ENDPOINTS, f"this build lacks the modules of {__name__}: include all submodules of kafkalite"
 assert len(ENDPOINTS) == len(_DECLARED), "two modules declare the same API"

@@ -30,21 +30,27 @@ def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> Add
     codes = _add(request, call)
     topics = []
     for topic in request.v3_and_below_topics:
-        found = [(number, codes[TopicPartition(topic.name, number)]) for number in topic.partitions]
-        rows = [AddPartitionsToTxnPartitionResult(partition_index=at, partition_error_code=code) for at, code in found]
+        rows = []
+        for number in topic.partitions:
+            code = codes[TopicPartition(topic.name, number)]
+            rows.append(AddPartitionsToTxnPartitionResult(partition_index=number, partition_error_code=code))
         topics.append(AddPartitionsToTxnTopicResult(name=topic.name, results_by_partition=rows))
     return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=topics)
 
 
 def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition, int]:
-    wanted = [TopicPartition(topic.name, one) for topic in request.v3_and_below_topics for one in topic.partitions]
+    requested = [
+        TopicPartition(topic.name, number) for topic in request.v3_and_below_topics for number in topic.partitions
+    ]
     try:
         call.check("TRANSACTIONAL_ID", request.v3_and_below_transactional_id)
     except RefusalError as error:
-        return dict.fromkeys(wanted, code_of(error))
-    codes = {one: call.partition_code(*one) for one in dict.fromkeys(wanted)}
+        return dict.fromkeys(requested, code_of(error))
+
+    codes = {partition: call.partition_code(*partition) for partition in dict.fromkeys(requested)}
     if any(codes.values()):
         return {topic_partition: code or ErrorCode.OPERATION_NOT_ATTEMPTED for topic_partition, code in codes.items()}
+
     producer = TransactionalProducer(
         request.v3_and_below_transactional_id, request.v3_and_below_producer_id, request.v3_and_below_producer_epoch
     )
@@ -52,5 +58,5 @@ def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition,
         call.broker.transactions.add_partitions(producer, codes)
     except KafkaliteError as error:
         refusal = fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
-        return dict.fromkeys(wanted, refusal)
+        return dict.fromkeys(requested, refusal)
     return codes

@@ -38,7 +38,7 @@ from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.loop.threads import MAINTENANCE, READS, SCANS
 from kafkalite.system.network import host_and_port
 
-_PUBLIC_SETTINGS: Final = [name for name, row in config.SETTINGS["topic"].items() if row.is_public]
+_PUBLIC_SETTINGS: Final = [name for name, setting in config.SETTINGS["topic"].items() if setting.is_public]
 
 
 class Method(NamedTuple):
@@ -63,25 +63,35 @@ class Method(NamedTuple):
 async def admin(request: AdminRequest, call: Call) -> AdminResponse:
     """Run one method."""
     method = METHODS.get(request.method)
-    result = await on_leader(call, lambda: _run(method, request, call), READS if method is None else method.pool)
-    return AdminResponse(failure=result) if isinstance(result, ErrorDetails) else AdminResponse(result=result)
+    pool = READS if method is None else method.pool
+    result = await on_leader(call, lambda: _run(method, request, call), pool)
+    if isinstance(result, ErrorDetails):
+        return AdminResponse(failure=result)
+    return AdminResponse(result=result)
 
 
 def _run(method: Method | None, request: AdminRequest, call: Call) -> bytes:
     if method is None:
         raise UnsupportedError(f"this server does not have the method {repr(request.method)[:MAX_QUOTED]}: upgrade it")
+
     signature = signature_of(method.declaration)
     sent = signature.decode_arguments(request.arguments)
     method.authorize(call, *sent)
-    arguments = [identified_topic(call, *one) if isinstance(one, TopicReference) else one for one in sent]
+
+    arguments = [
+        identified_topic(call, *argument) if isinstance(argument, TopicReference) else argument for argument in sent
+    ]
     result = method.handler(call, *arguments)
     if signature.changes_topic:
         result = call.broker.engine.current(arguments[0])
-    return signature.encode_result(_described(call, result) if isinstance(result, TopicState) else result)
+    if isinstance(result, TopicState):
+        result = _described(call, result)
+    return signature.encode_result(result)
 
 
 def _described(call: Call, topic: TopicState) -> TopicDescription:
-    names = topic.settings if call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS") else _PUBLIC_SETTINGS
+    sees_all = call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS")
+    names = topic.settings if sees_all else _PUBLIC_SETTINGS
     settings = {name: topic.settings[name] for name in names}
     return TopicDescription(topic.name, topic.topic_id, topic.created_ms, topic.is_unchosen, topic.extents, settings)
 
@@ -96,8 +106,11 @@ def _needs(operation: AclOperation, kind: ResourceType) -> Callable[..., None]:
         if kind == "CLUSTER":
             call.check(kind, operation=operation)
             return
-        for one in arguments[0] if isinstance(arguments[0], list) else arguments[:1]:
-            call.check(kind, one.name if isinstance(one, TopicReference) else one, operation)
+
+        resources = arguments[0] if isinstance(arguments[0], list) else arguments[:1]
+        for resource in resources:
+            name = resource.name if isinstance(resource, TopicReference) else resource
+            call.check(kind, name, operation)
 
     return authorize
 
@@ -126,7 +139,7 @@ def _may_alter_topic(call: Call, topic: TopicReference, settings: Mapping[str, A
 
 def _may_alter_offsets(call: Call, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
     call.check("GROUP", group_id, "READ")
-    for name in {one.topic for one in offsets}:
+    for name in {partition.topic for partition in offsets}:
         call.check("TOPIC", name, "READ")
 
 
@@ -153,7 +166,11 @@ def _create_topic(call: Call, name: str, partitions: int | None, settings: Mappi
         existing = call.broker.topics.find(name)
         call.check("TOPIC", name, "DESCRIBE")
         return existing
-    PartitionBudget(call.broker.topics).take(1 if partitions is None else check_partition_count(partitions))
+
+    count = 1
+    if partitions is not None:
+        count = check_partition_count(partitions)
+    PartitionBudget(call.broker.topics).take(count)
     checked = config.given("topic", {}, settings)
     config.check_topic(checked)
     return catalog_changes.create_topic(call.broker.engine, name, partitions, checked)
@@ -189,23 +206,24 @@ def _groups(call: Call, group_ids: Sequence[str]) -> list[GroupInfo]:
     is_visible = cache(partial(call.allows, "TOPIC"))
 
     def visible(partitions: Sequence[Any]) -> tuple[Any, ...]:
-        return tuple(one for one in partitions if is_visible(one.topic))
+        return tuple(partition for partition in partitions if is_visible(partition.topic))
 
     def filtered(group: GroupInfo) -> GroupInfo:
         members = (
-            one._replace(partitions=visible(one.partitions), target=visible(one.target)) for one in group.members
+            member._replace(partitions=visible(member.partitions), target=visible(member.target))
+            for member in group.members
         )
         return group._replace(members=tuple(members), partitions=visible(group.partitions))
 
     if group_ids:
-        return [filtered(one) for one in call.broker.store.admin.groups(*dict.fromkeys(group_ids))]
-    return [filtered(one) for one in list_groups(call.broker.engine, partial(call.allows, "GROUP"))]
+        return [filtered(group) for group in call.broker.store.admin.groups(*dict.fromkeys(group_ids))]
+    return [filtered(group) for group in list_groups(call.broker.engine, partial(call.allows, "GROUP"))]
 
 
 def _partition_stats(call: Call, names: Sequence[str]) -> list[PartitionStats]:
     """Describe the named topics, or all that the client may describe. The store counts each batch only once."""
     is_visible = cache(partial(call.allows, "TOPIC"))
-    return [one for one in call.broker.store.admin.partition_stats(*names) if is_visible(one.topic)]
+    return [stats for stats in call.broker.store.admin.partition_stats(*names) if is_visible(stats.topic)]
 
 
 def _disk_usage(call: Call) -> DiskUsage:
@@ -217,15 +235,20 @@ def _disk_usage(call: Call) -> DiskUsage:
 
 def _brokers(call: Call) -> list[BrokerInfo]:
     """Describe the brokers as the leader sees them. Each has a replica of every partition."""
-    brokers, count = call.brokers, call.broker.store.admin.stats().partitions
-    in_sync = {brokers.leader: True} if call.broker.cluster is None else call.broker.cluster.online_brokers()
-    return [
-        BrokerInfo(
-            node_id, host_and_port(*address), node_id in in_sync, count * (node_id == brokers.leader), count,
-            count * in_sync.get(node_id, False),
+    brokers = call.brokers
+    partition_count = call.broker.store.admin.stats().partitions
+    cluster = call.broker.cluster
+    is_in_sync = {brokers.leader: True} if cluster is None else cluster.online_brokers()
+
+    described = []
+    for node_id, address in sorted(brokers.addresses.items()):
+        is_online = node_id in is_in_sync
+        led_count = partition_count if node_id == brokers.leader else 0
+        in_sync_count = partition_count if is_in_sync.get(node_id) else 0
+        described.append(
+            BrokerInfo(node_id, host_and_port(*address), is_online, led_count, partition_count, in_sync_count)
         )
-        for node_id, address in sorted(brokers.addresses.items())
-    ]  # fmt: skip
+    return described
 
 
 def _policy(call: Call, known_epoch: int) -> AccessPolicy:
@@ -234,7 +257,8 @@ def _policy(call: Call, known_epoch: int) -> AccessPolicy:
         requires_login = call.broker.authorizer.had_users or bool(first_credentials(snapshot, 1))
         if epoch == known_epoch:
             return AccessPolicy(epoch, requires_login, ())
-        return AccessPolicy(epoch, requires_login, None if restriction(snapshot) is None else list(read_acls(snapshot)))
+        acls = None if restriction(snapshot) is None else list(read_acls(snapshot))
+        return AccessPolicy(epoch, requires_login, acls)
 
     return call.broker.engine.read(read)
 
@@ -282,4 +306,4 @@ _ROWS: Final = (
     Method(RemoteAccess.policy, _needs("DESCRIBE", "CLUSTER"), SCANS, _policy),
 )
 # fmt: on
-METHODS: Final[Mapping[str, Method]] = {signature_of(one.declaration).name: one for one in _ROWS}
+METHODS: Final[Mapping[str, Method]] = {signature_of(method.declaration).name: method for method in _ROWS}

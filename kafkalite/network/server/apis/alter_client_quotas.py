@@ -24,18 +24,21 @@ from kafkalite.system.loop.threads import MAINTENANCE
 @Endpoint(ALTER_CLIENT_QUOTAS, {"CLUSTER": "ALTER_CONFIGS"}, MAINTENANCE, max_items=MAX_ENTRIES, is_forwarded=True)
 def alter_client_quotas(request: AlterClientQuotasRequest, call: Call) -> AlterClientQuotasResponse:
     """Alter the quotas, with a result for each entity."""
-    entries = [_alter(one, call, validate_only=request.validate_only) for one in request.entries]
+    entries = [_alter(entry, call, validate_only=request.validate_only) for entry in request.entries]
     return AlterClientQuotasResponse(entries=entries)
 
 
-def _alter(wanted: AlteredEntry, call: Call, *, validate_only: bool) -> EntryData:
-    code, message = 0, None
-    parts = {one.entity_type: one for one in wanted.entity}  # as in Kafka, the last name of a type applies
+def _alter(entry: AlteredEntry, call: Call, *, validate_only: bool) -> EntryData:
+    # As in Kafka, if an entity has a type twice, the last name applies.
+    parts = {part.entity_type: part for part in entry.entity}
     entity = tuple((kind, parts[kind].entity_name) for kind in sorted(parts))
-    changes = {one.key: None if one.remove else one.value for one in wanted.ops}
+    changes = {change.key: None if change.remove else change.value for change in entry.ops}
+
+    code = 0
+    message = None
     try:
         call.check("CLUSTER")
-        if len(changes) < len(wanted.ops):
+        if len(changes) < len(entry.ops):
             raise ConfigError("a quota is changed twice: name each one once")
         if any(rate % 1 > 0 for rate in changes.values() if rate is not None):
             raise ConfigError("a byte rate is a whole number: round it")

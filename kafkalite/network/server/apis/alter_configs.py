@@ -53,88 +53,113 @@ class Alteration(NamedTuple):
 )
 async def alter_configs(request: AlterConfigsRequest, call: Call) -> AlterConfigsResponse:
     """Replace the settings, with a result for each resource."""
-    wanted = []
-    for one in request.resources:
-        changes = [Change(entry.name, SET, entry.value) for entry in one.configs]
-        wanted.append(Alteration(one.resource_type, one.resource_name, changes, is_complete=True))
-    return AlterConfigsResponse(responses=await call.run(alter_all, wanted, request.validate_only, call))
+    alterations = []
+    for resource in request.resources:
+        changes = [Change(entry.name, SET, entry.value) for entry in resource.configs]
+        alterations.append(Alteration(resource.resource_type, resource.resource_name, changes, is_complete=True))
+    return AlterConfigsResponse(responses=await call.run(alter_all, alterations, request.validate_only, call))
 
 
-def alter_all(wanted: Sequence[Alteration], validate_only: bool, call: Call) -> list[AlterConfigsResourceResponse]:
+def alter_all(alterations: Sequence[Alteration], validate_only: bool, call: Call) -> list[AlterConfigsResourceResponse]:
     """Make all changes of a resource or none, unless `validate_only`. Return an error code and a message for each."""
-    counts = Counter((one.kind, one.name) for one in wanted)
+    counts = Counter((alteration.kind, alteration.name) for alteration in alterations)
     outcomes = []
-    for one in wanted:
+    for alteration in alterations:
         outcome = AlterConfigsResourceResponse(
-            error_code=0, error_message=None, resource_type=one.kind, resource_name=one.name
+            error_code=0, error_message=None, resource_type=alteration.kind, resource_name=alteration.name
         )
         try:
-            _check_request(one, counts[one.kind, one.name])
+            _check_request(alteration, counts[alteration.kind, alteration.name])
             with call.broker.config_lock:
-                _alter(one, call, validate_only=validate_only)
+                _alter(alteration, call, validate_only=validate_only)
         except KafkaliteError as error:
-            outcome.error_code, outcome.error_message = forwarded_code_of(error), str(error)
+            outcome.error_code = forwarded_code_of(error)
+            outcome.error_message = str(error)
         outcomes.append(outcome)
     return outcomes
 
 
-def _check_request(wanted: Alteration, count: int) -> None:
-    if count > 1 or len({one.name for one in wanted.changes}) < len(wanted.changes):
+def _check_request(alteration: Alteration, count: int) -> None:
+    if count > 1 or len({change.name for change in alteration.changes}) < len(alteration.changes):
         raise InvalidRequestError("the request names this resource, or one of its settings, twice: name each once")
-    if wanted.kind == configs.TOPIC and not wanted.name:
+    if alteration.kind == configs.TOPIC and not alteration.name:
         raise InvalidRequestError("the topic name is empty: name a topic")
-    for name, operation, value in wanted.changes:
+
+    for name, operation, value in alteration.changes:
         if operation not in (SET, DELETE, APPEND, SUBTRACT):
             raise InvalidRequestError(f"operation {operation} on {name!r} is not valid: use 0 to 3")
         if value is None and operation != DELETE:
             raise InvalidRequestError(f"the value of {name!r} is null: pass a value, or delete the setting")
 
 
-def _alter(wanted: Alteration, call: Call, *, validate_only: bool) -> None:
-    engine = call.broker.engine
-    if wanted.kind == configs.TOPIC:
-        topic = find_topic(wanted.name, call)
-        changes = _parsed("topic", wanted, topic.overrides)
-        altered = config.changed(topic.overrides, changes)
-        config.check_topic(altered)
-        if altered != topic.overrides and not validate_only:
-            if changes.get("key_index"):  # this builds the index, and may fail
-                call.broker.store.topic(topic.name, create=False).alter(key_index=True)
-            catalog_changes.alter_topic(engine, topic, changes)
-    elif wanted.kind == configs.GROUP:
-        overrides = find_group(wanted.name, call)
-        changes = _parsed("group_config", wanted, overrides)
-        configs.check_group(overrides, changes, call)
-        if not validate_only:
-            engine.decide(lambda snapshot: group_config.alter(snapshot, wanted.name, changes))
+def _alter(alteration: Alteration, call: Call, *, validate_only: bool) -> None:
+    if alteration.kind == configs.TOPIC:
+        _alter_topic(alteration, call, validate_only=validate_only)
+    elif alteration.kind == configs.GROUP:
+        _alter_group(alteration, call, validate_only=validate_only)
     else:
-        check_broker(wanted.kind, wanted.name, call)
-        for name, operation, _ in wanted.changes:  # there is no dynamic setting to delete
-            if configs.find_setting("server", name):
-                raise InvalidRequestError(
-                    f"{name} cannot change while the server runs: restart it with -c {name}=VALUE"
-                )
-            if operation != DELETE:
-                raise InvalidRequestError(
-                    f"the broker setting {name!r} would have no effect here: change the settings of topics or groups"
-                )
+        _refuse_broker_changes(alteration, call)
 
 
-def _parsed(scope: config.Scope, wanted: Alteration, overrides: Mapping[str, Any]) -> dict[str, Any]:
+def _alter_topic(alteration: Alteration, call: Call, *, validate_only: bool) -> None:
+    topic = find_topic(alteration.name, call)
+    changes = _parsed("topic", alteration, topic.overrides)
+    altered = config.changed(topic.overrides, changes)
+    config.check_topic(altered)
+    if altered == topic.overrides or validate_only:
+        return
+
+    if changes.get("key_index"):
+        # Building the key index may fail, so it precedes the other changes.
+        call.broker.store.topic(topic.name, create=False).alter(key_index=True)
+    catalog_changes.alter_topic(call.broker.engine, topic, changes)
+
+
+def _alter_group(alteration: Alteration, call: Call, *, validate_only: bool) -> None:
+    overrides = find_group(alteration.name, call)
+    changes = _parsed("group_config", alteration, overrides)
+    configs.check_group(overrides, changes, call)
+    if not validate_only:
+        call.broker.engine.decide(lambda snapshot: group_config.alter(snapshot, alteration.name, changes))
+
+
+def _refuse_broker_changes(alteration: Alteration, call: Call) -> None:
+    """Accept only the deletion of a setting that this server does not have, which changes nothing."""
+    check_broker(alteration.kind, alteration.name, call)
+    for name, operation, _ in alteration.changes:
+        if configs.find_setting("server", name):
+            raise InvalidRequestError(f"{name} cannot change while the server runs: restart it with -c {name}=VALUE")
+        if operation != DELETE:
+            raise InvalidRequestError(
+                f"the broker setting {name!r} would have no effect here: change the settings of topics or groups"
+            )
+
+
+def _parsed(scope: config.Scope, alteration: Alteration, overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return the new value of each changed setting, or None for its default. Raises `ConfigError`.
 
     A complete alteration keeps the settings that Kafka lacks, because its clients do not name them.
     """
-    changes: dict[str, Any] = dict.fromkeys(overrides.keys() - config.TOPIC_EXTENSIONS if wanted.is_complete else ())
-    for name, operation, value in wanted.changes:
-        row, text = configs.find_setting(scope, name), value or ""
+    changes: dict[str, Any] = {}
+    if alteration.is_complete:
+        changes = dict.fromkeys(overrides.keys() - config.TOPIC_EXTENSIONS)
+
+    for name, operation, value in alteration.changes:
+        setting = configs.find_setting(scope, name)
         if operation == DELETE:
-            changes |= {} if row is None else {row.name: None}
+            if setting is not None:
+                changes[setting.name] = None
             continue
+
+        text = value or ""
         if operation != SET:
-            if row is None or not row.is_list:
+            if setting is None or not setting.is_list:
                 raise ConfigError(f"cannot append to or subtract from {name!r}, which is not a list: set it instead")
-            current, items = config.items(config.as_text(overrides.get(row.name, row.default))), config.items(text)
-            text = ",".join(current + items if operation == APPEND else [one for one in current if one not in items])
+            current = config.items(config.as_text(overrides.get(setting.name, setting.default)))
+            items = config.items(text)
+            if operation == APPEND:
+                text = ",".join(current + items)
+            else:
+                text = ",".join(item for item in current if item not in items)
         changes |= configs.parse(scope, name, text)
     return changes

@@ -24,21 +24,30 @@ def alter_partition_reassignments(
     """Return a result for each partition."""
     if not call.allows("CLUSTER"):
         return AlterPartitionReassignmentsResponse(error_code=AUTHORIZATION_ERRORS["CLUSTER"], responses=())
+
     responses = []
     for topic in request.topics:
-        partitions = [_partition(topic.name, one, call) for one in topic.partitions]
+        partitions = [_partition(topic.name, partition, call) for partition in topic.partitions]
         responses.append(ReassignableTopicResponse(name=topic.name, partitions=partitions))
     return AlterPartitionReassignmentsResponse(
         error_code=0, allow_replication_factor_change=request.allow_replication_factor_change, responses=responses
     )
 
 
-def _partition(name: str, wanted: ReassignablePartition, call: Call) -> ReassignablePartitionResponse:
-    code, message, brokers = 0, None, sorted(call.brokers.addresses)
-    if wanted.replicas is None:
-        code, message = ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "the partition is not being reassigned"
-    elif sorted(wanted.replicas) != brokers:
+def _partition(name: str, partition: ReassignablePartition, call: Call) -> ReassignablePartitionResponse:
+    code = 0
+    message = None
+    brokers = sorted(call.brokers.addresses)
+    if partition.replicas is None:
+        code = ErrorCode.NO_REASSIGNMENT_IN_PROGRESS
+        message = "the partition is not being reassigned"
+    elif sorted(partition.replicas) != brokers:
         code = ErrorCode.INVALID_REPLICA_ASSIGNMENT
         message = f"every broker has every partition: assign it to {brokers}"
-    code, message = call.broker.topics.partition_error(name, wanted.partition_index) or (code, message)
-    return ReassignablePartitionResponse(partition_index=wanted.partition_index, error_code=code, error_message=message)
+
+    # The error for an unknown topic or partition takes precedence.
+    if error := call.broker.topics.partition_error(name, partition.partition_index):
+        code, message = error
+    return ReassignablePartitionResponse(
+        partition_index=partition.partition_index, error_code=code, error_message=message
+    )

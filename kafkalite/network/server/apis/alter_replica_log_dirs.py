@@ -17,15 +17,22 @@ from kafkalite.system.loop.threads import SCANS
 @Endpoint(ALTER_REPLICA_LOG_DIRS, {"CLUSTER": "ALTER"}, SCANS)
 def alter_replica_log_dirs(request: AlterReplicaLogDirsRequest, call: Call) -> AlterReplicaLogDirsResponse:
     """Return a result for each partition."""
-    refusal = 0 if call.allows("CLUSTER") else AUTHORIZATION_ERRORS["CLUSTER"]
+    is_allowed = call.allows("CLUSTER")
     path = str(call.broker.engine.current_location().path)
+
     codes: dict[str, dict[int, int]] = {}
     for directory in request.dirs:
-        code = refusal or (0 if directory.path == path else ErrorCode.LOG_DIR_NOT_FOUND)
         for topic in directory.topics:
             for number in topic.partitions:
-                error = None if code else call.broker.topics.partition_error(topic.name, number)
-                codes.setdefault(topic.name, {})[number] = error[0] if error else code
+                code = 0
+                if not is_allowed:
+                    code = AUTHORIZATION_ERRORS["CLUSTER"]
+                elif directory.path != path:
+                    code = ErrorCode.LOG_DIR_NOT_FOUND
+                elif error := call.broker.topics.partition_error(topic.name, number):
+                    code, _ = error
+                codes.setdefault(topic.name, {})[number] = code
+
     results = []
     for name, by_number in codes.items():
         partitions = [PartitionErrorCode(partition_index=number, error_code=code) for number, code in by_number.items()]

@@ -24,29 +24,33 @@ from kafkalite.system.loop.threads import MAINTENANCE
 @Endpoint(ALTER_SHARE_GROUP_OFFSETS, {"GROUP": "READ", "TOPIC": "READ"}, MAINTENANCE, on_error=coordinator_code_of)
 def alter_share_group_offsets(request: AlterShareGroupOffsetsRequest, call: Call) -> AlterShareGroupOffsetsResponse:
     """Change the offsets of all valid partitions in one commit."""
-    engine, group_id = call.broker.engine, request.group_id
-    offsets: dict[TopicPartition, int] = {}
+    engine = call.broker.engine
+    group_id = request.group_id
     call.check("GROUP", group_id)
     check_group_id(group_id)
     if call.broker.coordinator.groups.classic.type_of(group_id) is None:
         engine.decide(ShareState(engine, group_id).become_share_group)
-    share_group(call, group_id)
+    share_group(call, group_id)  # This raises for a group of another type.
+
+    offsets: dict[TopicPartition, int] = {}
     topics = [_planned(topic, call, offsets) for topic in request.topics]
     alter_offsets(engine, group_id, offsets)
     return AlterShareGroupOffsetsResponse(responses=topics)
 
 
-def _planned(wanted: RequestTopic, call: Call, offsets: dict[TopicPartition, int]) -> ResponseTopic:
+def _planned(requested: RequestTopic, call: Call, offsets: dict[TopicPartition, int]) -> ResponseTopic:
     """Add the offsets of a topic's valid partitions to `offsets`, and return the errors of the others."""
-    topic_id, partitions = NO_UUID, []
-    for one in wanted.partitions:
-        result = ResponsePartition(partition_index=one.partition_index)
+    topic_id = NO_UUID
+    partitions = []
+    for partition in requested.partitions:
+        result = ResponsePartition(partition_index=partition.partition_index)
         try:
-            topic = call.topic(wanted.topic_name)
+            topic = call.topic(requested.topic_name)
             topic_id = topic.topic_id
-            topic.log_id(one.partition_index)
-            offsets[TopicPartition(topic.name, one.partition_index)] = one.start_offset
+            topic.log_id(partition.partition_index)  # This raises for an unknown partition.
+            offsets[TopicPartition(topic.name, partition.partition_index)] = partition.start_offset
         except KafkaliteError as error:
-            result.error_code, result.error_message = code_of(error), str(error)
+            result.error_code = code_of(error)
+            result.error_message = str(error)
         partitions.append(result)
-    return ResponseTopic(topic_name=wanted.topic_name, topic_id=topic_id, partitions=partitions)
+    return ResponseTopic(topic_name=requested.topic_name, topic_id=topic_id, partitions=partitions)

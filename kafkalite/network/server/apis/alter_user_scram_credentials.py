@@ -38,11 +38,11 @@ def alter_user_scram_credentials(
     request: AlterUserScramCredentialsRequest, call: Call
 ) -> AlterUserScramCredentialsResponse:
     """For each user, make all changes or none."""
-    wanted: dict[str, list[Change]] = {}
+    changes_by_user: dict[str, list[Change]] = {}
     changes: list[Change] = [*request.deletions, *request.upsertions]
     for change in changes:
-        wanted.setdefault(change.name, []).append(change)
-    results = [_alter(name, changes, call) for name, changes in wanted.items()]
+        changes_by_user.setdefault(change.name, []).append(change)
+    results = [_alter(name, changes, call) for name, changes in changes_by_user.items()]
     return AlterUserScramCredentialsResponse(results=results)
 
 
@@ -66,11 +66,13 @@ def _refusal(name: str, changes: Sequence[Change], call: Call) -> tuple[int, str
     mechanisms = {change.mechanism for change in changes}
     if not mechanisms <= BY_NUMBER.keys():
         return ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"use one of {', '.join(NUMBERS)}"
+
     if len(mechanisms) < len(changes):
         first = BY_NUMBER[changes[0].mechanism]
         if isinstance(changes[0], ScramCredentialDeletion) and first not in credentials(call.broker.engine, name):
             return ErrorCode.RESOURCE_NOT_FOUND, f"user {name!r} has no {first} credential to delete"
         return ErrorCode.DUPLICATE_RESOURCE, f"a credential of user {name!r} is changed twice"
+
     try:
         check_user_name(name)
     except ConfigError as error:
@@ -83,7 +85,8 @@ def _refusal(name: str, changes: Sequence[Change], call: Call) -> tuple[int, str
 
 
 def _refuse_lock_out(name: str, changes: Sequence[Change], call: Call) -> None:
-    deleted = {BY_NUMBER[one.mechanism] for one in changes if isinstance(one, ScramCredentialDeletion)}
+    """Raise `InvalidRequestError` if the client could not log in after these changes."""
+    deleted = {BY_NUMBER[change.mechanism] for change in changes if isinstance(change, ScramCredentialDeletion)}
     if len(deleted) < len(changes):
         if call.stream.user is None:
             raise InvalidRequestError(
@@ -102,5 +105,6 @@ def _is_valid(upsertion: ScramCredentialUpsertion) -> bool:
 def _credential(change: Change) -> Credential | None:
     if isinstance(change, ScramCredentialDeletion):
         return None
-    salt, salted = bytes(change.salt), bytes(change.salted_password)
+    salt = bytes(change.salt)
+    salted = bytes(change.salted_password)
     return credential_from_salted(salted, BY_NUMBER[change.mechanism], salt, change.iterations)

@@ -37,6 +37,7 @@ async def api_versions(request: ApiVersionsRequest, call: Call) -> ApiVersionsRe
     is_supported = API_VERSIONS.has_version(call.version)
     if is_supported and call.version >= FIRST_WITH_SOFTWARE and not all(map(SOFTWARE.fullmatch, names)):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST, api_keys=())
+
     call.stream.is_worker = request.client_software_name == WORKER_SOFTWARE
     supported = [SupportedFeatureKey(name=name, min_version=0, max_version=level) for name, level in FEATURES.items()]
     return ApiVersionsResponse(

@@ -1,5 +1,10 @@
 """Commit, versions 0 and 1: authorize and validate each commit, then queue it (`server.logs.commits`).
 
+This is the API through which kafkalite's own client writes. A *commit* is stored atomically. It may have batches, group
+offsets, *cancellations* of scheduled records, *expectations* about the last record of a key, and the *claim* of a
+transactional id. A *repeat* is a commit that an earlier attempt has already stored. A *dead letter* is the copy of a
+record that could not be processed.
+
 Batches and cancellations need WRITE on their topic. Offsets need READ on their group and topic, as in TxnOffsetCommit.
 An expectation needs READ on its topic, because a conflict reveals whether a key exists.
 """
@@ -31,7 +36,7 @@ from kafkalite.formats.codec.encoder import MAX_STRING_SIZE
 from kafkalite.formats.codec.internal_records import check_group_id, check_transactional_id
 from kafkalite.formats.records import compression, envelope, native_check
 from kafkalite.formats.records.budget import Budget
-from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME, PREFIX_SIZE
+from kafkalite.formats.records.envelope import CODEC_BITS, LOG_APPEND_TIME
 from kafkalite.formats.records.native_check import CheckedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.local.read import log_reader
@@ -48,7 +53,7 @@ from kafkalite.network.protocol.apis.commit import (
     Status,
 )
 from kafkalite.network.protocol.extension import ErrorDetails
-from kafkalite.network.server.apis.produce import LARGE_COMPRESSED_BYTES
+from kafkalite.network.server.apis.produce import AT_CODEC, LARGE_COMPRESSED_BYTES
 from kafkalite.network.server.call import Call
 from kafkalite.network.server.endpoint import Endpoint
 from kafkalite.network.server.extensions import authorized_topic, failure_of, on_leader
@@ -85,27 +90,40 @@ _VALIDATION_ERRORS = (
 )
 async def commit(request: CommitRequest, call: Call) -> CommitResponse:
     """Apply the commits, with a result for each commit."""
-    broker, at = call.broker, PREFIX_SIZE + 1  # the low byte of the attributes
-    batches = [batch.records for one in request.commits for batch in one.batches]
+    broker = call.broker
+    batches = [batch.records for data in request.commits for batch in data.batches]
     size = sum(map(len, batches))
-    compressed = sum(len(one) for one in batches if len(one) > at and one[at] & CODEC_BITS)
+    compressed = sum(len(batch) for batch in batches if len(batch) > AT_CODEC and batch[AT_CODEC] & CODEC_BITS)
     pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
+
     # One budget is for validating the batches, the other for reading the records of dead letters.
     validate = partial(produce_budget(size).run, _prepare_all, request, call, commit_budget(size))
     commits = await on_leader(call, validate, pool, verifies_leadership=False)
     if isinstance(commits, ErrorDetails):
         return CommitResponse(failure=commits)
-    if queued := [one for one in commits if one.error is None and not one.data.validate_only]:
-        call.charge(added := sum(one.added_bytes for one in queued))
-        await broker.commit_queue.submit(queued, size + added)
-    if broker.cluster is not None and (unverified := [one for one in commits if _is_read_only(one)]):
-        await call.run(_verify_leadership, unverified, call)
-    if any(one.is_repeat for one in commits):
-        results = await call.run(lambda: [_result(one, call) for one in commits])
+
+    queued = [pending for pending in commits if pending.error is None and not pending.data.validate_only]
+    if queued:
+        added_bytes = sum(pending.added_bytes for pending in queued)
+        call.charge(added_bytes)
+        await broker.commit_queue.submit(queued, size + added_bytes)
+
+    if broker.cluster is not None:
+        unverified = [pending for pending in commits if _is_read_only(pending)]
+        if unverified:
+            await call.run(_verify_leadership, unverified, call)
+
+    if any(pending.is_repeat for pending in commits):
+        # The timestamps of a repeat are read from the store, which takes a thread.
+        results = await call.run(lambda: [_result(pending, call) for pending in commits])
     else:
-        results = [_result(one, call) for one in commits]
+        results = [_result(pending, call) for pending in commits]
+
     # The committer's settings are those of its last commit. Reading the current ones takes a thread.
-    settings = broker.engine.committer.settings if commits else await call.run(broker.engine.settings)
+    if commits:
+        settings = broker.engine.committer.settings
+    else:
+        settings = await call.run(broker.engine.settings)
     return CommitResponse(
         leader_epoch=broker.leader_epoch,
         max_commit_bytes=settings["max_commit_bytes"],
@@ -125,13 +143,15 @@ def _verify_leadership(commits: list[PendingCommit], call: Call) -> None:
     try:
         call.broker.verify_leadership()
     except NotLeaderError as error:
-        for one in commits:
-            one.status, one.error = Status.NOT_TRIED, error
+        for pending in commits:
+            pending.status = Status.NOT_TRIED
+            pending.error = error
 
 
 def _prepare_all(request: CommitRequest, call: Call, budget: Budget) -> list[PendingCommit]:
     if len(request.commits) > MAX_COMMITS:
         raise InvalidRequestError(f"a request has {len(request.commits)} commits: send at most {MAX_COMMITS}")
+
     find = cache(partial(authorized_topic, call))
     commits: list[PendingCommit] = []
     blocked = None
@@ -148,50 +168,65 @@ def _prepare_all(request: CommitRequest, call: Call, budget: Budget) -> list[Pen
 
 
 def _prepare(pending: PendingCommit, call: Call, find: FindTopic, budget: Budget) -> None:
-    engine, data, now_ms = call.broker.engine, pending.data, clock.now_ms()
+    """Fill in a commit's appends, or record why it cannot be stored."""
+    engine = call.broker.engine
+    data = pending.data
+    now_ms = clock.now_ms()
     try:
         _resolve(pending, call, find)
     except KafkaliteError as error:
         pending.error = error
         return
+
     try:
         checked = [
             _checked(batch, target.topic, pending, call, budget, now_ms)
             for batch, target in zip(data.batches, pending.targets, strict=True)
         ]
-        pending.appends, pending.added_bytes = [one for one, _ in checked], sum(size for _, size in checked)
-    except KafkaliteError as error:  # the topic's settings may have changed since an earlier attempt was stored
-        error.__context__ = error.__cause__ = None  # their frames may hold a decompressed batch
+        pending.appends = [append for append, _ in checked]
+        pending.added_bytes = sum(size for _, size in checked)
+    except KafkaliteError as error:
+        # This is not the commit's error yet: an earlier attempt may have been stored before the topic's settings
+        # changed. The tracebacks are dropped, because their frames may hold a decompressed batch.
+        error.__context__ = None
+        error.__cause__ = None
         pending.refusal = error.with_traceback(None)
+
     if data.validate_only:
         try:
             engine.read(pending.validate)
             pending.status = Status.STORED
         except KafkaliteError as error:
-            pending.status, pending.error = Status.REFUSED, error
+            pending.status = Status.REFUSED
+            pending.error = error
 
 
 def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
     """Authorize the client, look up the topics, and refuse what no attempt could have stored."""
     data = pending.data
-    topics = [find(one.name, one.topic_id, "WRITE") for one in data.batches]
+    topics = [find(batch.name, batch.topic_id, "WRITE") for batch in data.batches]
     pending.expectations = [
-        Expectation(find(one.name, one.topic_id, "READ"), one.log_id, one.record_key, one.offset, one.partition_count)
-        for one in data.expectations
+        Expectation(
+            find(sent.name, sent.topic_id, "READ"), sent.log_id, sent.record_key, sent.offset, sent.partition_count
+        )
+        for sent in data.expectations
     ]
     pending.cancellations = [
-        Cancellation(find(one.name, one.topic_id, "WRITE"), one.schedule_id, one.missing_ok)
-        for one in data.cancellations
+        Cancellation(find(sent.name, sent.topic_id, "WRITE"), sent.schedule_id, sent.missing_ok)
+        for sent in data.cancellations
     ]
+
     for group in data.groups:
         call.check("GROUP", group.group_id)
         check_group_id(group.group_id)
-        check_offset_values(one.offset for one in group.offsets)
-        if any(len(one.metadata.encode()) > MAX_STRING_SIZE for one in group.offsets):
+        check_offset_values(offset.offset for offset in group.offsets)
+        if any(len(offset.metadata.encode()) > MAX_STRING_SIZE for offset in group.offsets):
             raise ConfigError(f"the metadata of an offset is too long: use at most {MAX_STRING_SIZE} bytes")
     pending.offsets = [
-        Offsets(group, [find(one.name, one.topic_id, "READ") for one in group.offsets]) for group in data.groups
+        Offsets(group, [find(offset.name, offset.topic_id, "READ") for offset in group.offsets])
+        for group in data.groups
     ]
+
     if data.claim is not None:
         call.check("TRANSACTIONAL_ID", data.claim.transactional_id)
         check_transactional_id(data.claim.transactional_id)
@@ -203,13 +238,17 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
             raise InvalidRequestError("the epoch of a claim must not be negative")
     if min(data.producer_id, data.producer_epoch, data.attempt) < 0:
         raise InvalidRequestError("a commit's producer id, epoch and attempt must not be negative")
-    for topic, log_id in {(topic, one.log_id) for topic, one in zip(topics, data.batches, strict=True)}:
+
+    batches = list(zip(topics, data.batches, strict=True))
+    for topic, log_id in {(topic, batch.log_id) for topic, batch in batches}:
         if not topic.has_log(log_id):
             raise UnknownPartitionError(f"topic {topic.name!r} has no log {log_id}: get it again with store.topic()")
-    pending.targets = [
-        Target(topic, DELAYED_LOG if one.schedule_ids or one.due_ms else one.log_id, envelope.parse(one.records).count)
-        for topic, one in zip(topics, data.batches, strict=True)
-    ]
+
+    targets = []
+    for topic, batch in batches:
+        log_id = DELAYED_LOG if batch.schedule_ids or batch.due_ms else batch.log_id
+        targets.append(Target(topic, log_id, envelope.parse(batch.records).count))
+    pending.targets = targets
 
 
 def _checked(
@@ -218,6 +257,7 @@ def _checked(
     """Validate a batch, and call `_append`. A dead letter may break its topic's rules, and then gets `now_ms`."""
     if pending.data.is_dead_letter and (letter := _letter(batch, topic, pending, call, budget, now_ms)):
         return letter
+
     try:
         checked = native_check.check(
             batch.records, topic.max_record_bytes, budget, topic.settings["max_decompressed_message_bytes"]
@@ -226,28 +266,41 @@ def _checked(
             raise too_large(topic, checked.oversized)
         if topic.is_compacted and None in checked.keys:
             raise missing_key(topic)
+
         append, row_bytes = _append(batch, topic, checked, now_ms)
-        if append.batch.max_timestamp - now_ms > topic.max_future_ms:  # the client's clock may be wrong
+        # The client has checked the timestamps too, but its clock may be wrong.
+        if append.batch.max_timestamp - now_ms > topic.max_future_ms:
             due_ms = due_of_id(max(append.schedule_ids, default=b""))
             append_rules.check_latest(topic, append.batch.max_timestamp, due_ms)
         if topic.has_append_rules:
             append_rules.check_native(topic, append, len(call.brokers.addresses))
             check_replicas(topic, len(call.brokers.in_sync))
     except _VALIDATION_ERRORS:
-        if pending.data.is_dead_letter or not (letter := _letter(batch, topic, pending, call, budget, now_ms)):
+        if pending.data.is_dead_letter:
             raise
-        return letter  # of a query, whose transaction has other records too
+        # A query commits its dead letters together with other records, so its commit is not marked as a dead letter.
+        letter = _letter(batch, topic, pending, call, budget, now_ms)
+        if letter is None:
+            raise
+        return letter
     return append, row_bytes
 
 
 def _letter(
     batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget, now_ms: int
 ) -> tuple[Append, int] | None:
-    """Call `_append` if the batch is a dead letter."""
-    sources = [] if batch.schedule_ids or batch.due_ms else [source for one in pending.offsets for source in one.topics]
-    if not sources or (letter := checked_letter(call.broker.engine, batch.records, topic, sources, budget)) is None:
+    """Return what `_append` returns if the batch is a dead letter, and otherwise None."""
+    if batch.schedule_ids or batch.due_ms:
         return None
-    pending.letter, header = letter, letter.batch.envelope._replace(base_timestamp=now_ms)
+    sources = [source for offsets in pending.offsets for source in offsets.topics]
+    if not sources:
+        return None
+    letter = checked_letter(call.broker.engine, batch.records, topic, sources, budget)
+    if letter is None:
+        return None
+
+    pending.letter = letter
+    header = letter.batch.envelope._replace(base_timestamp=now_ms)
     return _append(batch, topic, letter.batch._replace(envelope=header, max_timestamp=now_ms), now_ms)
 
 
@@ -265,27 +318,37 @@ def _append(batch: CommitBatch, topic: TopicState, checked: CheckedBatch, now_ms
                 f"topic {topic.name!r} has {len(log_ids)} partitions now, and these keys were routed among "
                 f"{batch.partition_count}: nothing was stored, append the records again"
             )
+
     attributes = header.codec
     if not attributes and topic.settings["compression_type"] not in ("producer", "none", "uncompressed"):
-        attributes, payload = compression.ZSTD, memoryview(compression.compress(compression.ZSTD, bytes(payload)))
+        attributes = compression.ZSTD
+        payload = memoryview(compression.compress(compression.ZSTD, bytes(payload)))
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
-        attributes, max_timestamp = attributes | LOG_APPEND_TIME, now_ms
+        attributes = attributes | LOG_APPEND_TIME
+        max_timestamp = now_ms
     sealed = envelope.seal(payload, header.count, header.base_timestamp, max_timestamp, attributes)
+
     ids = _schedule_ids(batch, header.count)
     expected = None if batch.expected_end_offset == NO_OFFSET else batch.expected_end_offset
     append = prepare(Append(batch.log_id, sealed, topic, expected, ids))
-    return append, max(0, stored_bytes(append) - len(batch.records)) + len(ids) * (len(queue_of(topic)) + SUFFIX.size)
+
+    growth_bytes = max(0, stored_bytes(append) - len(batch.records))
+    schedule_key_bytes = len(ids) * (len(queue_of(topic)) + SUFFIX.size)
+    return append, growth_bytes + schedule_key_bytes
 
 
 def _schedule_ids(batch: CommitBatch, count: int) -> Sequence[bytes]:
+    """Return the id of each scheduled record. A client sends either the ids, or the due times as uint64."""
     if not batch.schedule_ids and not batch.due_ms:
         return ()
     if len(batch.schedule_ids) == ID_SIZE * count:
-        ids = [one for (one,) in struct.iter_unpack(f"{ID_SIZE}s", batch.schedule_ids)]
+        ids = [schedule_id for (schedule_id,) in struct.iter_unpack(f"{ID_SIZE}s", batch.schedule_ids)]
         if due_of_id(max(ids)) <= MAX_DUE_MS:
             return ids
-    elif len(batch.due_ms) == 8 * count and max(times := struct.unpack(f">{count}Q", batch.due_ms)) <= MAX_DUE_MS:
-        return [new_id(one) for one in times]
+    elif len(batch.due_ms) == 8 * count:
+        due_times_ms = struct.unpack(f">{count}Q", batch.due_ms)
+        if max(due_times_ms) <= MAX_DUE_MS:
+            return [new_id(due_ms) for due_ms in due_times_ms]
     raise InvalidRequestError(f"a scheduled batch needs {count} due times, each at most {MAX_DUE_MS}")
 
 
@@ -296,7 +359,7 @@ def _result(pending: PendingCommit, call: Call) -> CommitResult:
         places = zip(pending.targets, pending.base_offsets, strict=True)
         timestamps = [_stored_timestamp(call.broker.engine, target.log_id, offset) for target, offset in places]
     else:
-        timestamps = [one.batch.max_timestamp for one in pending.appends]
+        timestamps = [append.batch.max_timestamp for append in pending.appends]
     return CommitResult(
         status=pending.status, base_offsets=pending.base_offsets, timestamps_ms=timestamps, claim=pending.claim
     )
@@ -307,4 +370,6 @@ def _stored_timestamp(engine: Engine, log_id: int, offset: int) -> int:
     header = None
     with suppress(CorruptRecordError):
         header = log_reader.header_at(engine, log_id, offset)
-    return header.max_timestamp if header is not None and header.base_offset == offset else -1
+    if header is None or header.base_offset != offset:
+        return -1
+    return header.max_timestamp

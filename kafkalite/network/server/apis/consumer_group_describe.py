@@ -26,7 +26,8 @@ from kafkalite.network.server.limits import MAX_ENTRIES
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.loop.threads import SCANS
 
-CLASSIC_TYPE, CONSUMER_TYPE = 0, 1
+CLASSIC_TYPE = 0
+CONSUMER_TYPE = 1
 KAFKA_NAMES = {ours: name for name, ours in ASSIGNORS.items() if name}
 
 
@@ -60,28 +61,36 @@ def _described(group_id: str, call: Call) -> DescribedGroup:
             if not group.epoch or not is_consumer_group:
                 raise GroupNotFoundError(f"there is no consumer group {group_id!r}")
             state = call.broker.coordinator.groups.consumer.as_reported(group)
-            members = [_member(one, group, topics) for one in group.members.values()]
+            members = [_member(member, group, topics) for member in group.members.values()]
             return group, state, members
 
         group, state, members = engine.read(describe)
-        assignments = [each for one in members for each in (one.assignment, one.target_assignment)]
-        names = {topic.topic_name for each in assignments for topic in each.topic_partitions}
+        assignments = [member.assignment for member in members] + [member.target_assignment for member in members]
+        names = {topic.topic_name for assignment in assignments for topic in assignment.topic_partitions}
         call.check_topics_of(group_id, names)
-        for one in members:  # for a local member, these include its patterns' matches
-            visible = [name for name in one.subscribed_topic_names if call.allows("TOPIC", name)]
-            if len(visible) < len(one.subscribed_topic_names):
-                one.subscribed_topic_names, one.subscribed_topic_regex = visible, ""  # the pattern may spell them out
+        for member in members:
+            _hide_forbidden_topics(member, call)
+
+        assignor = group.assignor("uniform")
         return DescribedGroup(
             error_code=0,
             group_id=group_id,
             group_state=state,
             group_epoch=group.epoch,
             assignment_epoch=group.target_epoch,
-            assignor_name=KAFKA_NAMES.get(assignor := group.assignor("uniform"), assignor),
+            assignor_name=KAFKA_NAMES.get(assignor, assignor),
             members=members,
         )
     except KafkaliteError as error:
         return DescribedGroup(error_code=code_of(error), error_message=str(error), group_id=group_id)
+
+
+def _hide_forbidden_topics(member: DescribedMember, call: Call) -> None:
+    """Remove the topics that the client may not describe. A local member's include the matches of its patterns."""
+    visible = [name for name in member.subscribed_topic_names if call.allows("TOPIC", name)]
+    if len(visible) < len(member.subscribed_topic_names):
+        member.subscribed_topic_names = visible
+        member.subscribed_topic_regex = ""  # The pattern may reveal the hidden names.
 
 
 def _member(member: ConsumerGroupMember, group: GroupStateMachine, topics: TopicLookup) -> DescribedMember:
@@ -101,9 +110,9 @@ def _member(member: ConsumerGroupMember, group: GroupStateMachine, topics: Topic
 
 
 def _assignment(logs: Partitions, topics: TopicLookup) -> Assignment:
-    found = []
+    assigned = []
     for topic_id, partitions in topics.partitions(logs).items():
         topic = topics.identified(topic_id)
         if topic is not None:
-            found.append(TopicPartitions(topic_id=topic_id, topic_name=topic.name, partitions=partitions))
-    return Assignment(topic_partitions=found)
+            assigned.append(TopicPartitions(topic_id=topic_id, topic_name=topic.name, partitions=partitions))
+    return Assignment(topic_partitions=assigned)

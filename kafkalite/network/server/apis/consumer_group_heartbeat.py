@@ -44,6 +44,7 @@ async def consumer_group_heartbeat(
     if request.subscribed_topic_names:
         await call.run(_check_topics, request.subscribed_topic_names, call)
     call.broker.check_is_coordinator()
+
     rules = call.broker.authorizer.rules()
     allows = partial(call.allows, "TOPIC", epoch=rules.epoch)
     access = None if rules.is_open else TopicAccess(rules.epoch, allows, (call.client, rules.restriction))
@@ -51,18 +52,24 @@ async def consumer_group_heartbeat(
     outcome = await coordinator.run(
         lambda _: coordinator.migration.heartbeat(request, call.client_id, call.client_host, access, call.stream)
     )
+
     if outcome.topics:
         await call.write(record_join, call.broker.engine, request.group_id, outcome.topics, call.may_read)
     settings = await call.broker.group_config(request.group_id)
     assignment = None
     if outcome.assignment is not None:
-        partitions = [TopicPartitions(topic_id=name, partitions=found) for name, found in outcome.assignment.items()]
+        partitions = [
+            TopicPartitions(topic_id=topic_id, partitions=numbers) for topic_id, numbers in outcome.assignment.items()
+        ]
         assignment = Assignment(topic_partitions=partitions)
+
+    has_left = outcome.epoch < 0
+    interval_ms = 0 if has_left else _interval_ms(settings, call)
     return ConsumerGroupHeartbeatResponse(
         error_code=0,
         member_id=outcome.member_id,
         member_epoch=outcome.epoch,
-        heartbeat_interval_ms=0 if outcome.epoch < 0 else _interval_ms(settings, call),
+        heartbeat_interval_ms=interval_ms,
         assignment=assignment,
     )
 
@@ -73,11 +80,15 @@ def _interval_ms(settings: Mapping[str, int], call: Call) -> int:
     It is also librdkafka's timeout for a response. After one timeout, a client whose login takes longer than the
     interval reconnects over and over, until it is removed. So only a client that connects instantly gets a short one.
     """
-    interval_ms, timeout_ms = settings["consumer_heartbeat_interval_ms"], settings["consumer_session_timeout_ms"]
-    is_own = call.client_id == SETTINGS["group"]["client_id"].default and call.stream.user is None
-    if is_own and interval_ms == DEFAULT_INTERVAL_MS and ip_address(call.client_host[1:]).is_loopback:
+    interval_ms = settings["consumer_heartbeat_interval_ms"]
+    timeout_ms = settings["consumer_session_timeout_ms"]
+    is_own_client = call.client_id == SETTINGS["group"]["client_id"].default and call.stream.user is None
+    # As in Kafka, a client's host is its address after a slash.
+    if is_own_client and interval_ms == DEFAULT_INTERVAL_MS and ip_address(call.client_host[1:]).is_loopback:
         interval_ms = QUICK_INTERVAL_MS
-    return interval_ms if interval_ms < timeout_ms else timeout_ms // 3
+    if interval_ms >= timeout_ms:
+        return timeout_ms // 3
+    return interval_ms
 
 
 def _validate(request: ConsumerGroupHeartbeatRequest, version: int) -> None:

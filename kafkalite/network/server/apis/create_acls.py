@@ -27,15 +27,15 @@ from kafkalite.system.loop.threads import MAINTENANCE
 @Endpoint(CREATE_ACLS, {"CLUSTER": "ALTER"}, MAINTENANCE, max_items=MAX_ENTRIES, is_forwarded=True)
 def create_acls(request: CreateAclsRequest, call: Call) -> CreateAclsResponse:
     """Add all valid ACLs in one commit, with a result for each ACL."""
-    outcomes = [_acl(wanted, call) for wanted in request.creations]
-    acls = [one for one in outcomes if isinstance(one, Acl)]
+    outcomes = [_acl(creation, call) for creation in request.creations]
+    acls = [outcome for outcome in outcomes if isinstance(outcome, Acl)]
     try:
         call.broker.authorizer.refuse_lock_out(call.client, acls)
         add_acls(call.broker.engine, acls)
-        call.broker.authorizer.rules()  # reads them here, and not in the event loop
+        call.broker.authorizer.rules()  # This loads the new ACLs, so that the event loop does not have to.
     except KafkaliteError as error:
-        outcomes = [error if isinstance(one, Acl) else one for one in outcomes]
-    return CreateAclsResponse(results=[_result(one) for one in outcomes])
+        outcomes = [error if isinstance(outcome, Acl) else outcome for outcome in outcomes]
+    return CreateAclsResponse(results=[_result(outcome) for outcome in outcomes])
 
 
 def _result(outcome: Acl | KafkaliteError) -> AclCreationResult:
@@ -45,17 +45,17 @@ def _result(outcome: Acl | KafkaliteError) -> AclCreationResult:
     return AclCreationResult(error_code=code, error_message=str(outcome))
 
 
-def _acl(wanted: AclCreation, call: Call) -> Acl | KafkaliteError:
+def _acl(creation: AclCreation, call: Call) -> Acl | KafkaliteError:
     try:
         call.check("CLUSTER")
         acl = Acl(
-            principal=wanted.principal,
-            operation=name_of_code(OPERATIONS, wanted.operation, "operation"),
-            resource_type=name_of_code(RESOURCE_TYPES, wanted.resource_type, "resource type"),
-            resource_name=wanted.resource_name,
-            pattern_type=name_of_code(PATTERN_TYPES, wanted.resource_pattern_type, "pattern type"),
-            host=wanted.host,
-            permission=name_of_code(PERMISSIONS, wanted.permission_type, "permission type"),
+            principal=creation.principal,
+            operation=name_of_code(OPERATIONS, creation.operation, "operation"),
+            resource_type=name_of_code(RESOURCE_TYPES, creation.resource_type, "resource type"),
+            resource_name=creation.resource_name,
+            pattern_type=name_of_code(PATTERN_TYPES, creation.resource_pattern_type, "pattern type"),
+            host=creation.host,
+            permission=name_of_code(PERMISSIONS, creation.permission_type, "permission type"),
         )
         check_acl(acl)
     except KafkaliteError as error:

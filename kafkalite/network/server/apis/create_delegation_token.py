@@ -25,7 +25,9 @@ async def create_delegation_token(request: CreateDelegationTokenRequest, call: C
     """Refuse the request."""
     kind, _, name = call.client.principal.partition(":")
     return CreateDelegationTokenResponse(
-        error_code=token_refusal(call), principal_type=request.owner_principal_type or kind,
-        principal_name=request.owner_principal_name or name, token_requester_principal_type=kind,
+        error_code=token_refusal(call),
+        principal_type=request.owner_principal_type or kind,
+        principal_name=request.owner_principal_name or name,
+        token_requester_principal_type=kind,
         token_requester_principal_name=name,
-    )  # fmt: skip
+    )

@@ -26,29 +26,30 @@ from kafkalite.system.loop.threads import MAINTENANCE
 @Endpoint(CREATE_PARTITIONS, {"TOPIC": "ALTER"}, MAINTENANCE, max_items=MAX_ENTRIES)
 def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePartitionsResponse:
     """Add the partitions, with a result for each topic."""
-    budget, twice = PartitionBudget(call.broker.topics), duplicates(topic.name for topic in request.topics)
+    budget = PartitionBudget(call.broker.topics)
+    repeated = duplicates(topic.name for topic in request.topics)
     topics = {topic.name: topic for topic in request.topics}.values()
-    results = [_outcome(one, call, budget, twice, validate_only=request.validate_only) for one in topics]
+    results = [_outcome(topic, call, budget, repeated, validate_only=request.validate_only) for topic in topics]
     return CreatePartitionsResponse(results=results)
 
 
 def _outcome(
-    wanted: CreatePartitionsTopic, call: Call, budget: PartitionBudget, twice: set[str], *, validate_only: bool
+    topic: CreatePartitionsTopic, call: Call, budget: PartitionBudget, repeated: set[str], *, validate_only: bool
 ) -> CreatePartitionsTopicResult:
     try:
-        if wanted.name in twice:
-            raise duplicate_topic_error(wanted.name)
-        count = call.topic(wanted.name).partitions_to_add(check_partition_count(wanted.count))
-        if wanted.assignments is not None:
-            if len(wanted.assignments) != count:
+        if topic.name in repeated:
+            raise duplicate_topic_error(topic.name)
+        count = call.topic(topic.name).partitions_to_add(check_partition_count(topic.count))
+        if topic.assignments is not None:
+            if len(topic.assignments) != count:
                 raise RefusalError(
                     ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"{count} partitions are new: assign each of them"
                 )
-            check_replicas((one.broker_ids for one in wanted.assignments), call.brokers.addresses)
+            check_replicas((assignment.broker_ids for assignment in topic.assignments), call.brokers.addresses)
         budget.take(count)
         if not validate_only:
-            call.broker.store.topic(wanted.name, create=False).alter(partitions=wanted.count)
+            call.broker.store.topic(topic.name, create=False).alter(partitions=topic.count)
     except KafkaliteError as error:
         code = controller_code_of(error)
-        return CreatePartitionsTopicResult(name=wanted.name, error_code=code, error_message=str(error))
-    return CreatePartitionsTopicResult(name=wanted.name, error_code=0)
+        return CreatePartitionsTopicResult(name=topic.name, error_code=code, error_message=str(error))
+    return CreatePartitionsTopicResult(name=topic.name, error_code=0)

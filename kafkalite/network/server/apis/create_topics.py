@@ -39,17 +39,19 @@ from kafkalite.system.loop.threads import MAINTENANCE
 @Endpoint(CREATE_TOPICS, {"TOPIC": "CREATE", "CLUSTER": "CREATE"}, MAINTENANCE)
 def create_topics(request: CreateTopicsRequest, call: Call) -> CreateTopicsResponse:
     """Create the topics, with a result for each topic."""
-    budget, twice = PartitionBudget(call.broker.topics), duplicates(topic.name for topic in request.topics)
+    budget = PartitionBudget(call.broker.topics)
+    repeated = duplicates(topic.name for topic in request.topics)
     accepted: set[str] = set()
     results = []
-    for name, wanted in {topic.name: topic for topic in request.topics}.items():
+
+    for name, creatable in {topic.name: topic for topic in request.topics}.items():
         try:
-            if name in twice:
+            if name in repeated:
                 raise duplicate_topic_error(name)
             call.check_creation(name)
             budget.check_request(1)
             _check_name(name, accepted, call)
-            results.append(_create(wanted, call, budget, validate_only=request.validate_only))
+            results.append(_create(creatable, call, budget, validate_only=request.validate_only))
             accepted.add(name.replace(".", "_"))
         except KafkaliteError as error:
             code = controller_code_of(error)
@@ -61,21 +63,23 @@ def _check_name(name: str, accepted: Collection[str], call: Call) -> None:
     """Refuse a name that is invalid or taken. Kafka's metrics cannot tell `a.b` from `a_b`, so it refuses that too."""
     check_name(name)
     call.broker.topics.check_absent(name)
-    similar, spelling = call.broker.engine.read(Snapshot.similar_topics, name), name.replace(".", "_")
-    if spelling in accepted or any(one != name and one.replace(".", "_") == spelling for one in similar):
+    similar = call.broker.engine.read(Snapshot.similar_topics, name)
+    spelling = name.replace(".", "_")
+    if spelling in accepted or any(other != name and other.replace(".", "_") == spelling for other in similar):
         raise InvalidTopicError(f"the name {name!r} differs from another topic's only in '.' and '_': choose another")
 
 
-def _create(
-    wanted: CreatableTopic, call: Call, budget: PartitionBudget, *, validate_only: bool
-) -> CreatableTopicResult:
+def _create(topic: CreatableTopic, call: Call, budget: PartitionBudget, *, validate_only: bool) -> CreatableTopicResult:
     brokers = call.brokers.addresses.keys()
-    partitions = _partitions(wanted, call.broker.settings["num_partitions"], brokers)
-    settings = _settings(wanted)
+    partitions = _partitions(topic, call.broker.settings["num_partitions"], brokers)
+    settings = _settings(topic)
     budget.take(partitions)
-    topic_id = NO_UUID if validate_only else call.broker.topics.create(wanted.name, partitions, settings).topic_id
-    result = partial(CreatableTopicResult, name=wanted.name, topic_id=topic_id, error_code=0, error_message=None)
-    if not call.allows("TOPIC", wanted.name, "DESCRIBE_CONFIGS"):
+    topic_id = NO_UUID
+    if not validate_only:
+        topic_id = call.broker.topics.create(topic.name, partitions, settings).topic_id
+
+    result = partial(CreatableTopicResult, name=topic.name, topic_id=topic_id, error_code=0, error_message=None)
+    if not call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS"):
         return result(configs=None, topic_config_error_code=AUTHORIZATION_ERRORS["TOPIC"])
     described = _described(settings) if settings else _described_defaults()
     return result(configs=described, num_partitions=partitions, replication_factor=len(brokers))
@@ -84,18 +88,18 @@ def _create(
 def _described(settings: Mapping[str, Any]) -> list[CreatableTopicConfigs]:
     return [
         CreatableTopicConfigs(
-            name=one.name, value=one.value, read_only=False, config_source=one.source, is_sensitive=False
+            name=setting.name, value=setting.value, read_only=False, config_source=setting.source, is_sensitive=False
         )
-        for one in configs.describe_topic(settings)
+        for setting in configs.describe_topic(settings)
     ]
 
 
 _described_defaults = cache(partial(_described, {}))
 
 
-def _settings(wanted: CreatableTopic) -> dict[str, Any]:
+def _settings(topic: CreatableTopic) -> dict[str, Any]:
     settings: dict[str, Any] = {}
-    for name, text in {one.name: one.value for one in wanted.configs}.items():
+    for name, text in {setting.name: setting.value for setting in topic.configs}.items():
         if text is None:
             raise ConfigError(f"the value of {name!r} is null: pass a value, or omit the setting")
         settings |= configs.parse("topic", name, text)
@@ -103,21 +107,25 @@ def _settings(wanted: CreatableTopic) -> dict[str, Any]:
     return settings
 
 
-def _partitions(wanted: CreatableTopic, default: int, brokers: Collection[int]) -> int:
+def _partitions(topic: CreatableTopic, default: int, brokers: Collection[int]) -> int:
     """Return the partition count. Every broker has every partition, whatever replicas the client requests."""
-    if wanted.replication_factor != -1 and not 1 <= wanted.replication_factor <= len(brokers):
+    if topic.replication_factor != -1 and not 1 <= topic.replication_factor <= len(brokers):
         raise RefusalError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
-            f"the replication factor {wanted.replication_factor} is not valid: the number of brokers is {len(brokers)}",
+            f"the replication factor {topic.replication_factor} is not valid: the number of brokers is {len(brokers)}",
         )
-    if wanted.assignments:
-        if (wanted.num_partitions, wanted.replication_factor) != (-1, -1):
+
+    if topic.assignments:
+        if (topic.num_partitions, topic.replication_factor) != (-1, -1):
             raise InvalidRequestError("with assignments, set the number of partitions and the replication factor to -1")
-        check_partition_count(len(wanted.assignments))
-        if sorted(one.partition_index for one in wanted.assignments) != list(range(len(wanted.assignments))):
+        check_partition_count(len(topic.assignments))
+        numbers = sorted(assignment.partition_index for assignment in topic.assignments)
+        if numbers != list(range(len(numbers))):
             raise RefusalError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT, "the partitions have gaps or repeats: number them from 0"
             )
-        check_replicas((one.broker_ids for one in wanted.assignments), brokers)
-        return len(wanted.assignments)
-    return default if wanted.num_partitions == -1 else check_partition_count(wanted.num_partitions)
+        check_replicas((assignment.broker_ids for assignment in topic.assignments), brokers)
+        return len(topic.assignments)
+    if topic.num_partitions == -1:
+        return default
+    return check_partition_count(topic.num_partitions)

@@ -23,20 +23,20 @@ from kafkalite.system.loop.threads import MAINTENANCE
 @Endpoint(DELETE_ACLS, {"CLUSTER": "ALTER"}, MAINTENANCE, max_items=MAX_FILTERS, is_forwarded=True)
 def delete_acls(request: DeleteAclsRequest, call: Call) -> DeleteAclsResponse:
     """Delete the matching ACLs, with a result for each filter."""
-    results = [_deleted(wanted, call) for wanted in request.filters]
+    results = [_deleted(deletion, call) for deletion in request.filters]
     return DeleteAclsResponse(filter_results=results)
 
 
-def _deleted(wanted: DeleteAclsFilter, call: Call) -> DeleteAclsFilterResult:
+def _deleted(deletion: DeleteAclsFilter, call: Call) -> DeleteAclsFilterResult:
     try:
         call.check("CLUSTER")
-        is_chosen = acl_filter(wanted)
+        is_chosen = acl_filter(deletion)
         call.broker.authorizer.refuse_lock_out(call.client, is_deleted=is_chosen)
-        found = delete(call.broker.engine, is_chosen)
-        call.broker.authorizer.rules()  # reads the others here, and not in the event loop
+        deleted = delete(call.broker.engine, is_chosen)
+        call.broker.authorizer.rules()  # This loads the remaining ACLs, so that the event loop does not have to.
     except KafkaliteError as error:
         return DeleteAclsFilterResult(error_code=forwarded_code_of(error), error_message=str(error), matching_acls=())
-    return DeleteAclsFilterResult(error_code=0, matching_acls=[_described(acl) for acl in found])
+    return DeleteAclsFilterResult(error_code=0, matching_acls=[_described(acl) for acl in deleted])
 
 
 def _described(acl: Acl) -> DeleteAclsMatchingAcl:

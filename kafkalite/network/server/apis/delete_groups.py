@@ -20,7 +20,7 @@ from kafkalite.system.loop.threads import MAINTENANCE
 async def delete_groups(request: DeleteGroupsRequest, call: Call) -> DeleteGroupsResponse:
     """Delete the groups, with a result for each group."""
     results = await call.run(lambda: [_delete(group_id, call) for group_id in request.groups_names])
-    deleted = [one.group_id for one in results if not one.error_code]
+    deleted = [result.group_id for result in results if not result.error_code]
     await call.broker.coordinator.run(lambda groups: groups.classic.forget_pending(deleted))
     return DeleteGroupsResponse(results=results)
 
@@ -30,7 +30,8 @@ def _delete(group_id: str, call: Call) -> DeletableGroupResult:
         call.check("GROUP", group_id)
         groups = call.broker.coordinator.groups.classic
         check_group_id(group_id, may_be_empty=True)
-        if call.broker.is_coordinator and groups.get(group_id).members:  # its first generation may not be recorded
+        # The coordinator's memory is checked too, because a group's first generation may not be stored yet.
+        if call.broker.is_coordinator and groups.get(group_id).members:
             raise GroupNotEmptyError(f"group {group_id!r} has members: stop them, then try again")
         delete_group(call.broker.engine, group_id)
     except KafkaliteError as error:

@@ -25,32 +25,33 @@ ALL = -1
 @Endpoint(DELETE_RECORDS, {"TOPIC": "DELETE"}, MAINTENANCE)
 def delete_records(request: DeleteRecordsRequest, call: Call) -> DeleteRecordsResponse:
     """Delete the records, with a result for each partition."""
-    wanted: dict[str, list[DeleteRecordsPartition]] = {}
+    by_topic: dict[str, list[DeleteRecordsPartition]] = {}
     for topic in request.topics:
-        wanted.setdefault(topic.name, []).extend(topic.partitions)
-    topics = [DeleteRecordsTopicResult(name=name, partitions=_delete(name, wanted[name], call)) for name in wanted]
+        by_topic.setdefault(topic.name, []).extend(topic.partitions)
+    topics = [DeleteRecordsTopicResult(name=name, partitions=_delete(name, by_topic[name], call)) for name in by_topic]
     return DeleteRecordsResponse(topics=topics)
 
 
-def _delete(name: str, wanted: Sequence[DeleteRecordsPartition], call: Call) -> list[DeleteRecordsPartitionResult]:
+def _delete(name: str, partitions: Sequence[DeleteRecordsPartition], call: Call) -> list[DeleteRecordsPartitionResult]:
     """Delete from the partitions of a topic in one commit."""
     try:
         topic = call.topic(name)
         check_may_trim(topic)
-        results = [_planned(topic, one, call) for one in wanted]
-        accepted = sorted((one.partition_index, one.low_watermark) for one in results if not one.error_code)
+        results = [_planned(topic, partition, call) for partition in partitions]
+        accepted = sorted((result.partition_index, result.low_watermark) for result in results if not result.error_code)
         if accepted:
             call.broker.store.topic(name, create=False).delete_records(dict(accepted))
     except KafkaliteError as error:
-        return [_refused(one.partition_index, error) for one in wanted]
+        return [_refused(partition.partition_index, error) for partition in partitions]
     return results
 
 
-def _planned(topic: TopicState, wanted: DeleteRecordsPartition, call: Call) -> DeleteRecordsPartitionResult:
-    number = wanted.partition_index
+def _planned(topic: TopicState, partition: DeleteRecordsPartition, call: Call) -> DeleteRecordsPartitionResult:
+    """Return the log start offset that the partition will have, or an error. This deletes nothing."""
+    number = partition.partition_index
     try:
         start, end = bounds(call.broker.engine, topic, [number])[number]
-        offset = end if wanted.offset == ALL else wanted.offset
+        offset = end if partition.offset == ALL else partition.offset
         if not 0 <= offset <= end:
             raise OffsetOutOfRangeError(f"partition {number} ends at {end}, so {offset} cannot be its start")
     except KafkaliteError as error:

@@ -27,19 +27,21 @@ from kafkalite.system.loop.threads import MAINTENANCE
     on_error=coordinator_code_of,
 )
 def delete_share_group_offsets(request: DeleteShareGroupOffsetsRequest, call: Call) -> DeleteShareGroupOffsetsResponse:
-    """Forget all of them in one commit."""
+    """Delete the state of all valid topics in one commit."""
     responses: list[ResponseTopic] = []
     topic_partitions: list[TopicPartition] = []
-    for wanted in request.topics:
-        name = wanted.topic_name
+    for requested in request.topics:
+        name = requested.topic_name
         try:
             topic = call.topic(name)
         except KafkaliteError as error:
-            code, message = coordinator_code_of(error), str(error)
+            code = coordinator_code_of(error)
+            message = str(error)
             responses.append(ResponseTopic(topic_name=name, topic_id=NO_UUID, error_code=code, error_message=message))
         else:
             responses.append(ResponseTopic(topic_name=name, topic_id=topic.topic_id))
             topic_partitions += [TopicPartition(name, number) for number in range(topic.partition_count)]
-    share_group(call, request.group_id)
+
+    share_group(call, request.group_id)  # This raises unless it is a share group that the client may use.
     delete_offsets(call.broker.engine, request.group_id, topic_partitions)
     return DeleteShareGroupOffsetsResponse(responses=responses)

@@ -23,28 +23,33 @@ from kafkalite.system.loop.threads import MAINTENANCE
 def delete_topics(request: DeleteTopicsRequest, call: Call) -> DeleteTopicsResponse:
     """Delete the topics, with a result for each topic."""
     topics = request.topics or [DeleteTopicState(name=name, topic_id=NO_UUID) for name in request.topic_names]
-    twice, unique = duplicates(topics), dict.fromkeys(topics)
+    repeated = duplicates(topics)
+    unique = dict.fromkeys(topics)
+
+    # A topic that is requested both by its id and by its name is a duplicate too.
     results = []
-    for one in [one for one in unique if one.name is None]:  # a topic may be named both ways
+    for by_id in [topic for topic in unique if topic.name is None]:
         with contextlib.suppress(KafkaliteError):
-            name = call.topic(None, one.topic_id).name
-            if (by_name := DeleteTopicState(name=name, topic_id=NO_UUID)) in unique:
-                del unique[one], unique[by_name]
-                results.append(_refused(name, one.topic_id, duplicate_topic_error(name)))
-    results += [_delete(topic, call, is_repeated=topic in twice) for topic in unique]
+            name = call.topic(None, by_id.topic_id).name
+            by_name = DeleteTopicState(name=name, topic_id=NO_UUID)
+            if by_name in unique:
+                del unique[by_id], unique[by_name]
+                results.append(_refused(name, by_id.topic_id, duplicate_topic_error(name)))
+
+    results += [_delete(topic, call, is_repeated=topic in repeated) for topic in unique]
     return DeleteTopicsResponse(responses=results)
 
 
-def _delete(wanted: DeleteTopicState, call: Call, *, is_repeated: bool) -> DeletableTopicResult:
+def _delete(requested: DeleteTopicState, call: Call, *, is_repeated: bool) -> DeletableTopicResult:
     try:
-        if (wanted.name is None) == (wanted.topic_id == NO_UUID):
+        if (requested.name is None) == (requested.topic_id == NO_UUID):
             raise InvalidRequestError("a topic is deleted by its name or by its id: send exactly one of them")
         if is_repeated:
-            raise duplicate_topic_error(wanted.name or wanted.topic_id.hex())
-        topic = call.topic(wanted.name, wanted.topic_id)
+            raise duplicate_topic_error(requested.name or requested.topic_id.hex())
+        topic = call.topic(requested.name, requested.topic_id)
         call.broker.store.delete_topic(topic.name)
     except KafkaliteError as error:
-        return _refused(wanted.name, wanted.topic_id, error)
+        return _refused(requested.name, requested.topic_id, error)
     return DeletableTopicResult(name=topic.name, topic_id=topic.topic_id, error_code=0)
 
 

@@ -41,20 +41,22 @@ def describe_acls(request: DescribeAclsRequest, call: Call) -> DescribeAclsRespo
         acls = list(filter(acl_filter(request), acls_of(call.broker.engine)))
     except KafkaliteError as error:
         return DescribeAclsResponse(error_code=code_of(error), error_message=str(error), resources=())
+
     resources = [
         DescribeAclsResource(
             resource_type=RESOURCE_TYPES[kind],
             resource_name=name,
             pattern_type=PATTERN_TYPES[pattern],
-            acls=[_described(acl) for acl in some],
+            acls=[_described(acl) for acl in resource_acls],
         )
-        for (kind, name, pattern), some in groupby(sorted(acls, key=_resource), _resource)
+        for (kind, name, pattern), resource_acls in groupby(sorted(acls, key=_resource), _resource)
     ]
     return DescribeAclsResponse(error_code=0, resources=resources)
 
 
 def _described(acl: Acl) -> AclDescription:
-    operation, permission = OPERATIONS[acl.operation], PERMISSIONS[acl.permission]
+    operation = OPERATIONS[acl.operation]
+    permission = PERMISSIONS[acl.permission]
     return AclDescription(principal=acl.principal, host=acl.host, operation=operation, permission_type=permission)
 
 
@@ -62,17 +64,22 @@ def _resource(acl: Acl) -> tuple[ResourceType, str, PatternType]:
     return acl.resource_type, acl.resource_name, acl.pattern_type
 
 
-def acl_filter(wanted: DescribeAclsRequest) -> Callable[[Acl], bool]:
+def acl_filter(request: DescribeAclsRequest) -> Callable[[Acl], bool]:
     """Return a predicate for the ACLs that match a filter. Raises `RefusalError` if the filter is invalid."""
-    name, is_match = wanted.resource_name_filter, wanted.pattern_type_filter == MATCH
-    exact = {
-        "resource_type": _filter_value(RESOURCE_TYPES, wanted.resource_type_filter, "resource type"),
-        "pattern_type": None if is_match else _filter_value(PATTERN_TYPES, wanted.pattern_type_filter, "pattern type"),
-        "resource_name": None if is_match else name,
-        "principal": wanted.principal_filter,
-        "host": wanted.host_filter,
-        "operation": _filter_value(OPERATIONS, wanted.operation, "operation"),
-        "permission": _filter_value(PERMISSIONS, wanted.permission_type, "permission type"),
+    # With the pattern type MATCH, the name and the pattern type need not be equal: `has_name` decides.
+    name = request.resource_name_filter
+    is_match = request.pattern_type_filter == MATCH
+    exact: dict[str, str | None] = {
+        "resource_type": _filter_value(RESOURCE_TYPES, request.resource_type_filter, "resource type"),
+    }
+    if not is_match:
+        exact["pattern_type"] = _filter_value(PATTERN_TYPES, request.pattern_type_filter, "pattern type")
+        exact["resource_name"] = name
+    exact |= {
+        "principal": request.principal_filter,
+        "host": request.host_filter,
+        "operation": _filter_value(OPERATIONS, request.operation, "operation"),
+        "permission": _filter_value(PERMISSIONS, request.permission_type, "permission type"),
     }
     chosen = {field: value for field, value in exact.items() if value is not None}
 
@@ -85,9 +92,9 @@ def acl_filter(wanted: DescribeAclsRequest) -> Callable[[Acl], bool]:
 
 def name_of_code(numbers: Mapping[W, int], number: int, what: str) -> W:
     """Return the name for one of Kafka's codes. Raises `RefusalError` if it is unknown."""
-    for word, each in numbers.items():
-        if each == number:
-            return word
+    for name, code in numbers.items():
+        if code == number:
+            return name
     raise InvalidRequestError(f"an ACL cannot have {what} {number}: it can have {', '.join(numbers)}")
 
 

@@ -36,6 +36,7 @@ def describe_client_quotas(request: DescribeClientQuotasRequest, call: Call) -> 
         quotas = quotas_of(call.broker.engine)
     except KafkaliteError as error:
         return DescribeClientQuotasResponse(error_code=code_of(error), error_message=str(error), entries=None)
+
     entries = [
         EntryData(
             entity=[EntityData(entity_type=kind, entity_name=name) for kind, name in entity],
@@ -48,24 +49,29 @@ def describe_client_quotas(request: DescribeClientQuotasRequest, call: Call) -> 
 
 
 def _validate(components: Sequence[ComponentData]) -> None:
-    if len({one.entity_type for one in components}) < len(components):
+    if len({component.entity_type for component in components}) < len(components):
         raise InvalidRequestError("the filter has an entity type twice: name each one once")
-    for one in components:
-        if one.entity_type not in ENTITY_TYPES:
+    for component in components:
+        if component.entity_type not in ENTITY_TYPES:
             raise RefusalError(
                 ErrorCode.UNSUPPORTED_VERSION,
-                f"there is no entity type {one.entity_type[:80]!r}: use user or client-id",
+                f"there is no entity type {component.entity_type[:80]!r}: use user or client-id",
             )
-        if one.match_type not in (EXACTLY, DEFAULT, ANY) or (one.match is None) == (one.match_type == EXACTLY):
+        has_name = component.match is not None
+        needs_name = component.match_type == EXACTLY
+        if component.match_type not in (EXACTLY, DEFAULT, ANY) or has_name != needs_name:
             raise InvalidRequestError("a filter has match type 0 with a name, or match type 1 or 2 without one")
 
 
 def _matches_filter(entity: Entity, request: DescribeClientQuotasRequest) -> bool:
     if request.strict and len(entity) != len(request.components):
         return False
-    return all(any(_matches_component(part, one) for part in entity) for one in request.components)
+    return all(any(_matches_component(part, component) for part in entity) for component in request.components)
 
 
-def _matches_component(part: tuple[str, str | None], wanted: ComponentData) -> bool:
+def _matches_component(part: tuple[str, str | None], component: ComponentData) -> bool:
     kind, name = part
-    return kind == wanted.entity_type and (wanted.match_type == ANY or name == wanted.match)  # for DEFAULT, it is null
+    if kind != component.entity_type:
+        return False
+    # With the match type DEFAULT, `match` is null, and so is the name of the default entity.
+    return component.match_type == ANY or name == component.match

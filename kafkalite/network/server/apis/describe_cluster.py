@@ -26,14 +26,25 @@ async def describe_cluster(request: DescribeClusterRequest, call: Call) -> Descr
         wants_controllers = request.endpoint_type == CONTROLLERS
         code = ErrorCode.MISMATCHED_ENDPOINT_TYPE if wants_controllers else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE
         return DescribeClusterResponse(
-            error_code=code, error_message="this is a broker, not a controller: ask for brokers",
-            endpoint_type=BROKERS, cluster_id="", brokers=(),
-        )  # fmt: skip
-    brokers, operations = call.brokers, OPERATIONS_OMITTED
+            error_code=code,
+            error_message="this is a broker, not a controller: ask for brokers",
+            endpoint_type=BROKERS,
+            cluster_id="",
+            brokers=(),
+        )
+
+    brokers = call.brokers
+    operations = OPERATIONS_OMITTED
     if request.include_cluster_authorized_operations:
         operations = await call.run(call.authorized_operations, "CLUSTER")
-    nodes = [DescribeClusterBroker(broker_id=one, host=host, port=port) for one, (host, port) in brokers.online.items()]
+    nodes = [
+        DescribeClusterBroker(broker_id=node_id, host=host, port=port)
+        for node_id, (host, port) in brokers.online.items()
+    ]
     return DescribeClusterResponse(
-        error_code=0, cluster_id=call.broker.cluster_id, controller_id=brokers.leader,
-        cluster_authorized_operations=operations, brokers=nodes,
-    )  # fmt: skip
+        error_code=0,
+        cluster_id=call.broker.cluster_id,
+        controller_id=brokers.leader,
+        cluster_authorized_operations=operations,
+        brokers=nodes,
+    )

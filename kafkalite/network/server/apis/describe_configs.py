@@ -33,29 +33,36 @@ SENSITIVE: Final = {"super.users"}
 )
 async def describe_configs(request: DescribeConfigsRequest, call: Call) -> DescribeConfigsResponse:
     """Describe the settings, with a result for each resource."""
-    groups = sum(one.resource_type == configs.GROUP for one in request.resources)
-    if groups > group_config.MAX_GROUPS:  # any group id has settings to describe, so the response would be huge
+    groups = [resource.resource_type for resource in request.resources].count(configs.GROUP)
+    # Any group id has settings to describe, so without a limit the response could be huge.
+    if groups > group_config.MAX_GROUPS:
         raise InvalidRequestError(
             f"it asked for the settings of {groups} groups: the limit is {group_config.MAX_GROUPS}"
         )
-    results = await call.run(lambda: [_result(one, request, call) for one in request.resources])
+    results = await call.run(lambda: [_result(resource, request, call) for resource in request.resources])
     return DescribeConfigsResponse(results=results)
 
 
-def _result(wanted: DescribeConfigsResource, request: DescribeConfigsRequest, call: Call) -> DescribeConfigsResult:
-    code, message, found = 0, None, []
+def _result(resource: DescribeConfigsResource, request: DescribeConfigsRequest, call: Call) -> DescribeConfigsResult:
+    code = 0
+    message = None
+    settings = []
     try:
-        found = [
-            _config(one, request, is_read_only=wanted.resource_type == configs.BROKER)
-            for one in _described(wanted.resource_type, wanted.resource_name, call)
-            if not wanted.configuration_keys or one.name in wanted.configuration_keys
+        settings = [
+            _config(setting, request, is_read_only=resource.resource_type == configs.BROKER)
+            for setting in _described(resource.resource_type, resource.resource_name, call)
+            if not resource.configuration_keys or setting.name in resource.configuration_keys
         ]
     except KafkaliteError as error:
-        code, message = code_of(error), str(error)
+        code = code_of(error)
+        message = str(error)
     return DescribeConfigsResult(
-        error_code=code, error_message=message, resource_type=wanted.resource_type, resource_name=wanted.resource_name,
-        configs=found,
-    )  # fmt: skip
+        error_code=code,
+        error_message=message,
+        resource_type=resource.resource_type,
+        resource_name=resource.resource_name,
+        configs=settings,
+    )
 
 
 def _described(kind: int, name: str, call: Call) -> list[configs.DescribedSetting]:
@@ -64,7 +71,9 @@ def _described(kind: int, name: str, call: Call) -> list[configs.DescribedSettin
     if kind == configs.GROUP:
         return configs.describe_group(find_group(name, call), call)
     check_broker(kind, name, call)
-    return configs.describe_broker(int(name), call) if name else []  # no name means the dynamic settings of all brokers
+    if not name:
+        return []  # An empty name asks for the dynamic settings of all brokers, and there are none.
+    return configs.describe_broker(int(name), call)
 
 
 def find_topic(name: str, call: Call) -> TopicState:
@@ -97,11 +106,24 @@ def check_broker(kind: int, name: str, call: Call) -> None:
 
 
 def _config(
-    one: configs.DescribedSetting, request: DescribeConfigsRequest, *, is_read_only: bool
+    setting: configs.DescribedSetting, request: DescribeConfigsRequest, *, is_read_only: bool
 ) -> DescribeConfigsResourceResult:
-    is_sensitive = one.name in SENSITIVE
-    return DescribeConfigsResourceResult(
-        name=one.name, value=None if is_sensitive else one.value, read_only=is_read_only, config_source=one.source,
-        is_sensitive=is_sensitive, synonyms=one.synonyms if request.include_synonyms and not is_sensitive else (),
-        config_type=one.type, documentation=one.documentation if request.include_documentation else None,
-    )  # fmt: skip
+    is_sensitive = setting.name in SENSITIVE
+    result = DescribeConfigsResourceResult(
+        name=setting.name,
+        value=None,
+        read_only=is_read_only,
+        config_source=setting.source,
+        is_sensitive=is_sensitive,
+        synonyms=(),
+        config_type=setting.type,
+        documentation=None,
+    )
+
+    if not is_sensitive:
+        result.value = setting.value
+        if request.include_synonyms:
+            result.synonyms = setting.synonyms
+    if request.include_documentation:
+        result.documentation = setting.documentation
+    return result

@@ -30,18 +30,21 @@ from kafkalite.network.server.groups.classic_state_machine import ClassicGroup
 from kafkalite.network.server.limits import MAX_ENTRIES
 from kafkalite.system.loop.threads import SCANS
 
+FIRST_WITH_NOT_FOUND = 6
+
 
 @Endpoint(DESCRIBE_GROUPS, {"GROUP": "DESCRIBE"}, SCANS, max_items=MAX_ENTRIES, merges_repeats=True)
 async def describe_groups(request: DescribeGroupsRequest, call: Call) -> DescribeGroupsResponse:
     """Describe the groups. Before version 6 an unknown group is `Dead`, which is not an error."""
-    groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
+    # The groups are read outside the coordinator's thread, which may be waiting for the write lock.
+    groups = call.broker.coordinator.groups.classic
     await call.run(try_remove_dead, call.broker.engine, *request.groups)
-    found = await call.run(lambda: [_described(group_id, groups, call) for group_id in request.groups])
+    described = await call.run(lambda: [_described(group_id, groups, call) for group_id in request.groups])
     if request.include_authorized_operations:
-        for group in found:
+        for group in described:
             if not group.error_code:
                 group.authorized_operations = await call.run(call.authorized_operations, "GROUP", group.group_id)
-    return DescribeGroupsResponse(groups=found)
+    return DescribeGroupsResponse(groups=described)
 
 
 def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGroup:
@@ -51,47 +54,71 @@ def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGro
         check_group_id(group_id, may_be_empty=True)
         if groups.type_of(group_id) == "Classic":
             return _classic(groups.get(group_id))
+
         info = outline(call.broker.engine, group_id)
         if info is None:
             raise group_not_found(group_id)
         if info.type == "Share" or all(kafka_host(member) != LOCAL_HOST for member in info.members):
             raise GroupNotFoundError(f"the group {group_id!r} is not a classic group: use {info.type}GroupDescribe")
     except KafkaliteError as error:
-        code = 0 if call.version < 6 and isinstance(error, GroupNotFoundError) else code_of(error)
+        is_just_dead = call.version < FIRST_WITH_NOT_FOUND and isinstance(error, GroupNotFoundError)
+        code = 0 if is_just_dead else code_of(error)
         return DescribedGroup(
-            error_code=code, error_message=str(error), group_id=group_id, group_state="Dead", protocol_type="",
-            protocol_data="", members=(),
-        )  # fmt: skip
+            error_code=code,
+            error_message=str(error),
+            group_id=group_id,
+            group_state="Dead",
+            protocol_type="",
+            protocol_data="",
+            members=(),
+        )
     return _embedded(info, call)
 
 
 def _classic(group: ClassicGroup) -> DescribedGroup:
     protocol = group.protocol if group.state is ClassicGroupState.STABLE else None
+
     members = [
         DescribedGroupMember(
-            member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
-            client_host=one.client_host, member_metadata=one.metadata(protocol), member_assignment=one.assignment,
+            member_id=member.member_id,
+            group_instance_id=member.instance_id,
+            client_id=member.client_id,
+            client_host=member.client_host,
+            member_metadata=member.metadata(protocol),
+            member_assignment=member.assignment,
         )
-        for one in list(group.members.values())
-    ]  # fmt: skip
+        for member in list(group.members.values())
+    ]
     return DescribedGroup(
-        error_code=0, group_id=group.group_id, group_state=group.state, protocol_type=group.protocol_type,
-        protocol_data=protocol or "", members=members,
-    )  # fmt: skip
+        error_code=0,
+        group_id=group.group_id,
+        group_state=group.state,
+        protocol_type=group.protocol_type,
+        protocol_data=protocol or "",
+        members=members,
+    )
 
 
 def _embedded(info: GroupInfo, call: Call) -> DescribedGroup:
     members = [
         DescribedGroupMember(
-            member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
-            client_host=kafka_host(one), member_metadata=b"", member_assignment=_assignment(one, call),
+            member_id=member.member_id,
+            group_instance_id=member.instance_id,
+            client_id=member.client_id,
+            client_host=kafka_host(member),
+            member_metadata=b"",
+            member_assignment=_assignment(member, call),
         )
-        for one in info.members
-    ]  # fmt: skip
+        for member in info.members
+    ]
     return DescribedGroup(
-        error_code=0, group_id=info.group_id, group_state=info.state, protocol_type="consumer",
-        protocol_data=info.assignor, members=members,
-    )  # fmt: skip
+        error_code=0,
+        group_id=info.group_id,
+        group_state=info.state,
+        protocol_type="consumer",
+        protocol_data=info.assignor,
+        members=members,
+    )
 
 
 def _assignment(member: Embedded, call: Call) -> bytes:

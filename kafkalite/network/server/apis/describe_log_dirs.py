@@ -25,18 +25,27 @@ def describe_log_dirs(request: DescribeLogDirsRequest, call: Call) -> DescribeLo
     """Describe the requested partitions, or all."""
     if not call.allows("CLUSTER"):
         return DescribeLogDirsResponse(error_code=AUTHORIZATION_ERRORS["CLUSTER"], results=())
+
     admin = call.broker.store.admin
-    found = admin.partition_stats() if request.topics is None else []
-    wanted = {(topic.topic, number) for topic in request.topics or () for number in topic.partitions}
-    for name in sorted({name for name, _ in wanted}):
+    stats = admin.partition_stats() if request.topics is None else []
+    requested = {(topic.topic, number) for topic in request.topics or () for number in topic.partitions}
+    for name in sorted({name for name, _ in requested}):
         with contextlib.suppress(UnknownTopicError, InvalidTopicError):
-            found += [one for one in admin.partition_stats(name) if (name, one.partition) in wanted]
+            stats += [
+                partition for partition in admin.partition_stats(name) if (name, partition.partition) in requested
+            ]
+
     topics = []
-    row = partial(DescribeLogDirsPartition, offset_lag=0, is_future_key=False)
-    for name, some in groupby(found, lambda one: one.topic):
-        partitions = [row(partition_index=one.partition, partition_size=one.size_bytes or 0) for one in some]
+    described = partial(DescribeLogDirsPartition, offset_lag=0, is_future_key=False)
+    for name, topic_stats in groupby(stats, lambda partition: partition.topic):
+        partitions = [
+            described(partition_index=partition.partition, partition_size=partition.size_bytes or 0)
+            for partition in topic_stats
+        ]
         topics.append(DescribeLogDirsTopic(name=name, partitions=partitions))
+
     path = call.broker.engine.current_location().path
-    total, free = disk.total_bytes(path.parent), disk.free_bytes(path.parent)
+    total = disk.total_bytes(path.parent)
+    free = disk.free_bytes(path.parent)
     result = DescribeLogDirsResult(error_code=0, log_dir=str(path), topics=topics, total_bytes=total, usable_bytes=free)
     return DescribeLogDirsResponse(results=[result])

@@ -31,7 +31,7 @@ def describe_producers(request: DescribeProducersRequest, call: Call) -> Describ
     """Describe the producers, with a result for each partition."""
     topics = []
     for topic in request.topics:
-        partitions = [_partition(topic.name, one, call) for one in topic.partition_indexes]
+        partitions = [_partition(topic.name, number, call) for number in topic.partition_indexes]
         topics.append(TopicResponse(name=topic.name, partitions=partitions))
     return DescribeProducersResponse(topics=topics)
 
@@ -44,22 +44,27 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
             lambda snapshot: (snapshot.producers(log_id), list(call.broker.transactions.open(snapshot)))
         )
         topic_partition = TopicPartition(name, number)
-        begins = {one.producer_id: one.partitions.get(topic_partition, NO_BATCH) for one in ongoing}
+        first_offsets = {
+            transaction.producer_id: transaction.partitions.get(topic_partition, NO_BATCH) for transaction in ongoing
+        }
     except KafkaliteError as error:
         code = lookup_code_of(error, name)
         return PartitionResponse(partition_index=number, error_code=code, error_message=str(error), active_producers=())
-    active = [_producer(*row, begins) for row in producers.items()]
+
+    active = [_producer(*row, first_offsets) for row in producers.items()]
     return PartitionResponse(partition_index=number, error_code=0, active_producers=active)
 
 
-def _producer(producer_id: int, state: StoredProducerState, begins: Mapping[int, int]) -> ProducerState:
-    _, last_sequence, _ = state.batches[-1] if state.batches else (0, NO_SEQUENCE, 0)
-    begin = begins.get(producer_id, NO_BATCH)
+def _producer(producer_id: int, state: StoredProducerState, first_offsets: Mapping[int, int]) -> ProducerState:
+    last_sequence = NO_SEQUENCE
+    if state.batches:
+        _, last_sequence, _ = state.batches[-1]
+    first_offset = first_offsets.get(producer_id, NO_BATCH)
     return ProducerState(
         producer_id=producer_id,
         producer_epoch=state.epoch,
         last_sequence=last_sequence,
         last_timestamp=state.last_timestamp,
         coordinator_epoch=COORDINATOR_EPOCH if state.has_marker else NO_COORDINATOR_EPOCH,
-        current_txn_start_offset=NO_TRANSACTION if begin == NO_BATCH else begin,
+        current_txn_start_offset=NO_TRANSACTION if first_offset == NO_BATCH else first_offset,
     )

@@ -34,11 +34,15 @@ def describe_quorum(request: DescribeQuorumRequest, call: Call) -> DescribeQuoru
         call.check("CLUSTER")
     except RefusalError as error:
         return DescribeQuorumResponse(error_code=code_of(error), error_message=str(error), topics=())
+
     end = call.broker.engine.read(lambda snapshot: snapshot.high_watermark(CATALOG_LOG))
     topics = []
     for topic in request.topics:
-        partitions = [_partition(topic.topic_name, one.partition_index, end, brokers) for one in topic.partitions]
+        partitions = [
+            _partition(topic.topic_name, partition.partition_index, end, brokers) for partition in topic.partitions
+        ]
         topics.append(QuorumTopic(topic_name=topic.topic_name, partitions=partitions))
+
     nodes = [
         Node(node_id=node_id, listeners=[Listener(name="CONTROLLER", host=host, port=port)])
         for node_id, (host, port) in brokers.addresses.items()
@@ -50,17 +54,29 @@ def describe_quorum(request: DescribeQuorumRequest, call: Call) -> DescribeQuoru
 def _partition(name: str, number: int, end: int, brokers: Brokers) -> QuorumPartition:
     if (name, number) != (METADATA, 0):
         return QuorumPartition(
-            partition_index=number, error_code=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, leader_id=0, leader_epoch=0,
-            high_watermark=0, error_message=f"only partition 0 of {METADATA} has a quorum",
-        )  # fmt: skip
-    now = clock.now_ms()
-    voters = [
-        ReplicaState(replica_id=node_id, log_end_offset=end, last_fetch_timestamp=now, last_caught_up_timestamp=now)
-        if node_id in brokers.in_sync
-        else ReplicaState(replica_id=node_id, log_end_offset=UNKNOWN)
-        for node_id in brokers.addresses
-    ]
+            partition_index=number,
+            error_code=ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+            leader_id=0,
+            leader_epoch=0,
+            high_watermark=0,
+            error_message=f"only partition 0 of {METADATA} has a quorum",
+        )
+
+    now_ms = clock.now_ms()
+    voters = []
+    for node_id in brokers.addresses:
+        if node_id in brokers.in_sync:
+            voter = ReplicaState(
+                replica_id=node_id, log_end_offset=end, last_fetch_timestamp=now_ms, last_caught_up_timestamp=now_ms
+            )
+        else:
+            voter = ReplicaState(replica_id=node_id, log_end_offset=UNKNOWN)
+        voters.append(voter)
     return QuorumPartition(
-        partition_index=number, error_code=0, leader_id=brokers.leader, leader_epoch=brokers.epoch, high_watermark=end,
+        partition_index=number,
+        error_code=0,
+        leader_id=brokers.leader,
+        leader_epoch=brokers.epoch,
+        high_watermark=end,
         current_voters=voters,
-    )  # fmt: skip
+    )

@@ -38,49 +38,65 @@ async def describe_share_group_offsets(
     request: DescribeShareGroupOffsetsRequest, call: Call
 ) -> DescribeShareGroupOffsetsResponse:
     """Describe the offsets, with a result for each group."""
-    return DescribeShareGroupOffsetsResponse(groups=[await call.run(_described, one, call) for one in request.groups])
+    groups = [await call.run(_described, group, call) for group in request.groups]
+    return DescribeShareGroupOffsetsResponse(groups=groups)
 
 
-def _described(wanted: RequestGroup, call: Call) -> ResponseGroup:
+def _described(group: RequestGroup, call: Call) -> ResponseGroup:
     try:
-        progress = share_group(call, wanted.group_id).partitions
-    except (GroupNotFoundError, InvalidGroupIdError):  # as in Kafka, it has no offsets
+        progress = share_group(call, group.group_id).partitions
+    except (GroupNotFoundError, InvalidGroupIdError):
+        # As in Kafka, such a group has no offsets, which is not an error.
         progress = ()
     except KafkaliteError as error:
-        return ResponseGroup(group_id=wanted.group_id, error_code=code_of(error), error_message=str(error))
+        return ResponseGroup(group_id=group.group_id, error_code=code_of(error), error_message=str(error))
+
     by_topic: dict[str, dict[int, GroupPartition]] = {}
-    for one in progress:
-        by_topic.setdefault(one.topic, {})[one.partition] = one
+    for partition in progress:
+        by_topic.setdefault(partition.topic, {})[partition.partition] = partition
+
     numbers: Mapping[str, Sequence[int]]
-    if wanted.topics is None:
+    if group.topics is None:
         numbers = {name: list(known) for name, known in by_topic.items() if call.allows("TOPIC", name)}
     else:
-        numbers = {topic.topic_name: topic.partitions for topic in wanted.topics}
-    topics = [_topic(wanted.group_id, by_topic.get(name, {}), name, some, call) for name, some in numbers.items()]
-    return ResponseGroup(group_id=wanted.group_id, topics=topics)
+        numbers = {topic.topic_name: topic.partitions for topic in group.topics}
+    topics = [_topic(group.group_id, by_topic.get(name, {}), name, indexes, call) for name, indexes in numbers.items()]
+    return ResponseGroup(group_id=group.group_id, topics=topics)
 
 
 def _topic(
     group_id: str, known: Mapping[int, GroupPartition], name: str, numbers: Sequence[int], call: Call
 ) -> ResponseTopic:
-    topic_id, code, message = NO_UUID, 0, None
+    topic_id = NO_UUID
+    code = 0
+    message = None
     try:
         topic_id = call.topic(name).topic_id
     except UnknownTopicError:
         known = {}
     except KafkaliteError as error:
-        code, message = code_of(error), str(error)
+        code = code_of(error)
+        message = str(error)
+
     engine = call.broker.engine
-    started = engine.read(lambda snapshot: {one for one in known if has_state(snapshot, group_id, topic_id, one)})
+    started = engine.read(
+        lambda snapshot: {number for number in known if has_state(snapshot, group_id, topic_id, number)}
+    )
     partitions = []
     for number in numbers:
-        one = known[number] if number in started and not code else None
-        start, lag = (None, None) if one is None else (one.committed, one.lag)
-        partitions.append(
-            ResponsePartition(
-                partition_index=number, start_offset=NOT_KNOWN if start is None else start,
-                leader_epoch=call.broker.leader_epoch, lag=NOT_KNOWN if lag is None else lag, error_code=code,
-                error_message=message,
-            )
-        )  # fmt: skip
+        partition = ResponsePartition(
+            partition_index=number,
+            start_offset=NOT_KNOWN,
+            leader_epoch=call.broker.leader_epoch,
+            lag=NOT_KNOWN,
+            error_code=code,
+            error_message=message,
+        )
+        if number in started and not code:
+            progress = known[number]
+            if progress.committed is not None:
+                partition.start_offset = progress.committed
+            if progress.lag is not None:
+                partition.lag = progress.lag
+        partitions.append(partition)
     return ResponseTopic(topic_name=name, topic_id=topic_id, partitions=partitions)

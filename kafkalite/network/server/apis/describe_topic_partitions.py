@@ -33,21 +33,25 @@ def describe_topic_partitions(request: DescribeTopicPartitionsRequest, call: Cal
     if cursor is not None and (cursor.partition_index < 0 or (names and cursor.topic_name not in names)):
         refused = [_topic(name, NO_UUID, (), call, ErrorCode.INVALID_REQUEST) for name in names]
         return DescribeTopicPartitionsResponse(topics=refused)
-    first_name, first = ("", 0) if cursor is None else (cursor.topic_name, cursor.partition_index)
+
+    if cursor is None:
+        cursor = Cursor(topic_name="", partition_index=0)
     remaining = max(1, min(request.response_partition_limit, MAX_PARTITIONS_PER_REQUEST))
     topics: list[DescribeTopicPartitionsResponseTopic] = []
-    for name in names or _visible_topics(first_name, call):
-        if name < first_name:
+    for name in names or _visible_topics(cursor.topic_name, call):
+        if name < cursor.topic_name:
             continue
-        start = first if name == first_name else 0
+        start = cursor.partition_index if name == cursor.topic_name else 0
         if not remaining:
             next_cursor = Cursor(topic_name=name, partition_index=start)
             return DescribeTopicPartitionsResponse(topics=topics, next_cursor=next_cursor)
+
         try:
             topic = call.topic(name)
         except KafkaliteError as error:
             topics.append(_topic(name, NO_UUID, (), call, lookup_code_of(error, name)))
             continue
+
         numbers = range(topic.partition_count)[start : start + remaining]
         topics.append(_topic(name, topic.topic_id, numbers, call))
         remaining -= len(numbers)
@@ -67,17 +71,27 @@ def _visible_topics(first: str, call: Call) -> Iterator[str]:
 def _topic(
     name: str, topic_id: bytes, numbers: Sequence[int], call: Call, code: int = 0
 ) -> DescribeTopicPartitionsResponseTopic:
-    brokers, is_refused = call.brokers, code in (ErrorCode.INVALID_REQUEST, AUTHORIZATION_ERRORS["TOPIC"])
-    replicas, offline = list(brokers.addresses), brokers.offline
+    brokers = call.brokers
+    replicas = list(brokers.addresses)
+    offline = brokers.offline
     partitions = [
         DescribeTopicPartitionsResponsePartition(
-            error_code=0, partition_index=number, leader_id=brokers.leader, leader_epoch=brokers.epoch,
-            replica_nodes=replicas, isr_nodes=brokers.in_sync, offline_replicas=offline,
-            eligible_leader_replicas=(), last_known_elr=(),  # the Java client fails at null
+            error_code=0,
+            partition_index=number,
+            leader_id=brokers.leader,
+            leader_epoch=brokers.epoch,
+            replica_nodes=replicas,
+            isr_nodes=brokers.in_sync,
+            offline_replicas=offline,
+            eligible_leader_replicas=(),
+            last_known_elr=(),  # The Java client fails if these are null.
         )
         for number in numbers
-    ]  # fmt: skip
+    ]
+
+    operations = OPERATIONS_OMITTED
+    if code not in (ErrorCode.INVALID_REQUEST, AUTHORIZATION_ERRORS["TOPIC"]):
+        operations = call.authorized_operations("TOPIC", name)
     return DescribeTopicPartitionsResponseTopic(
-        error_code=code, name=name, topic_id=topic_id, partitions=partitions,
-        topic_authorized_operations=OPERATIONS_OMITTED if is_refused else call.authorized_operations("TOPIC", name),
-    )  # fmt: skip
+        error_code=code, name=name, topic_id=topic_id, partitions=partitions, topic_authorized_operations=operations
+    )

@@ -28,28 +28,36 @@ def _state(name: str, call: Call) -> TransactionState:
     engine = call.broker.engine
     if not call.allows("TRANSACTIONAL_ID", name):
         return _refused(name, AUTHORIZATION_ERRORS["TRANSACTIONAL_ID"])
-    found = engine.read(lambda snapshot: read(snapshot, name))
-    if found.producer_id < 0:
-        return _refused(name, ErrorCode.TRANSACTIONAL_ID_NOT_FOUND if name else ErrorCode.INVALID_REQUEST)
+    stored = engine.read(lambda snapshot: read(snapshot, name))
+    if stored.producer_id < 0:
+        code = ErrorCode.TRANSACTIONAL_ID_NOT_FOUND if name else ErrorCode.INVALID_REQUEST
+        return _refused(name, code)
+
     topics = [
-        TopicData(topic=topic, partitions=[one.partition for one in topic_partitions])
-        for topic, topic_partitions in groupby(sorted(found.partitions), lambda topic_partition: topic_partition.topic)
+        TopicData(topic=topic, partitions=[partition.partition for partition in topic_partitions])
+        for topic, topic_partitions in groupby(sorted(stored.partitions), lambda topic_partition: topic_partition.topic)
         if call.allows("TOPIC", topic)
     ]
     return TransactionState(
         error_code=0,
         transactional_id=name,
-        transaction_state=found.state.kafka_name,
-        transaction_timeout_ms=found.timeout_ms,
-        transaction_start_time_ms=found.started_ms,
-        producer_id=found.producer_id,
-        producer_epoch=found.epoch,
+        transaction_state=stored.state.kafka_name,
+        transaction_timeout_ms=stored.timeout_ms,
+        transaction_start_time_ms=stored.started_ms,
+        producer_id=stored.producer_id,
+        producer_epoch=stored.epoch,
         topics=topics,
     )
 
 
 def _refused(name: str, code: int) -> TransactionState:
     return TransactionState(
-        error_code=code, transactional_id=name, transaction_state="", transaction_timeout_ms=0,
-        transaction_start_time_ms=0, producer_id=0, producer_epoch=0, topics=(),
-    )  # fmt: skip
+        error_code=code,
+        transactional_id=name,
+        transaction_state="",
+        transaction_timeout_ms=0,
+        transaction_start_time_ms=0,
+        producer_id=0,
+        producer_epoch=0,
+        topics=(),
+    )

@@ -30,18 +30,26 @@ def describe_user_scram_credentials(
         call.check("CLUSTER")
     except RefusalError as error:
         return DescribeUserScramCredentialsResponse(error_code=code_of(error), error_message=str(error), results=())
+
     names = dict.fromkeys(user.name for user in request.users or ()) or user_names(call.broker.engine)
-    twice = duplicates(user.name for user in request.users or ())
-    results = [_described(name, call, is_repeated=name in twice) for name in names]
+    repeated = duplicates(user.name for user in request.users or ())
+    results = [_described(name, call, is_repeated=name in repeated) for name in names]
     return DescribeUserScramCredentialsResponse(results=results)
 
 
 def _described(name: str, call: Call, *, is_repeated: bool) -> DescribeUserScramCredentialsResult:
-    code, message, infos = 0, None, []
+    code = 0
+    message = None
+    infos = []
     if is_repeated:
-        code, message = ErrorCode.DUPLICATE_RESOURCE, f"the request names user {name!r} twice: name it once"
-    elif found := credentials(call.broker.engine, name):
-        infos = [CredentialInfo(mechanism=NUMBERS[one], iterations=each.iterations) for one, each in found.items()]
+        code = ErrorCode.DUPLICATE_RESOURCE
+        message = f"the request names user {name!r} twice: name it once"
+    elif stored := credentials(call.broker.engine, name):
+        infos = [
+            CredentialInfo(mechanism=NUMBERS[mechanism], iterations=credential.iterations)
+            for mechanism, credential in stored.items()
+        ]
     else:
-        code, message = ErrorCode.RESOURCE_NOT_FOUND, f"there is no user {name!r}"
+        code = ErrorCode.RESOURCE_NOT_FOUND
+        message = f"there is no user {name!r}"
     return DescribeUserScramCredentialsResult(user=name, error_code=code, error_message=message, credential_infos=infos)

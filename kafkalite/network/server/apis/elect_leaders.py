@@ -21,6 +21,7 @@ def elect_leaders(request: ElectLeadersRequest, call: Call) -> ElectLeadersRespo
         call.check("CLUSTER")
     except RefusalError as error:
         return ElectLeadersResponse(error_code=code_of(error), replica_election_results=())
+
     results = []
     for topic in request.topic_partitions or ():
         partitions = [_partition(topic.topic, number, call) for number in topic.partitions]

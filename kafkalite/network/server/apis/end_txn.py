@@ -26,8 +26,8 @@ def end_txn(request: EndTxnRequest, call: Call) -> EndTxnResponse:
 
     try:
         call.check("TRANSACTIONAL_ID", request.transactional_id)
-        found = call.broker.transactions.end(producer, is_commit=request.committed, gets_epoch=gets_epoch)
+        state = call.broker.transactions.end(producer, is_commit=request.committed, gets_epoch=gets_epoch)
     except KafkaliteError as error:
         code = fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
         return EndTxnResponse(error_code=code)
-    return EndTxnResponse(error_code=0, producer_id=found.producer_id, producer_epoch=found.epoch)
+    return EndTxnResponse(error_code=0, producer_id=state.producer_id, producer_epoch=state.epoch)

@@ -76,33 +76,42 @@ async def fetch(request: FetchRequest, call: Call) -> FetchResponse:
     """Read, and wait until there is enough."""
     if request.session_epoch not in FULL_FETCH_EPOCHS:
         return FetchResponse(error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND, responses=())
+
     deadline = Deadline(min(max(request.max_wait_ms, 0), MAX_WAIT_MS) / 1000)
-    found = await _read_in_thread(request, call)
-    while found.size < min(request.min_bytes, MAX_MIN_BYTES) and found.ends and not deadline.passed():
-        count = sum(len(one.batches) + one.joined for one in found.outcomes if isinstance(one, FetchedPartition))
-        if count >= MAX_FETCHED_BATCHES:
+    result = await _read_in_thread(request, call)
+    while result.size < min(request.min_bytes, MAX_MIN_BYTES) and result.ends and not deadline.passed():
+        batch_count = sum(
+            len(outcome.batches) + outcome.joined
+            for outcome in result.outcomes
+            if isinstance(outcome, FetchedPartition)
+        )
+        if batch_count >= MAX_FETCHED_BATCHES:
             break
+
         with call.stream.cancelable():
-            if found.size:
-                pause = PAUSE_SECONDS + PAUSE_PER_BATCH_SECONDS * (count + len(found.ends))
+            if result.size:
+                pause = PAUSE_SECONDS + PAUSE_PER_BATCH_SECONDS * (batch_count + len(result.ends))
                 await asyncio.sleep(min(pause, deadline.left()))
-            await _wait_for_change(call.broker, found, deadline)
-        if len(found.ends) <= MAX_LOOP_PARTITIONS and not found.size and call.broker.can_read():
+            await _wait_for_change(call.broker, result, deadline)
+
+        # The event loop tries a small read itself. If that exceeds its budget, a thread repeats it.
+        if len(result.ends) <= MAX_LOOP_PARTITIONS and not result.size and call.broker.can_read():
             with suppress(OverBudgetError):
-                found = Budget(QUICK_ENTRIES, QUICK_BYTES, is_strict=True).run(_read, request, call, SMALL_BYTES)
+                result = Budget(QUICK_ENTRIES, QUICK_BYTES, is_strict=True).run(_read, request, call, SMALL_BYTES)
                 continue
-        found = await _read_in_thread(request, call)
-    outcomes = iter(found.outcomes)
+        result = await _read_in_thread(request, call)
+
+    outcomes = iter(result.outcomes)
     responses = []
     for topic in request.topics:
         if topic.partitions:
-            partitions = [_response(one.partition, next(outcomes), request) for one in topic.partitions]
+            partitions = [_response(requested.partition, next(outcomes), request) for requested in topic.partitions]
             responses.append(FetchableTopicResponse(topic=topic.topic, topic_id=topic.topic_id, partitions=partitions))
     return FetchResponse(responses=responses)
 
 
 async def _read_in_thread(request: FetchRequest, call: Call) -> _ReadResult:
-    requested = sum(max(0, one.partition_max_bytes) for topic in request.topics for one in topic.partitions)
+    requested = sum(max(0, partition.partition_max_bytes) for topic in request.topics for partition in topic.partitions)
     with call.stream.response_budget(min(request.max_bytes, MAX_RESPONSE_BYTES, requested)) as max_bytes:
         return await call.run(_read, request, call, max_bytes)
 
@@ -110,68 +119,98 @@ async def _read_in_thread(request: FetchRequest, call: Call) -> _ReadResult:
 def _read(request: FetchRequest, call: Call, max_bytes: int) -> _ReadResult:
     broker = call.broker
     positions = broker.engine.positions()
-    found = [one for topic in request.topics for one in _fetch_ranges(call, topic)]
-    wanted = [one for one in found if isinstance(one, FetchRange)]
+    entries = [entry for topic in request.topics for entry in _fetch_ranges(call, topic)]
+    ranges = [entry for entry in entries if isinstance(entry, FetchRange)]
     reads_committed = request.isolation_level == READ_COMMITTED
     limit = call.max_fetch_bytes(min(request.max_bytes, max_bytes))
-    fetched = broker.logs.fetch(wanted, limit, reads_committed=reads_committed)
-    results = iter([code_of(one) if isinstance(one, KafkaliteError) else one for one in fetched])
-    outcomes = [next(results) if isinstance(one, FetchRange) else one for one in found]
-    batches = [one for one in outcomes if isinstance(one, FetchedPartition)]
+    fetched = broker.logs.fetch(ranges, limit, reads_committed=reads_committed)
+
+    # Merge the results with the error codes of the partitions that were not read, in the order of the request.
+    results = iter([code_of(result) if isinstance(result, KafkaliteError) else result for result in fetched])
+    outcomes = [next(results) if isinstance(entry, FetchRange) else entry for entry in entries]
+    partitions = [outcome for outcome in outcomes if isinstance(outcome, FetchedPartition)]
+
+    # After an error, or once the read's budget is spent, the response is sent without waiting.
     ends = {}
-    if len(batches) == len(outcomes) and not is_budget_spent():
+    if len(partitions) == len(outcomes) and not is_budget_spent():
         ends = {
-            one.topic.log_id(one.partition): batch.high_watermark for one, batch in zip(wanted, batches, strict=True)
+            fetch_range.topic.log_id(fetch_range.partition): partition.high_watermark
+            for fetch_range, partition in zip(ranges, partitions, strict=True)
         }
-    # As in Kafka, `min_bytes` counts the log's bytes. Otherwise a full response of runs would wait for more.
-    size = sum(sum(map(len, one.batches)) + one.joined * HEADER_SIZE for one in batches)
+
+    # As in Kafka, `min_bytes` counts the log's bytes, including the headers that were dropped when batches were joined.
+    # Otherwise a full response of joined batches would wait for more.
+    size = sum(sum(map(len, partition.batches)) + partition.joined * HEADER_SIZE for partition in partitions)
     return _ReadResult(outcomes, size, ends, positions)
 
 
 def _fetch_ranges(call: Call, topic: FetchTopic) -> list[FetchRange | int]:
+    """Return what to read from each partition of a topic, or its error code."""
     epoch = call.broker.leader_epoch
-    codes = [epoch_error_code(max(one.current_leader_epoch, UNSPECIFIED), epoch) for one in topic.partitions]
+    codes = [
+        epoch_error_code(max(partition.current_leader_epoch, UNSPECIFIED), epoch) for partition in topic.partitions
+    ]
     try:
-        found = call.topic(topic.topic, topic.topic_id)
+        state = call.topic(topic.topic, topic.topic_id)
     except KafkaliteError as error:
         return [code or code_of(error) for code in codes]
+
     marks_end = call.version >= END_MARKER_VERSION
     is_worker = call.stream.is_worker
-    return [
-        code
-        or FetchRange(
-            found, one.partition, one.fetch_offset, one.partition_max_bytes, marks_end=marks_end, decompresses=is_worker
+    entries: list[FetchRange | int] = []
+    for code, partition in zip(codes, topic.partitions, strict=True):
+        if code:
+            entries.append(code)
+            continue
+        entries.append(
+            FetchRange(
+                state,
+                partition.partition,
+                partition.fetch_offset,
+                partition.partition_max_bytes,
+                marks_end=marks_end,
+                decompresses=is_worker,
+            )
         )
-        for code, one in zip(codes, topic.partitions, strict=True)
-    ]
+    return entries
 
 
-async def _wait_for_change(broker: Broker, found: _ReadResult, deadline: Deadline) -> None:
+async def _wait_for_change(broker: Broker, result: _ReadResult, deadline: Deadline) -> None:
     """Return when a log has grown, a topic was changed, or the deadline has passed."""
-    changes, ends = Changes(broker.engine, found.positions), found.ends
+    changes = Changes(broker.engine, result.positions)
+    ends = result.ends
 
     def has_changed(snapshot: Snapshot) -> bool:
-        if snapshot.positions.catalog != found.positions.catalog:
+        if snapshot.positions.catalog != result.positions.catalog:
             return True
         grown = changes.take(snapshot.positions, len(ends))
         logs = ends if grown is None else filter(ends.__contains__, grown)
         return any(snapshot.high_watermark(log_id) != ends[log_id] for log_id in logs)
 
-    await broker.wait_for_change(Interest(ends), found.positions, lambda: broker.engine.read(has_changed), deadline)
+    await broker.wait_for_change(Interest(ends), result.positions, lambda: broker.engine.read(has_changed), deadline)
 
 
 def _response(partition: int, outcome: FetchedPartition | int, request: FetchRequest) -> PartitionData:
     if isinstance(outcome, int):
         is_null = outcome in (ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.UNKNOWN_LEADER_EPOCH)
         return PartitionData(
-            partition_index=partition, error_code=outcome, high_watermark=-1, records=(),
+            partition_index=partition,
+            error_code=outcome,
+            high_watermark=-1,
+            records=(),
             aborted_transactions=None if is_null else (),
-        )  # fmt: skip
+        )
+
     aborted = [
-        AbortedTransaction(producer_id=one.producer_id, first_offset=one.first_offset) for one in outcome.aborted
+        AbortedTransaction(producer_id=transaction.producer_id, first_offset=transaction.first_offset)
+        for transaction in outcome.aborted
     ]
     return PartitionData(
-        partition_index=partition, error_code=0, high_watermark=outcome.high_watermark,
-        last_stable_offset=outcome.last_stable_offset, log_start_offset=outcome.log_start_offset,
-        aborted_transactions=aborted if request.isolation_level == READ_COMMITTED else None, records=outcome.batches,
-    )  # fmt: skip
+        partition_index=partition,
+        error_code=0,
+        high_watermark=outcome.high_watermark,
+        last_stable_offset=outcome.last_stable_offset,
+        log_start_offset=outcome.log_start_offset,
+        aborted_transactions=aborted if request.isolation_level == READ_COMMITTED else None,
+        records=outcome.batches,
+    )

@@ -24,13 +24,17 @@ KINDS: Final[Sequence[ResourceType]] = ("GROUP", "TRANSACTIONAL_ID")
 @Endpoint(FIND_COORDINATOR, {"GROUP": "DESCRIBE", "TRANSACTIONAL_ID": "DESCRIBE"}, READS)
 async def find_coordinator(request: FindCoordinatorRequest, call: Call) -> FindCoordinatorResponse:
     """Find the coordinators. Before version 4, a request has one key, and its result is at the top level."""
-    keys = request.coordinator_keys if call.version >= 4 else [request.key]
+    has_several = call.version >= 4
+    keys = request.coordinator_keys if has_several else [request.key]
     brokers = call.brokers_to_announce()
-    found = await call.run(lambda: [_found(request.key_type, key, brokers, call) for key in keys])
-    if call.version >= 4:
-        return FindCoordinatorResponse(coordinators=found)
-    only = found[0]
-    message = only.error_message or (None if only.error_code else "NONE")  # as Kafka names no error
+    coordinators = await call.run(lambda: [_found(request.key_type, key, brokers, call) for key in keys])
+    if has_several:
+        return FindCoordinatorResponse(coordinators=coordinators)
+
+    only = coordinators[0]
+    message = only.error_message or None
+    if not message and not only.error_code:
+        message = "NONE"  # Kafka sends the name of the error code 0.
     return FindCoordinatorResponse(
         error_code=only.error_code, error_message=message, node_id=only.node_id, host=only.host, port=only.port
     )

@@ -23,8 +23,9 @@ async def incremental_alter_configs(
     request: IncrementalAlterConfigsRequest, call: Call
 ) -> IncrementalAlterConfigsResponse:
     """For each resource, make all changes or none."""
-    wanted = []
-    for one in request.resources:
-        changes = [Change(entry.name, entry.config_operation, entry.value) for entry in one.configs]
-        wanted.append(Alteration(one.resource_type, one.resource_name, changes))
-    return IncrementalAlterConfigsResponse(responses=await call.run(alter_all, wanted, request.validate_only, call))
+    alterations = []
+    for resource in request.resources:
+        changes = [Change(entry.name, entry.config_operation, entry.value) for entry in resource.configs]
+        alterations.append(Alteration(resource.resource_type, resource.resource_name, changes))
+    responses = await call.run(alter_all, alterations, request.validate_only, call)
+    return IncrementalAlterConfigsResponse(responses=responses)

@@ -33,23 +33,28 @@ FIRST_WITH_PRODUCER_FENCED: Final = 4
 )
 async def init_producer_id(request: InitProducerIdRequest, call: Call) -> InitProducerIdResponse:
     """Return a producer id and its epoch."""
-    name, timeout_ms = request.transactional_id, request.transaction_timeout_ms
+    name = request.transactional_id
+    timeout_ms = request.transaction_timeout_ms
     code = await call.run(_refusal, name, call)
     if not code and (request.producer_id == -1) != (request.producer_epoch == -1):
         code = ErrorCode.INVALID_REQUEST
     if code:
         return InitProducerIdResponse(error_code=code, producer_epoch=-1)
+
     if name is None:
         return InitProducerIdResponse(error_code=0, producer_id=new_producer_id(), producer_epoch=0)
     if not 0 < timeout_ms <= call.broker.settings["transaction_max_timeout_ms"]:
         return InitProducerIdResponse(error_code=ErrorCode.INVALID_TRANSACTION_TIMEOUT, producer_epoch=-1)
-    claimed = None if request.producer_id < 0 else (request.producer_id, request.producer_epoch)
+
+    claimed = None
+    if request.producer_id >= 0:
+        claimed = (request.producer_id, request.producer_epoch)
     try:
-        found = await call.write(call.broker.transactions.claim, name, timeout_ms, claimed)
+        state = await call.write(call.broker.transactions.claim, name, timeout_ms, claimed)
     except KafkaliteError as error:
         code = fencing_code_of(error, has_producer_fenced=call.version >= FIRST_WITH_PRODUCER_FENCED)
         return InitProducerIdResponse(error_code=code, producer_epoch=-1)
-    return InitProducerIdResponse(error_code=0, producer_id=found.producer_id, producer_epoch=found.epoch)
+    return InitProducerIdResponse(error_code=0, producer_id=state.producer_id, producer_epoch=state.epoch)
 
 
 def _refusal(name: str | None, call: Call) -> int:
@@ -60,10 +65,13 @@ def _refusal(name: str | None, call: Call) -> int:
     try:
         if name is not None:
             call.check("TRANSACTIONAL_ID", name)
-        elif call.allows("CLUSTER") or not call.broker.authorizer.rules().allows_some(
-            call.client, call.permissions["TOPIC"], "TOPIC"
-        ):
+        elif call.allows("CLUSTER"):
+            # The client is authorized, but `check` also raises the errors that a test has injected.
             call.check("CLUSTER")
+        else:
+            rules = call.broker.authorizer.rules()
+            if not rules.allows_some(call.client, call.permissions["TOPIC"], "TOPIC"):
+                call.check("CLUSTER")
     except RefusalError as error:
         return error.kafka_code
     return 0

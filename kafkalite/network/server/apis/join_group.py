@@ -27,45 +27,63 @@ from kafkalite.system.loop.threads import READS
 async def join_group(request: JoinGroupRequest, call: Call) -> JoinGroupResponse:
     """Since version 4 a new member is given its id first, and joins again with it (KIP-394)."""
     version = call.version
-    protocols = tuple(AssignmentProtocol(one.name, bytes(one.metadata)) for one in request.protocols)
+    protocols = tuple(AssignmentProtocol(protocol.name, bytes(protocol.metadata)) for protocol in request.protocols)
+    # Version 0 has no rebalance timeout.
+    rebalance_timeout_ms = request.rebalance_timeout_ms if version else request.session_timeout_ms
+
     try:
         _check_session_timeout(request, call)
         joined: JoinResult = await call.send_to_group(
             request.group_id,
             lambda answer: ClassicJoin(
-                answer, request.member_id, new_member_id(call.client_id), request.protocol_type, protocols,
-                request.session_timeout_ms, request.rebalance_timeout_ms if version else request.session_timeout_ms,
-                request.group_instance_id, call.client_id, call.client_host,
-                must_know_id=version >= 4, can_skip_assignment=version >= 9,
+                answer,
+                request.member_id,
+                new_member_id(call.client_id),
+                request.protocol_type,
+                protocols,
+                request.session_timeout_ms,
+                rebalance_timeout_ms,
+                request.group_instance_id,
+                call.client_id,
+                call.client_host,
+                must_know_id=version >= 4,
+                can_skip_assignment=version >= 9,
             ),
-        )  # fmt: skip
+        )
         if not joined.code and request.protocol_type == CONSUMER_TYPE:
-            await call.write(_record_join, request.group_id, dict(protocols).get(joined.protocol or "", b""), call)
+            subscription = dict(protocols).get(joined.protocol or "", b"")
+            await call.write(_record_join, request.group_id, subscription, call)
     except KafkaliteError as error:
         joined = JoinResult(None, code_of(error), request.member_id)
+
+    no_protocol = "" if version < 7 else None
     return JoinGroupResponse(
         error_code=joined.code,
         generation_id=joined.generation,
         protocol_type=joined.protocol_type,
-        protocol_name=joined.protocol or ("" if version < 7 else None),
+        protocol_name=joined.protocol or no_protocol,
         leader=joined.leader,
         skip_assignment=joined.skips_assignment,
         member_id=joined.member_id,
         members=[
-            JoinGroupResponseMember(member_id=one.member_id, group_instance_id=one.instance_id, metadata=one.metadata)
-            for one in joined.members
+            JoinGroupResponseMember(
+                member_id=member.member_id, group_instance_id=member.instance_id, metadata=member.metadata
+            )
+            for member in joined.members
         ],
     )
 
 
 def _record_join(group_id: str, subscription: bytes, call: Call) -> None:
-    with suppress(ValueError):  # as in Kafka, a classic member's subscription may be any bytes
+    with suppress(ValueError):  # As in Kafka, a classic member's subscription may be any bytes.
         record_join(call.broker.engine, group_id, SubscribedTopics.read(subscription).topics, call.may_read)
 
 
 def _check_session_timeout(request: JoinGroupRequest, call: Call) -> None:
-    minimum, maximum = (call.broker.settings[f"group_{end}_session_timeout_ms"] for end in ("min", "max"))
+    minimum = call.broker.settings["group_min_session_timeout_ms"]
+    maximum = call.broker.settings["group_max_session_timeout_ms"]
     if not minimum <= request.session_timeout_ms <= maximum:
+        # The errors for a forbidden or invalid group take precedence.
         call.check("GROUP", request.group_id)
         check_group_id(request.group_id)
         raise RefusalError(

@@ -20,10 +20,10 @@ async def leave_group(request: LeaveGroupRequest, call: Call) -> LeaveGroupRespo
     """An administrator may remove a static member by its instance id alone."""
     has_several = call.version >= 3
     members = request.members if has_several else (MemberIdentity(member_id=request.member_id),)
-    leaving = tuple(LeavingMember(one.member_id, one.group_instance_id) for one in members)
+    leaving = tuple(LeavingMember(member.member_id, member.group_instance_id) for member in members)
     left: LeaveResult = await call.send_to_group(request.group_id, lambda answer: ClassicLeave(answer, leaving))
     outcomes = [
-        MemberResponse(member_id=one.member_id, group_instance_id=one.group_instance_id, error_code=code)
-        for one, code in zip(members, left.codes, strict=True)
+        MemberResponse(member_id=member.member_id, group_instance_id=member.group_instance_id, error_code=code)
+        for member, code in zip(members, left.codes, strict=True)
     ]
     return LeaveGroupResponse(error_code=0 if has_several else left.codes[0], members=outcomes)

@@ -26,15 +26,17 @@ async def list_config_resources(request: ListConfigResourcesRequest, call: Call)
         await call.run(call.check, "CLUSTER")
     except RefusalError as error:
         return ListConfigResourcesResponse(error_code=code_of(error), config_resources=())
+
     if not call.version:
         return ListConfigResourcesResponse(error_code=0, config_resources=())
     types = set(request.resource_types)
     if not types <= {TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP}:
         return ListConfigResourcesResponse(error_code=ErrorCode.UNSUPPORTED_VERSION, config_resources=())
+
     names = await call.run(call.broker.engine.topic_names)
-    found = [(TOPIC, name) for name in names] + [(BROKER, str(one)) for one in call.brokers.addresses]
-    found += [(GROUP, name) for name in await call.run(call.broker.engine.read, group_config.group_ids)]
+    existing = [(TOPIC, name) for name in names] + [(BROKER, str(node_id)) for node_id in call.brokers.addresses]
+    existing += [(GROUP, name) for name in await call.run(call.broker.engine.read, group_config.group_ids)]
     resources = [
-        ConfigResource(resource_name=name, resource_type=kind) for kind, name in found if not types or kind in types
+        ConfigResource(resource_name=name, resource_type=kind) for kind, name in existing if not types or kind in types
     ]
     return ListConfigResourcesResponse(error_code=0, config_resources=resources)

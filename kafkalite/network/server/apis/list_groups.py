@@ -12,9 +12,11 @@ from kafkalite.system.loop.threads import SCANS
 @Endpoint(LIST_GROUPS, {"GROUP": "DESCRIBE", "CLUSTER": "DESCRIBE"}, SCANS, max_items=MAX_FILTERS)
 async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsResponse:
     """List the groups with the requested states and types, or all."""
-    if not call.broker.is_coordinator:  # clients ask every broker
+    if not call.broker.is_coordinator:
+        # Clients ask every broker and merge the results, so only the coordinator lists groups.
         return ListGroupsResponse(error_code=0, groups=())
-    listed = await call.run(lambda: [one for group_id in _allowed(call) if (one := _listed(group_id, call))])
+
+    listed = await call.run(_all_listed, call)
     if states := {state.strip().lower() for state in request.states_filter}:
         listed = [group for group in listed if group.group_state.lower() in states]
     if types := {kind.lower() for kind in request.types_filter}:
@@ -22,17 +24,25 @@ async def list_groups(request: ListGroupsRequest, call: Call) -> ListGroupsRespo
     return ListGroupsResponse(error_code=0, groups=listed)
 
 
+def _all_listed(call: Call) -> list[ListedGroup]:
+    groups = [_listed(group_id, call) for group_id in _allowed(call)]
+    return [group for group in groups if group is not None]
+
+
 def _allowed(call: Call) -> list[str]:
     """Return all groups if the client has DESCRIBE on the cluster, or else those that it may describe."""
-    engine, sees_all = call.broker.engine, call.allows("CLUSTER")
+    engine = call.broker.engine
+    sees_all = call.allows("CLUSTER")
     try_remove_dead(engine)
-    found = {*group_ids(engine), *call.broker.coordinator.groups.classic.active_ids()}
-    return [one for one in sorted(found) if sees_all or call.allows("GROUP", one)]
+    all_ids = {*group_ids(engine), *call.broker.coordinator.groups.classic.active_ids()}
+    return [group_id for group_id in sorted(all_ids) if sees_all or call.allows("GROUP", group_id)]
 
 
 def _listed(group_id: str, call: Call) -> ListedGroup | None:
-    groups = call.broker.coordinator.groups.classic  # not in its thread, which may be waiting for the write lock
-    engine, kind = call.broker.engine, groups.type_of(group_id)
+    # The groups are read outside the coordinator's thread, which may be waiting for the write lock.
+    groups = call.broker.coordinator.groups.classic
+    engine = call.broker.engine
+    kind = groups.type_of(group_id)
     if kind == "Consumer":
         loaded, _ = engine.read(lambda snapshot: load_live_group(engine, snapshot, group_id))
         state = call.broker.coordinator.groups.consumer.as_reported(loaded)
@@ -42,6 +52,7 @@ def _listed(group_id: str, call: Call) -> ListedGroup | None:
         return ListedGroup(
             group_id=group_id, protocol_type=group.protocol_type, group_state=group.state, group_type="classic"
         )
+
     info = outline(engine, group_id)
     if info is None:
         return None

@@ -46,7 +46,7 @@ MAX_SEARCH_SECONDS: Final = 5.0
 @Endpoint(LIST_OFFSETS, {"TOPIC": "DESCRIBE"}, READS)
 async def list_offsets(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
     """Look up the offsets, with a result for each partition. One that is named twice is refused, as in Kafka."""
-    if any(one.timestamp not in BOUNDS for topic in request.topics for one in topic.partitions):
+    if any(partition.timestamp not in BOUNDS for topic in request.topics for partition in topic.partitions):
         call = call._replace(pool=SCANS)
     return await call.run(_list, request, call)
 
@@ -58,43 +58,53 @@ def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
         call.broker.verify_leadership()
     except NotLeaderError as error:
         refusal = code_of(error)
+
     cpu_end = clock.thread_cpu_seconds() + MAX_SEARCH_SECONDS
-    counts = Counter((topic.name, one.partition_index) for topic in request.topics for one in topic.partitions)
+    counts = Counter(
+        (topic.name, partition.partition_index) for topic in request.topics for partition in topic.partitions
+    )
     topics = []
     for topic in request.topics:
         partitions = []
-        for number, wanted in {one.partition_index: one for one in topic.partitions}.items():
-            if refusal or counts[topic.name, number] > 1:
-                code = refusal or ErrorCode.INVALID_REQUEST
+        for number, requested in {partition.partition_index: partition for partition in topic.partitions}.items():
+            if refusal:
+                partitions.append(ListOffsetsPartitionResponse(partition_index=number, error_code=refusal))
+            elif counts[topic.name, number] > 1:
+                code = ErrorCode.INVALID_REQUEST
                 partitions.append(ListOffsetsPartitionResponse(partition_index=number, error_code=code))
             else:
-                partitions.append(_one(topic.name, wanted, call, reads_committed, cpu_end))
+                partitions.append(_list_partition(topic.name, requested, call, reads_committed, cpu_end))
         topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=partitions))
     return ListOffsetsResponse(topics=topics)
 
 
-def _one(
-    name: str, wanted: ListOffsetsPartition, call: Call, reads_committed: bool, cpu_end: float
+def _list_partition(
+    name: str, requested: ListOffsetsPartition, call: Call, reads_committed: bool, cpu_end: float
 ) -> ListOffsetsPartitionResponse:
-    number, timestamp_ms = wanted.partition_index, wanted.timestamp
-    code = epoch_error_code(wanted.current_leader_epoch, call.broker.leader_epoch)
+    number = requested.partition_index
+    timestamp_ms = requested.timestamp
+    code = epoch_error_code(requested.current_leader_epoch, call.broker.leader_epoch)
     if not code and timestamp_ms not in BOUNDS and clock.thread_cpu_seconds() > cpu_end:
         code = ErrorCode.REQUEST_TIMED_OUT
     if timestamp_ms < 0 and call.version < FIRST_VERSIONS.get(timestamp_ms, call.version + 1):
         code = ErrorCode.UNSUPPORTED_VERSION
     if code:
         return ListOffsetsPartitionResponse(partition_index=number, error_code=code)
+
     try:
         topic = call.topic(name)
         if timestamp_ms in (LATEST_REMOTE, EARLIEST_PENDING_UPLOAD):
-            topic.log_id(number)
+            topic.log_id(number)  # This raises for an unknown partition.
             return ListOffsetsPartitionResponse(partition_index=number, error_code=0)
         if timestamp_ms == EARLIEST_LOCAL:
             timestamp_ms = EARLIEST
-        found = call.broker.logs.list_offset(topic, number, timestamp_ms, reads_committed=reads_committed)
+        position = call.broker.logs.list_offset(topic, number, timestamp_ms, reads_committed=reads_committed)
     except KafkaliteError as error:
         return ListOffsetsPartitionResponse(partition_index=number, error_code=code_of(error))
     return ListOffsetsPartitionResponse(
-        partition_index=number, error_code=0, timestamp=found.timestamp_ms, offset=found.offset,
-        leader_epoch=call.broker.leader_epoch if found.offset >= 0 else -1,
-    )  # fmt: skip
+        partition_index=number,
+        error_code=0,
+        timestamp=position.timestamp_ms,
+        offset=position.offset,
+        leader_epoch=call.broker.leader_epoch if position.offset >= 0 else -1,
+    )

@@ -25,12 +25,15 @@ TRANSIENT_STATES = {"PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"
 async def list_transactions(request: ListTransactionsRequest, call: Call) -> ListTransactionsResponse:
     """List the ids that match all filters of the request."""
     try:
-        found = await call.run(_listed, request, call)
+        listed = await call.run(_listed, request, call)
     except KafkaliteError as error:
         return ListTransactionsResponse(error_code=code_of(error), unknown_state_filters=(), transaction_states=())
+
     states = [
-        TransactionState(transactional_id=one.name, producer_id=one.producer_id, transaction_state=one.state.kafka_name)
-        for one in found
+        TransactionState(
+            transactional_id=stored.name, producer_id=stored.producer_id, transaction_state=stored.state.kafka_name
+        )
+        for stored in listed
     ]
     known = {state.kafka_name for state in TransactionalIdState} | TRANSIENT_STATES
     unknown = [name for name in request.state_filters if name not in known]
@@ -38,18 +41,26 @@ async def list_transactions(request: ListTransactionsRequest, call: Call) -> Lis
 
 
 def _listed(request: ListTransactionsRequest, call: Call) -> list[TransactionalId]:
-    engine, found = call.broker.engine, []
-    is_open = set(request.state_filters) == {TransactionalIdState.ONGOING.kafka_name}
-    if call.broker.is_coordinator:  # clients ask every broker
-        found = engine.read(open_transactions if is_open else lambda snapshot: list(transactional_ids(snapshot)))
-    states, producers, now_ms = set(request.state_filters), set(request.producer_id_filters), clock.now_ms()
+    states = set(request.state_filters)
+    candidates: list[TransactionalId] = []
+    # Clients ask every broker and merge the results, so only the coordinator lists ids.
+    if call.broker.is_coordinator:
+        if states == {TransactionalIdState.ONGOING.kafka_name}:
+            candidates = call.broker.engine.read(open_transactions)
+        else:
+            candidates = call.broker.engine.read(lambda snapshot: list(transactional_ids(snapshot)))
+
+    producers = set(request.producer_id_filters)
+    now_ms = clock.now_ms()
     by_name = {
-        one.name: one
-        for one in found
-        if (not states or one.state.kafka_name in states)
-        and (not producers or one.producer_id in producers)
-        and (request.duration_filter < 0 or one.started_ms < now_ms - request.duration_filter)
-        and call.allows("TRANSACTIONAL_ID", one.name)
+        stored.name: stored
+        for stored in candidates
+        if (not states or stored.state.kafka_name in states)
+        and (not producers or stored.producer_id in producers)
+        and (request.duration_filter < 0 or stored.started_ms < now_ms - request.duration_filter)
+        and call.allows("TRANSACTIONAL_ID", stored.name)
     }
-    pattern = request.transactional_id_pattern
-    return [by_name[name] for name in (matching(pattern, by_name) if pattern else by_name)]
+
+    if not request.transactional_id_pattern:
+        return list(by_name.values())
+    return [by_name[name] for name in matching(request.transactional_id_pattern, by_name)]

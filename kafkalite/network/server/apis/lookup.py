@@ -6,6 +6,7 @@ that a crash cannot take back what a client has read.
 
 from collections.abc import Iterator
 from itertools import groupby
+from typing import Any
 
 from kafkalite.backend import Fetched, KeyRange, Source
 from kafkalite.formats.records import envelope, native
@@ -26,7 +27,9 @@ from kafkalite.system.loop.threads import READS
 async def lookup(request: LookupRequest, call: Call) -> LookupResponse:
     """Only the leader responds, so that a client reads its own writes."""
     response = await on_leader(call, lambda: _lookup(request, call))
-    return LookupResponse(failure=response) if isinstance(response, ErrorDetails) else response
+    if isinstance(response, ErrorDetails):
+        return LookupResponse(failure=response)
+    return response
 
 
 def _lookup(request: LookupRequest, call: Call) -> LookupResponse:
@@ -37,12 +40,17 @@ def _lookup(request: LookupRequest, call: Call) -> LookupResponse:
         counts.append(topic.partition_count)
         return request.partition
 
-    bounds = (None if one < 0 else one for one in (request.start, request.end, request.last))
-    wanted = KeyRange(request.record_key, partition_of, *bounds)
-    page = table.history(call.broker.engine, Source(topic, resolve_key(None), resolve(None)), wanted, flushes=True)
-    batches = [LookupBatch(records=one) for fetched in page.records for one in _batches(fetched)]
+    bounds = (None if bound < 0 else bound for bound in (request.start, request.end, request.last))
+    key_range = KeyRange(request.record_key, partition_of, *bounds)
+    source = Source(topic, resolve_key(None), resolve(None))
+    page = table.history(call.broker.engine, source, key_range, flushes=True)
+    batches = [LookupBatch(records=batch) for fetched in page.records for batch in _batches(fetched)]
+
     if call.version == 0:
-        end_offset = page.records[0].columns.offsets[0] + 1 if page.records else -1
+        # Version 0 returns only the key's last record.
+        end_offset = -1
+        if page.records:
+            end_offset = page.records[0].columns.offsets[0] + 1
         record = batches[0].records if page.latest() and request.include_record else None
         return LookupResponse(partition_count=counts[-1], end_offset=end_offset, records=record)
     return LookupResponse(
@@ -52,12 +60,21 @@ def _lookup(request: LookupRequest, call: Call) -> LookupResponse:
 
 def _batches(fetched: Fetched) -> Iterator[bytes]:
     """Yield records as native batches. A batch has one append time, and spans less than 2**31 offsets."""
-    records = zip(*fetched.columns, strict=True)
-    for _, some in groupby(records, lambda one: (one[0] >> 30, fetched.is_log_append_time and one[1])):
-        offsets, timestamps_ms, keys, values, headers = zip(*some, strict=True)
+
+    def batch_key(record: tuple[Any, ...]) -> tuple[int, int | None]:
+        # A record starts with its offset and its timestamp.
+        append_time_ms = record[1] if fetched.is_log_append_time else None
+        return record[0] >> 30, append_time_ms
+
+    for _, records in groupby(zip(*fetched.columns, strict=True), batch_key):
+        offsets, timestamps_ms, keys, values, headers = zip(*records, strict=True)
         sealed = native.encode(
-            values, keys=keys, base_timestamp=0, timestamp_deltas=timestamps_ms, headers=headers,
+            values,
+            keys=keys,
+            base_timestamp=0,
+            timestamp_deltas=timestamps_ms,
+            headers=headers,
             offset_deltas=[offset - offsets[0] for offset in offsets],
             attributes=LOG_APPEND_TIME if fetched.is_log_append_time else 0,
-        )  # fmt: skip
+        )
         yield envelope.to_bytes(sealed, offsets[0], fetched.leader_epoch)

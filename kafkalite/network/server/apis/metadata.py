@@ -43,25 +43,32 @@ CREATION_SECONDS: Final = 5.0
 @Endpoint(METADATA, {"TOPIC": "DESCRIBE"}, READS, merges_repeats=True)
 async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
     """Describe the named topics, or all if the list is null (or empty, in version 0)."""
-    wanted = request.topics or ()
-    if call.version < FIRST_WITHOUT_NAME and any(one.name is None or one.topic_id != NO_UUID for one in wanted):
+    requested = request.topics or ()
+    if call.version < FIRST_WITHOUT_NAME and any(
+        topic.name is None or topic.topic_id != NO_UUID for topic in requested
+    ):
         refused = [
             MetadataResponseTopic(
-                error_code=ErrorCode.INVALID_REQUEST, name=one.name or "", topic_id=one.topic_id, partitions=()
+                error_code=ErrorCode.INVALID_REQUEST, name=topic.name or "", topic_id=topic.topic_id, partitions=()
             )
-            for one in wanted
+            for topic in requested
         ]
         return MetadataResponse(brokers=(), topics=refused)
+
     topics = await _topics_with_new_ones(request, call)
     if any(topic.error_code == ErrorCode.LEADER_NOT_AVAILABLE for topic in topics):
         response: MetadataResponse | None = await forward(METADATA, request, call)
         if response is not None:
             return response
+
     operations = OPERATIONS_OMITTED
     if request.include_cluster_authorized_operations:
         operations = await call.run(call.authorized_operations, "CLUSTER")
     brokers = call.brokers_to_announce()
-    nodes = [MetadataResponseBroker(node_id=one, host=host, port=port) for one, (host, port) in brokers.online.items()]
+    nodes = [
+        MetadataResponseBroker(node_id=node_id, host=host, port=port)
+        for node_id, (host, port) in brokers.online.items()
+    ]
     return MetadataResponse(
         brokers=nodes,
         cluster_id=call.broker.cluster_id,
@@ -73,10 +80,11 @@ async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
 
 async def _topics_with_new_ones(request: MetadataRequest, call: Call) -> Sequence[MetadataResponseTopic]:
     topics = await call.run(_topics, request, call, {})
-    missing = [one.name for one in topics if one.name and one.error_code == ErrorCode.LEADER_NOT_AVAILABLE]
+    missing = [topic.name for topic in topics if topic.name and topic.error_code == ErrorCode.LEADER_NOT_AVAILABLE]
     del missing[MAX_CREATED_TOPICS:]
     if not missing:
         return topics
+
     try:
         async with asyncio.timeout(CREATION_SECONDS):
             errors = await call.broker.threads.call_unless_canceled(lambda: _create(missing, call), COMMITS)
@@ -87,8 +95,10 @@ async def _topics_with_new_ones(request: MetadataRequest, call: Call) -> Sequenc
 
 def _create(names: Sequence[str], call: Call) -> dict[str, KafkaliteError]:
     """Create topics; return the errors by name."""
-    topics, count = call.broker.topics, call.broker.settings["num_partitions"]
-    budget, errors = PartitionBudget(topics), {}
+    topics = call.broker.topics
+    count = call.broker.settings["num_partitions"]
+    budget = PartitionBudget(topics)
+    errors = {}
     for name in names[: max(1, MAX_PARTITIONS_PER_REQUEST // count)]:
         try:
             budget.take(count)
@@ -107,61 +117,78 @@ def _topics(
     brokers = call.brokers
 
     def operations(topic: TopicState) -> int:
-        is_requested = request.include_topic_authorized_operations
-        return call.authorized_operations("TOPIC", topic.name, topic.epoch) if is_requested else OPERATIONS_OMITTED
+        if not request.include_topic_authorized_operations:
+            return OPERATIONS_OMITTED
+        return call.authorized_operations("TOPIC", topic.name, topic.epoch)
 
     named = request.topics
     if named is None or (not named and not call.version):
-        allowed = [one for one in call.broker.topics.all() if call.allows("TOPIC", one.name, epoch=one.epoch)]
+        allowed = [topic for topic in call.broker.topics.all() if call.allows("TOPIC", topic.name, epoch=topic.epoch)]
         if call.injection is None and sum(topic.partition_count for topic in allowed) <= MAX_LISTED_PARTITIONS:
             return [_described(topic, brokers, operations(topic)) for topic in allowed]
         named = [MetadataRequestTopic(name=topic.name) for topic in allowed]
+
     may_create = request.allow_auto_topic_creation and call.broker.settings["auto_create_topics_enable"]
-    found, seen, room = [], set(), MAX_LISTED_PARTITIONS
-    for wanted in named:
+    described = []
+    seen = set()
+    partitions_left = MAX_LISTED_PARTITIONS
+    for requested in named:
         try:
-            topic = _find(wanted, call, errors, may_create=may_create)
-            if topic.topic_id not in seen:  # its id may come with any name
+            topic = _find(requested, call, errors, may_create=may_create)
+            # A request may repeat a topic's id, with any name.
+            if topic.topic_id not in seen:
                 seen.add(topic.topic_id)
-                if topic.partition_count > room:
+                if topic.partition_count > partitions_left:
                     raise RefusalError(ErrorCode.POLICY_VIOLATION, "too many partitions: name fewer topics")
-                room -= topic.partition_count
-                found.append(_described(topic, brokers, operations(topic)))
+                partitions_left -= topic.partition_count
+                described.append(_described(topic, brokers, operations(topic)))
         except KafkaliteError as error:
-            is_follower = isinstance(error, NotLeaderError)
-            code = ErrorCode.LEADER_NOT_AVAILABLE if is_follower else lookup_code_of(error, wanted.name)
-            missing = MetadataResponseTopic(error_code=code, name=wanted.name, topic_id=wanted.topic_id, partitions=())
-            if request.include_topic_authorized_operations and wanted.name and isinstance(error, UnknownTopicError):
-                missing.topic_authorized_operations = call.authorized_operations("TOPIC", wanted.name)
-            found.append(missing)
-    return found
+            code: int = ErrorCode.LEADER_NOT_AVAILABLE
+            if not isinstance(error, NotLeaderError):
+                code = lookup_code_of(error, requested.name)
+            missing = MetadataResponseTopic(
+                error_code=code, name=requested.name, topic_id=requested.topic_id, partitions=()
+            )
+            if request.include_topic_authorized_operations and requested.name and isinstance(error, UnknownTopicError):
+                missing.topic_authorized_operations = call.authorized_operations("TOPIC", requested.name)
+            described.append(missing)
+    return described
 
 
 def _find(
-    wanted: MetadataRequestTopic, call: Call, errors: Mapping[str, KafkaliteError], *, may_create: bool
+    requested: MetadataRequestTopic, call: Call, errors: Mapping[str, KafkaliteError], *, may_create: bool
 ) -> TopicState:
+    """Return a topic. For one that is yet to be created, raise its entry in `errors` or `LEADER_NOT_AVAILABLE`."""
     try:
-        return call.topic(wanted.name, wanted.topic_id)
+        return call.topic(requested.name, requested.topic_id)
     except UnknownTopicIdError:
         raise
     except UnknownTopicError:
-        if not may_create or wanted.name is None:
+        if not may_create or requested.name is None:
             raise
-    call.check_creation(wanted.name)
-    check_name(wanted.name)
-    raise errors.get(wanted.name) or RefusalError(ErrorCode.LEADER_NOT_AVAILABLE, "the topic is being created")
+
+    call.check_creation(requested.name)
+    check_name(requested.name)
+    raise errors.get(requested.name) or RefusalError(ErrorCode.LEADER_NOT_AVAILABLE, "the topic is being created")
 
 
 def _described(topic: TopicState, brokers: Brokers, operations: int) -> MetadataResponseTopic:
-    replicas, offline = list(brokers.addresses), brokers.offline
+    replicas = list(brokers.addresses)
+    offline = brokers.offline
     code = ErrorCode.LEADER_NOT_AVAILABLE if brokers.leader < 0 else 0
+
     partitions = [
         MetadataResponsePartition(
-            error_code=code, partition_index=number, leader_id=brokers.leader, leader_epoch=brokers.epoch,
-            replica_nodes=replicas, isr_nodes=brokers.in_sync, offline_replicas=offline,
+            error_code=code,
+            partition_index=number,
+            leader_id=brokers.leader,
+            leader_epoch=brokers.epoch,
+            replica_nodes=replicas,
+            isr_nodes=brokers.in_sync,
+            offline_replicas=offline,
         )
         for number in range(topic.partition_count)
-    ]  # fmt: skip
+    ]
     return MetadataResponseTopic(
         error_code=0,
         name=topic.name,

@@ -33,12 +33,12 @@ async def offset_commit(request: OffsetCommitRequest, call: Call) -> OffsetCommi
     """Commit the offsets, with a result for each partition."""
     names = await call.run(_names, request, call)
     offsets = {
-        TopicPartition(name, one.partition_index): Committed(
-            one.committed_offset, one.committed_metadata or "", one.committed_leader_epoch
+        TopicPartition(name, partition.partition_index): Committed(
+            partition.committed_offset, partition.committed_metadata or "", partition.committed_leader_epoch
         )
         for name, topic in zip(names, request.topics, strict=True)
         if isinstance(name, str)
-        for one in topic.partitions
+        for partition in topic.partitions
     }
     member = request.member_id, request.generation_id_or_member_epoch, request.group_instance_id
 
@@ -74,7 +74,7 @@ def _response(
     topic: OffsetCommitRequestTopic, name: str | int, codes: Mapping[TopicPartition, int]
 ) -> OffsetCommitResponseTopic:
     partitions = []
-    for one in topic.partitions:
-        code = name if isinstance(name, int) else codes[TopicPartition(name, one.partition_index)]
-        partitions.append(PartitionErrorCode(partition_index=one.partition_index, error_code=code))
+    for partition in topic.partitions:
+        code = name if isinstance(name, int) else codes[TopicPartition(name, partition.partition_index)]
+        partitions.append(PartitionErrorCode(partition_index=partition.partition_index, error_code=code))
     return OffsetCommitResponseTopic(name=topic.name, topic_id=topic.topic_id, partitions=partitions)

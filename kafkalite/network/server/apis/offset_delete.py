@@ -33,11 +33,11 @@ async def offset_delete(request: OffsetDeleteRequest, call: Call) -> OffsetDelet
     """Delete all of them in one commit."""
     try:
         codes = await call.run(_checked, request, call)
-        wanted = [topic_partition for topic_partition, code in codes.items() if not code]
-        subscribed = await call.broker.coordinator.run(partial(_delete, request.group_id, wanted, call))
+        valid = [topic_partition for topic_partition, code in codes.items() if not code]
+        subscribed = await call.broker.coordinator.run(partial(_delete, request.group_id, valid, call))
     except KafkaliteError as error:
         return OffsetDeleteResponse(error_code=coordinator_code_of(error), topics=())
-    codes |= {one: ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC for one in wanted if one.topic in subscribed}
+    codes |= {partition: ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC for partition in valid if partition.topic in subscribed}
     return OffsetDeleteResponse(error_code=0, topics=[topic_error_codes(topic, codes) for topic in request.topics])
 
 
@@ -45,8 +45,10 @@ def topic_error_codes(
     topic: OffsetDeleteRequestTopic | TxnOffsetCommitRequestTopic, codes: Mapping[TopicPartition, int]
 ) -> TopicErrorCodes:
     """Return the outcomes for a topic's partitions, in the order of the request."""
-    wanted = [TopicPartition(topic.name, one.partition_index) for one in topic.partitions]
-    partitions = [PartitionErrorCode(partition_index=one.partition, error_code=codes[one]) for one in wanted]
+    requested = [TopicPartition(topic.name, partition.partition_index) for partition in topic.partitions]
+    partitions = [
+        PartitionErrorCode(partition_index=partition.partition, error_code=codes[partition]) for partition in requested
+    ]
     return TopicErrorCodes(name=topic.name, partitions=partitions)
 
 
@@ -55,16 +57,20 @@ def _checked(request: OffsetDeleteRequest, call: Call) -> dict[TopicPartition, i
     call.check("GROUP", request.group_id)
     call.broker.check_is_coordinator()
     check_group_id(request.group_id)
-    wanted = [TopicPartition(topic.name, one.partition_index) for topic in request.topics for one in topic.partitions]
-    return {one: call.partition_code(*one) for one in dict.fromkeys(wanted)}
+    requested = [
+        TopicPartition(topic.name, partition.partition_index)
+        for topic in request.topics
+        for partition in topic.partitions
+    ]
+    return {partition: call.partition_code(*partition) for partition in dict.fromkeys(requested)}
 
 
-def _delete(group_id: str, wanted: Sequence[TopicPartition], call: Call, groups: GroupsByProtocol) -> set[str]:
+def _delete(group_id: str, partitions: Sequence[TopicPartition], call: Call, groups: GroupsByProtocol) -> set[str]:
     """Delete the offsets in the groups' thread, so that no client joins meanwhile. Return the subscribed topics."""
     if groups.classic.type_of(group_id) in (None, "Share"):
         raise group_not_found(group_id)
     subscribed = _subscribed(groups.classic.get(group_id))
-    others = [one for one in wanted if one.topic not in subscribed]
+    others = [partition for partition in partitions if partition.topic not in subscribed]
     return subscribed | delete_unsubscribed_offsets(call.broker.engine, group_id, others)
 
 

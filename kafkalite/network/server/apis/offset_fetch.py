@@ -29,6 +29,7 @@ from kafkalite.system.loop.threads import READS, SCANS
 
 NO_COMMITTED_OFFSET = Committed(-1)
 UNSTABLE = Committed(-1)
+"""Marks an offset that an open transaction may change. It is recognized by identity."""
 MAX_RESPONSE_BYTES = 64 << 20
 """Memory of the offsets in one response. Further groups get a retriable error, and the client retries them."""
 OFFSET_BYTES = 400
@@ -47,16 +48,27 @@ async def offset_fetch(request: OffsetFetchRequest, call: Call) -> OffsetFetchRe
 
 
 def _groups(request: OffsetFetchRequest, call: Call) -> list[OffsetFetchResponseGroup]:
-    found, size = [], 0
-    for one in request.groups:
+    groups = []
+    size = 0
+
+    for requested in request.groups:
         group = OffsetFetchResponseGroup(
-            group_id=one.group_id, topics=(), error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+            group_id=requested.group_id, topics=(), error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         )
         if size <= MAX_RESPONSE_BYTES:
-            group = _group(one.group_id, one.topics, request.require_stable, call, one.member_id, one.member_epoch)
-            size += sum(OFFSET_BYTES + len(each.metadata or "") for topic in group.topics for each in topic.partitions)
-        found.append(group)
-    return found
+            group = _group(
+                requested.group_id,
+                requested.topics,
+                request.require_stable,
+                call,
+                requested.member_id,
+                requested.member_epoch,
+            )
+            size += sum(
+                OFFSET_BYTES + len(partition.metadata or "") for topic in group.topics for partition in topic.partitions
+            )
+        groups.append(group)
+    return groups
 
 
 def _group(
@@ -71,37 +83,46 @@ def _group(
         call.check("GROUP", group_id)
         call.broker.check_is_coordinator()
         call.broker.coordinator.groups.consumer.refuse_stale(group_id, member_id or "", epoch)
-        unstable = call.broker.transactions.unstable(group_id) if is_stable else ()  # first: it may end at any time
-        offsets = read_offsets(call.broker.engine, group_id, None if topics is None else _named(topics, call))
-        offsets |= {one: UNSTABLE for one in unstable if topics is not None or one in offsets}
+        # The open transactions are read before the offsets, because one may commit between the two reads.
+        unstable = call.broker.transactions.unstable(group_id) if is_stable else ()
+        partitions = None if topics is None else _named(topics, call)
+        offsets = read_offsets(call.broker.engine, group_id, partitions)
+        offsets |= {partition: UNSTABLE for partition in unstable if topics is not None or partition in offsets}
     except KafkaliteError as error:
         return OffsetFetchResponseGroup(group_id=group_id, topics=(), error_code=code_of(error))
-    found = _all(offsets, call) if topics is None else [_requested_topic(topic, offsets, call) for topic in topics]
-    return OffsetFetchResponseGroup(group_id=group_id, topics=found)
+
+    if topics is None:
+        return OffsetFetchResponseGroup(group_id=group_id, topics=_all(offsets, call))
+    described = [_requested_topic(topic, offsets, call) for topic in topics]
+    return OffsetFetchResponseGroup(group_id=group_id, topics=described)
 
 
 def _named(topics: Sequence[OffsetFetchRequestTopic], call: Call) -> set[TopicPartition]:
     """Return the requested partitions that exist."""
-    found: set[TopicPartition] = set()
+    existing: set[TopicPartition] = set()
     for topic in topics:
         with contextlib.suppress(UnknownTopicError):
             state = call.broker.topics.find(topic.name, topic.topic_id)
             numbers = range(state.partition_count)
-            found.update(TopicPartition(state.name, one) for one in topic.partition_indexes if one in numbers)
-    return found
+            existing.update(
+                TopicPartition(state.name, number) for number in topic.partition_indexes if number in numbers
+            )
+    return existing
 
 
 def _requested_topic(
     topic: OffsetFetchRequestTopic, offsets: Mapping[TopicPartition, Committed], call: Call
 ) -> OffsetFetchResponseTopic:
-    name, code = topic.name, 0
+    name = topic.name
+    code = 0
     try:
         if call.version >= 10:
             name = call.topic(None, topic.topic_id).name
         else:
             call.check("TOPIC", name)
     except KafkaliteError as error:
-        code, offsets = code_of(error), {}
+        code = code_of(error)
+        offsets = {}
     partitions = [
         _partition(number, offsets.get(TopicPartition(name, number), NO_COMMITTED_OFFSET), code)
         for number in topic.partition_indexes
@@ -112,16 +133,18 @@ def _requested_topic(
 def _all(offsets: Mapping[TopicPartition, Committed], call: Call) -> list[OffsetFetchResponseTopic]:
     topics = []
     for name, topic_partitions in groupby(sorted(offsets), lambda topic_partition: topic_partition.topic):
-        with contextlib.suppress(UnknownTopicError, RefusalError):  # just deleted, or forbidden
+        with contextlib.suppress(UnknownTopicError, RefusalError):  # The topic was just deleted, or is forbidden.
             topic_id = call.topic(name).topic_id
-            partitions = [_partition(one.partition, offsets[one]) for one in topic_partitions]
+            partitions = [_partition(partition.partition, offsets[partition]) for partition in topic_partitions]
             topics.append(OffsetFetchResponseTopic(name=name, topic_id=topic_id, partitions=partitions))
     return topics
 
 
 def _partition(number: int, committed: Committed, code: int = 0) -> OffsetFetchResponsePartition:
     return OffsetFetchResponsePartition(
-        partition_index=number, committed_offset=committed.offset, metadata=committed.metadata,
+        partition_index=number,
+        committed_offset=committed.offset,
+        metadata=committed.metadata,
         committed_leader_epoch=committed.leader_epoch,
         error_code=ErrorCode.UNSTABLE_OFFSET_COMMIT if committed is UNSTABLE else code,
-    )  # fmt: skip
+    )

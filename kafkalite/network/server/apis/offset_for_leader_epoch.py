@@ -20,21 +20,24 @@ from kafkalite.system.loop.threads import READS
 @Endpoint(OFFSET_FOR_LEADER_EPOCH, {"TOPIC": "DESCRIBE"}, READS, merges_repeats=True)
 def offset_for_leader_epoch(request: OffsetForLeaderEpochRequest, call: Call) -> OffsetForLeaderEpochResponse:
     """Look up the end offsets, with a result for each partition."""
-    topics = [
-        OffsetForLeaderTopicResult(topic=one.topic, partitions=[_end(one.topic, each, call) for each in one.partitions])
-        for one in request.topics
-    ]
+    topics = []
+    for topic in request.topics:
+        partitions = [_end(topic.topic, partition, call) for partition in topic.partitions]
+        topics.append(OffsetForLeaderTopicResult(topic=topic.topic, partitions=partitions))
     return OffsetForLeaderEpochResponse(topics=topics)
 
 
-def _end(name: str, wanted: OffsetForLeaderPartition, call: Call) -> EpochEndOffset:
-    broker, number, epoch = call.broker, wanted.partition, wanted.leader_epoch
-    code = epoch_error_code(wanted.current_leader_epoch, broker.leader_epoch)
+def _end(name: str, partition: OffsetForLeaderPartition, call: Call) -> EpochEndOffset:
+    broker = call.broker
+    number = partition.partition
+    epoch = partition.leader_epoch
+    code = epoch_error_code(partition.current_leader_epoch, broker.leader_epoch)
     if code == ErrorCode.NOT_LEADER_OR_FOLLOWER:
         return EpochEndOffset(error_code=code, partition=number)
+
     try:
         topic = call.topic(name)
-        topic.log_id(number)
+        topic.log_id(number)  # This raises for an unknown partition.
         if code or not 0 <= epoch <= broker.leader_epoch:
             return EpochEndOffset(error_code=code, partition=number)
         end = epoch_end_offset(broker.engine, topic, number, epoch)

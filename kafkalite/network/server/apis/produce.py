@@ -60,6 +60,8 @@ FIRST_WITH_BATCHES: Final = 3
 FIRST_ABORTABLE: Final = 11
 FIRST_WITH_IMPLICIT_ADD: Final = 12
 FIRST_WITH_IDS: Final = 13
+AT_CODEC: Final = PREFIX_SIZE + 1
+"""The position in a batch of the low byte of its attributes, which has the compression codec."""
 INLINE_BYTES: Final = 32 * 1024
 """Batches up to this size are usually checked in the event loop: that takes less time than a thread would."""
 LARGE_COMPRESSED_BYTES: Final = 64 * 1024
@@ -80,21 +82,29 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
     broker = call.broker
     await broker.until_readable()
     refusal = _refusal(request, call)
-    found = [one for topic in request.topic_data for one in _produced(call, topic, refusal, request)]
-    batches = await _checked([one for one in found if isinstance(one, ProducedBatch)], call)
-    if broker.authorizer.known.quotas and (added := sum(one.added_bytes for one in batches)):
-        call.charge(added)
+    # Each partition of the request has one entry: its batch, or the error that refuses it.
+    entries = [entry for topic in request.topic_data for entry in _produced(call, topic, refusal, request)]
+    batches = await _checked([entry for entry in entries if isinstance(entry, ProducedBatch)], call)
+
+    if broker.authorizer.known.quotas:
+        added_bytes = sum(batch.added_bytes for batch in batches)
+        if added_bytes:
+            call.charge(added_bytes)
     appending = _append(batches, call)
 
     async def response() -> ProduceResponse | None:
-        outcomes = [
-            _confirmed(one, outcome, request, call) for one, outcome in zip(batches, await appending, strict=True)
-        ]
+        appended = await appending
+        outcomes = [_confirmed(batch, outcome, request, call) for batch, outcome in zip(batches, appended, strict=True)]
+
+        # Only a batch that has reached its log gets the log start offset. The others get -1.
         await broker.until_readable()
         reached = list(map(_reached_log, batches, outcomes))
         starts = iter(broker.logs.log_start_offsets(compress(batches, reached)))
-        results = ((one, next(starts) if has_start else -1) for one, has_start in zip(outcomes, reached, strict=True))
-        merged = [next(results) if isinstance(one, ProducedBatch) else (one, -1) for one in found]
+        results = (
+            (outcome, next(starts) if has_start else -1) for outcome, has_start in zip(outcomes, reached, strict=True)
+        )
+
+        merged = [next(results) if isinstance(entry, ProducedBatch) else (entry, -1) for entry in entries]
         return _response(request, merged, call)
 
     return response
@@ -102,7 +112,8 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
 
 def _append(batches: Sequence[ProducedBatch], call: Call) -> "asyncio.Future[Any]":
     """Start the append. For one small batch without a flush, switching threads costs more than appending."""
-    broker, size = call.broker, sum(len(one.batch) for one in batches)
+    broker = call.broker
+    size = sum(len(produced.batch) for produced in batches)
     is_quick = len(batches) == 1 and size <= INLINE_BYTES and not batches[0].topic.has_append_rules
     if is_quick and not call.stream.has_next() and broker.can_append_now():
         try:
@@ -130,10 +141,16 @@ def _confirmed(
 
 async def _checked(batches: Sequence[ProducedBatch], call: Call) -> list[ProducedBatch]:
     """Check the records here, and not in the thread that appends for all producers."""
-    if sum(len(one.batch) for one in batches) <= INLINE_BYTES and (found := check_quickly(batches)) is not None:
-        return found
-    at = PREFIX_SIZE + 1  # the low byte of the attributes
-    compressed = sum(len(one.batch) for one in batches if len(one.batch) > at and one.batch[at] & CODEC_BITS)
+    if sum(len(produced.batch) for produced in batches) <= INLINE_BYTES:
+        checked = check_quickly(batches)
+        if checked is not None:
+            return checked
+
+    compressed = sum(
+        len(produced.batch)
+        for produced in batches
+        if len(produced.batch) > AT_CODEC and produced.batch[AT_CODEC] & CODEC_BITS
+    )
     pool = SCANS if compressed > LARGE_COMPRESSED_BYTES else call.pool
     return await call.broker.threads.call(lambda: check_all(batches), pool)
 
@@ -147,10 +164,11 @@ def _response(
             if isinstance(error, KafkaliteError):
                 raise InvalidRequestError(f"it appended without acknowledgement, and that failed: {error}") from error
         return None
-    each = iter(outcomes)
+
+    remaining = iter(outcomes)
     responses = []
     for topic in request.topic_data:
-        partitions = [_partition(data.index, *next(each), call) for data in topic.partition_data]
+        partitions = [_partition(data.index, *next(remaining), call) for data in topic.partition_data]
         responses.append(TopicProduceResponse(name=topic.name, topic_id=topic.topic_id, partition_responses=partitions))
     return ProduceResponse(responses=responses)
 
@@ -174,6 +192,7 @@ def _refusal(request: ProduceRequest, call: Call) -> RefusalError | None:
 def _produced(
     call: Call, topic: TopicProduceData, refusal: KafkaliteError | None, request: ProduceRequest
 ) -> Sequence[ProducedBatch | KafkaliteError]:
+    """Return the batch for each partition of a topic, or the error that refuses them all."""
     principal = call.client.principal
     if refusal is None:
         try:
@@ -181,21 +200,27 @@ def _produced(
                 check_name(topic.name)
             if call.version >= FIRST_WITH_IDS and topic.topic_id == NO_UUID:
                 raise UnknownTopicIdError("the topic id is zero: use the one from the topic's metadata")
-            found, may_begin = call.topic(topic.name, topic.topic_id), call.version >= FIRST_WITH_IMPLICIT_ADD
-            if found.has_append_rules and request.acks == ALL and call.broker.is_coordinator:
-                check_replicas(found, len(call.brokers.in_sync))
+            state = call.topic(topic.name, topic.topic_id)
+            may_begin = call.version >= FIRST_WITH_IMPLICIT_ADD
+            if state.has_append_rules and request.acks == ALL and call.broker.is_coordinator:
+                check_replicas(state, len(call.brokers.in_sync))
         except KafkaliteError as error:
             refusal = error
         else:
             return [
-                ProducedBatch(found, one.index, one.records or b"", request.transactional_id, may_begin, principal)
-                for one in topic.partition_data
+                ProducedBatch(
+                    state, partition.index, partition.records or b"", request.transactional_id, may_begin, principal
+                )
+                for partition in topic.partition_data
             ]
-    with contextlib.suppress(InvalidTopicError, UnknownTopicError, UnknownTopicIdError):  # no batch can ever get there
+
+    # Record the refusal, so that the producer's later batches do not overtake this one. That is needless if no batch
+    # can ever reach the topic.
+    with contextlib.suppress(InvalidTopicError, UnknownTopicError, UnknownTopicIdError):
         name = topic.name or call.broker.topics.find(None, topic.topic_id).name
         check_name(name)
-        for one in topic.partition_data:
-            if sequenced := Sequenced.of(name, one.index, one.records or b"", principal):
+        for partition in topic.partition_data:
+            if sequenced := Sequenced.of(name, partition.index, partition.records or b"", principal):
                 call.broker.logs.order.refused(sequenced, refusal)
     return [refusal] * len(topic.partition_data)
 
@@ -210,17 +235,27 @@ def _reached_log(batch: ProducedBatch, outcome: Appended | KafkaliteError) -> bo
 def _partition(partition: int, outcome: Appended | KafkaliteError, start: int, call: Call) -> PartitionProduceResponse:
     if isinstance(outcome, Appended):
         return PartitionProduceResponse(
-            index=partition, error_code=0, base_offset=outcome.base_offset,
-            log_append_time_ms=outcome.log_append_time_ms, log_start_offset=start,
-        )  # fmt: skip
-    named = []
+            index=partition,
+            error_code=0,
+            base_offset=outcome.base_offset,
+            log_append_time_ms=outcome.log_append_time_ms,
+            log_start_offset=start,
+        )
+
+    record_errors = []
     if isinstance(outcome, RefusedRecordsError):
-        named = [
+        record_errors = [
             BatchIndexAndErrorMessage(batch_index=index, batch_index_error_message=outcome.problem)
             for index in outcome.indexes
         ]
-    code = abortable(code_of(outcome)) if call.version >= FIRST_ABORTABLE and start < 0 else code_of(outcome)
+    code = code_of(outcome)
+    if call.version >= FIRST_ABORTABLE and start < 0:
+        code = abortable(code)
     return PartitionProduceResponse(
-        index=partition, error_code=code, base_offset=-1, log_start_offset=start, record_errors=named,
+        index=partition,
+        error_code=code,
+        base_offset=-1,
+        log_start_offset=start,
+        record_errors=record_errors,
         error_message=str(outcome),
-    )  # fmt: skip
+    )

@@ -21,5 +21,6 @@ async def sasl_handshake(request: SaslHandshakeRequest, call: Call) -> SaslHands
             "a client tried to log in, but the store has no users: run `kafkalite user add`, or disable SASL"
         )
         return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE, mechanisms=())
-    code = 0 if login.begin(request.mechanism, is_bare=call.version == 0) else ErrorCode.UNSUPPORTED_SASL_MECHANISM
+    is_selected = login.begin(request.mechanism, is_bare=call.version == 0)
+    code = 0 if is_selected else ErrorCode.UNSUPPORTED_SASL_MECHANISM
     return SaslHandshakeResponse(error_code=code, mechanisms=login.mechanisms)

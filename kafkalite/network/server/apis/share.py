@@ -65,13 +65,15 @@ async def share(request: ShareRequest, call: Call) -> ShareResponse:
             raise NotLeaderError("this broker is not the leader: request the metadata again")
         await call.broker.until_readable()
         call.check("GROUP", request.group_id)
+
         match request.action:
             case ShareAction.JOIN:
                 config = await call.run(_config, request, call)
                 client = Client(call.client_id, remote_host=call.client_host)
                 member = LocalShareMember(call.broker.engine, config, client, call.charge)
                 if config.dead_letter is not None:
-                    call.charge(0)  # it waits for the letters of its earlier connections
+                    # Charging nothing makes the client wait out the quota that its earlier dead letters have used.
+                    call.charge(0)
                 await call.broker.share_groups.attach(AttachedMember(member, config, call.stream))
                 return ShareResponse(member_id=member.member_id)
             case ShareAction.EXCHANGE:
@@ -97,13 +99,18 @@ def _config(request: ShareRequest, call: Call) -> ShareConfig:
         raise InvalidRequestError("this action requires settings with a max_delivery_count of at least 1")
     if not 0 < settings.acquire_timeout_ms <= MAX_ACQUIRE_TIMEOUT_MS:
         raise InvalidRequestError(f"acquire_timeout_ms={settings.acquire_timeout_ms} is out of range")
-    letters = settings.dead_letter
-    names = [one.name for one in (*settings.topics, letters) if one is not None]
+
+    dead_letter_topic = settings.dead_letter
+    names = [topic.name for topic in (*settings.topics, dead_letter_topic) if topic is not None]
     if not settings.topics or len(set(names)) < len(names):
         raise InvalidRequestError("a member requires at least one topic, and all of its topics must be different")
-    key, value = resolve_key(None), resolve(None)
-    sources = [Source(authorized_topic(call, one.name, one.topic_id), key, value) for one in settings.topics]
-    dead_letter = None if letters is None else authorized_topic(call, letters.name, letters.topic_id, "WRITE")
+
+    key = resolve_key(None)
+    value = resolve(None)
+    sources = [Source(authorized_topic(call, topic.name, topic.topic_id), key, value) for topic in settings.topics]
+    dead_letter = None
+    if dead_letter_topic is not None:
+        dead_letter = authorized_topic(call, dead_letter_topic.name, dead_letter_topic.topic_id, "WRITE")
     limits = settings.max_delivery_count, settings.acquire_timeout_ms
     return ShareConfig(request.group_id, sources, *limits, dead_letter, settings.has_priority)
 
@@ -122,7 +129,7 @@ def _attached(request: ShareRequest, call: Call) -> AttachedMember:
 def _ends(request: ShareRequest) -> ShareEnds:
     if request.ends is None:
         return None
-    return {TopicPartition(one.topic, one.partition): one.number for one in request.ends}
+    return {TopicPartition(end.topic, end.partition): end.number for end in request.ends}
 
 
 def _timeout(request: ShareRequest) -> float:
@@ -133,7 +140,8 @@ def _timeout(request: ShareRequest) -> float:
 
 
 async def _exchange(request: ShareRequest, call: Call) -> ShareResponse:
-    member, groups = _attached(request, call).member, call.broker.share_groups
+    member = _attached(request, call).member
+    groups = call.broker.share_groups
     max_bytes = call.max_fetch_bytes(MAX_BYTES)
     with call.stream.response_budget(max_bytes) as size:
         response = await call.run(_run_exchange, member, request, call, size)
@@ -144,50 +152,68 @@ async def _exchange(request: ShareRequest, call: Call) -> ShareResponse:
 
 
 def _run_exchange(member: LocalShareMember, request: ShareRequest, call: Call, max_bytes: int) -> ShareResponse:
-    max_records = 0 if request.is_last else min(max(request.max_records, 0), MAX_RECORDS)
-    exchange, failure = Exchange(_acknowledgements(request), max_records, _ends(request), request.is_last), None
+    max_records = min(max(request.max_records, 0), MAX_RECORDS)
+    if request.is_last:
+        max_records = 0
+    exchange = Exchange(_acknowledgements(request), max_records, _ends(request), request.is_last)
+    failure = None
     try:
         member.exchange(exchange, max_bytes)
     except KafkaliteError as error:
         failure = failure_of(error, call)
+
     refused = [
         OffsetRange(
-            topic=topic, partition=number, first=one.first, last=one.last, type=ACKNOWLEDGE_TYPES.index(one.type)
+            topic=topic,
+            partition=number,
+            first=acknowledgement.first,
+            last=acknowledgement.last,
+            type=ACKNOWLEDGE_TYPES.index(acknowledgement.type),
         )
-        for (topic, number), one in exchange.refused
+        for (topic, number), acknowledgement in exchange.refused
     ]
     return ShareResponse(
-        failure=failure, is_acknowledged=exchange.is_acknowledged, refused=refused,
-        archived_count=exchange.archived_count, acquired=[_encode(one) for one in exchange.acquired],
-    )  # fmt: skip
+        failure=failure,
+        is_acknowledged=exchange.is_acknowledged,
+        refused=refused,
+        archived_count=exchange.archived_count,
+        acquired=[_encode(batch) for batch in exchange.acquired],
+    )
 
 
 def _acknowledgements(request: ShareRequest) -> dict[TopicPartition, list[Acknowledgement]]:
     if len(request.acknowledgements) > MAX_ACKNOWLEDGEMENTS:
         raise InvalidRequestError(f"a request may have at most {MAX_ACKNOWLEDGEMENTS} acknowledgements")
-    found: dict[TopicPartition, list[Acknowledgement]] = {}
-    for one in request.acknowledgements:
-        is_range = 0 <= one.first <= one.last < min(MAX_OFFSET, one.first + MAX_RECORDS)
-        if not (is_range and 0 <= one.type < len(ACKNOWLEDGE_TYPES) and 0 <= one.delay_ms <= MAX_DELAY_MS):
-            raise InvalidRequestError(f"the acknowledgement of offsets {one.first} to {one.last} is not valid")
-        kind = AcknowledgeType(ACKNOWLEDGE_TYPES[one.type])
-        message = None if one.message is None else one.message.decode(errors="replace")
-        acknowledgement = Acknowledgement(one.first, one.last, kind, one.delay_ms, message)
-        found.setdefault(TopicPartition(one.topic, one.partition), []).append(acknowledgement)
-    return found
+    by_partition: dict[TopicPartition, list[Acknowledgement]] = {}
+    for sent in request.acknowledgements:
+        is_range = 0 <= sent.first <= sent.last < min(MAX_OFFSET, sent.first + MAX_RECORDS)
+        if not (is_range and 0 <= sent.type < len(ACKNOWLEDGE_TYPES) and 0 <= sent.delay_ms <= MAX_DELAY_MS):
+            raise InvalidRequestError(f"the acknowledgement of offsets {sent.first} to {sent.last} is not valid")
+
+        kind = AcknowledgeType(ACKNOWLEDGE_TYPES[sent.type])
+        message = None if sent.message is None else sent.message.decode(errors="replace")
+        acknowledgement = Acknowledgement(sent.first, sent.last, kind, sent.delay_ms, message)
+        by_partition.setdefault(TopicPartition(sent.topic, sent.partition), []).append(acknowledgement)
+    return by_partition
 
 
 def _encode(acquired: AcquiredBatch) -> AcquiredData:
     fetched = acquired.fetched
     offsets, timestamps_ms, keys, values, headers = fetched.columns
     sealed = native.encode(
-        values, keys=keys, base_timestamp=0, timestamp_deltas=timestamps_ms, headers=headers if any(headers) else None,
+        values,
+        keys=keys,
+        base_timestamp=0,
+        timestamp_deltas=timestamps_ms,
+        headers=headers if any(headers) else None,
         offset_deltas=[offset - offsets[0] for offset in offsets],
-    )  # fmt: skip
+    )
     return AcquiredData(
-        topic=fetched.source.topic.name, partition=fetched.partition, delivery_count=acquired.delivery_count,
+        topic=fetched.source.topic.name,
+        partition=fetched.partition,
+        delivery_count=acquired.delivery_count,
         records=envelope.to_bytes(sealed, offsets[0], fetched.leader_epoch),
-    )  # fmt: skip
+    )
 
 
 # Waiting
@@ -195,7 +221,9 @@ def _encode(acquired: AcquiredBatch) -> AcquiredData:
 
 async def _wait(request: ShareRequest, call: Call) -> ShareResponse:
     """A thread checks for records, and the event loop waits."""
-    member, ends, deadline = _attached(request, call).member, _ends(request), Deadline(_timeout(request))
+    member = _attached(request, call).member
+    ends = _ends(request)
+    deadline = Deadline(_timeout(request))
     check = partial(member.wait, ends, Deadline(None), lambda: False, nothing_yet)
     while True:
         await call.broker.until_readable()
@@ -203,10 +231,14 @@ async def _wait(request: ShareRequest, call: Call) -> ShareResponse:
         try:
             is_ready = await call.broker.threads.call(check, READS)
         except NothingYet as nothing:
-            interest, has_changed, seconds = nothing.interest, nothing.ready, nothing.deadline.left()
+            interest = nothing.interest
+            has_changed = nothing.ready
+            seconds = nothing.deadline.left()
         else:
             return ShareResponse(is_ready=is_ready, is_finished=not is_ready)
-        is_small = len(interest.slots) <= MAX_LOOP_PARTITIONS  # otherwise a thread checks, after any wake-up
+
+        # With many partitions, any wake-up ends the wait, and a thread checks them.
+        is_small = len(interest.slots) <= MAX_LOOP_PARTITIONS
         with call.stream.cancelable():
             limit = Deadline(min(seconds, deadline.left()))
             await call.broker.wait_for_change(interest, since, has_changed if is_small else lambda: None, limit)
@@ -218,12 +250,14 @@ async def _wait(request: ShareRequest, call: Call) -> ShareResponse:
 
 
 def _renew(request: ShareRequest, call: Call) -> None:
-    LocalShareMember(call.broker.engine, _config(request, call)).renew(set(request.renewed_ids), _timeout(request))
+    member = LocalShareMember(call.broker.engine, _config(request, call))
+    member.renew(set(request.renewed_ids), _timeout(request))
 
 
 def _acknowledge_for(request: ShareRequest, call: Call) -> ShareResponse:
     member = LocalShareMember(call.broker.engine, _config(request, call), charge=call.charge)
-    member.acknowledge_for(request.member_id, exchange := Exchange(_acknowledgements(request)), _timeout(request))
+    exchange = Exchange(_acknowledgements(request))
+    member.acknowledge_for(request.member_id, exchange, _timeout(request))
     return ShareResponse(archived_count=exchange.archived_count)
 
 
@@ -232,21 +266,31 @@ def _inspect(request: ShareRequest, call: Call) -> ShareResponse:
         raise UnsupportedError(f"this server does not have the action {request.action} of the Share API: upgrade it")
     member = LocalShareMember(call.broker.engine, _config(request, call))
     if request.action == ShareAction.DESCRIBE:
-        return ShareResponse(partitions=[_partition_state(one) for one in member.describe()])
-    found = member.lag() if request.action == ShareAction.LAG else member.end_offsets()
-    numbers = [PartitionNumber(topic=topic, partition=index, number=number) for (topic, index), number in found.items()]
+        return ShareResponse(partitions=[_partition_state(state) for state in member.describe()])
+    by_partition = member.lag() if request.action == ShareAction.LAG else member.end_offsets()
+    numbers = [
+        PartitionNumber(topic=topic, partition=index, number=number) for (topic, index), number in by_partition.items()
+    ]
     return ShareResponse(numbers=numbers)
 
 
 def _partition_state(state: Mapping[str, Any]) -> PartitionState:
     spans = [
         SpanState(
-            first=span["first"], last=span["last"], state=span["state"], deliveries=span["deliveries"],
-            owner=span.get("owner", ""), until_ms=span.get("until", 0),
+            first=span["first"],
+            last=span["last"],
+            state=span["state"],
+            deliveries=span["deliveries"],
+            owner=span.get("owner", ""),
+            until_ms=span.get("until", 0),
         )
         for span in state["spans"]
-    ]  # fmt: skip
+    ]
     return PartitionState(
-        topic=state["topic"], partition=state["partition"], start_offset=state["start offset"],
-        end_offset=state["end offset"], spans=spans, delayed=state["delayed"],
-    )  # fmt: skip
+        topic=state["topic"],
+        partition=state["partition"],
+        start_offset=state["start offset"],
+        end_offset=state["end offset"],
+        spans=spans,
+        delayed=state["delayed"],
+    )

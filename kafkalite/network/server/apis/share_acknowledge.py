@@ -24,16 +24,24 @@ async def share_acknowledge(request: ShareAcknowledgeRequest, call: Call) -> Sha
     by_partition = acknowledgements(request)
     if request.share_session_epoch == OPEN:
         raise RefusalError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, "only ShareFetch opens a share session: fetch first")
+
     session = groups.resume(request.group_id or "", request.member_id or "", request.share_session_epoch)
-    refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
+    refused = {}
+    if by_partition:
+        refused = await call.run(session.member.acknowledge, call.topic, by_partition)
     if request.share_session_epoch == CLOSE:
         await groups.end(session)
+
     topics: dict[bytes, list[PartitionData]] = {}
-    for (topic_id, number), some in by_partition.items():
+    for (topic_id, number), acknowledged in by_partition.items():
         data = PartitionData(partition_index=number, current_leader=SAME_LEADER)
         if refusal := refused.get((topic_id, number)):
-            data.error_code, data.error_message = code_of(refusal), str(refusal)
-        if some or refusal:
+            data.error_code = code_of(refusal)
+            data.error_message = str(refusal)
+        if acknowledged or refusal:
             topics.setdefault(topic_id, []).append(data)
-    responses = [ShareAcknowledgeTopicResponse(topic_id=topic_id, partitions=some) for topic_id, some in topics.items()]
+    responses = [
+        ShareAcknowledgeTopicResponse(topic_id=topic_id, partitions=partitions)
+        for topic_id, partitions in topics.items()
+    ]
     return ShareAcknowledgeResponse(acquisition_lock_timeout_ms=session.member.lock_ms, responses=responses)

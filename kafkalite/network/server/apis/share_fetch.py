@@ -44,7 +44,10 @@ MAX_RECORDS: Final = 4096
 MAX_SESSION_PARTITIONS: Final = 100_000
 """The maximum number of partitions in a share session, which remembers even those that do not exist."""
 MAX_ACKNOWLEDGEMENTS: Final = 100_000
-"""The maximum number of acknowledgements per request. They are parsed in the event loop, and applied under WRITE."""
+"""The maximum number of acknowledgements per request.
+
+They are parsed in the event loop, and applied under the write lock.
+"""
 MAX_WAIT_MS: Final = 30_000
 """Less than the time after which a silent client is removed."""
 MAX_LOOP_PARTITIONS: Final = 10
@@ -73,16 +76,21 @@ async def share_fetch(request: ShareFetchRequest, call: Call) -> ShareFetchRespo
     check_names(request, call)
     if request.is_renew_ack and any((request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms)):
         raise InvalidRequestError("a fetch that renews locks acquires nothing: set its limits to 0")
-    by_partition = {one: some for one, some in acknowledgements(request).items() if some}
+
+    by_partition = {partition_id: parsed for partition_id, parsed in acknowledgements(request).items() if parsed}
     session = await _session(request, call, has_acknowledgements=bool(by_partition))
-    refused = await call.run(session.member.acknowledge, call.topic, by_partition) if by_partition else {}
-    found = Acquisition({}, {}, (), None)
+    refused = {}
+    if by_partition:
+        refused = await call.run(session.member.acknowledge, call.topic, by_partition)
+
+    acquisition = Acquisition({}, {}, (), None)
     if request.share_session_epoch == CLOSE:
         await call.broker.share_groups.end(session)
     elif not request.is_renew_ack:
-        found = await _acquire(request, session, call)
+        acquisition = await _acquire(request, session, call)
+
     listed = session.partition_ids if request.share_session_epoch == OPEN else by_partition
-    responses = _responses(listed, refused, found, request)
+    responses = _responses(listed, refused, acquisition, request)
     return ShareFetchResponse(acquisition_lock_timeout_ms=session.member.lock_ms, responses=responses)
 
 
@@ -97,50 +105,61 @@ def acknowledgements(request: ShareFetchRequest | ShareAcknowledgeRequest) -> Ac
     """Parse a request's acknowledgements, by partition. Raises `RefusalError` if they are too many."""
     topics: Sequence[FetchTopic | AcknowledgeTopic] = request.topics
     by_partition = {
-        (topic.topic_id, one.partition_index): one.acknowledgement_batches
+        (topic.topic_id, partition.partition_index): partition.acknowledgement_batches
         for topic in topics
-        for one in topic.partitions
+        for partition in topic.partitions
     }
     count = sum(max(1, len(batch.acknowledge_types)) for batches in by_partition.values() for batch in batches)
     if count > MAX_ACKNOWLEDGEMENTS:
         raise InvalidRequestError(f"{count} acknowledgements are too many: send at most {MAX_ACKNOWLEDGEMENTS}")
-    return {one: _parse_batches(batches, may_renew=request.is_renew_ack) for one, batches in by_partition.items()}
+    return {
+        partition_id: _parse_batches(batches, may_renew=request.is_renew_ack)
+        for partition_id, batches in by_partition.items()
+    }
 
 
 def _parse_batches(
     batches: Sequence[AcknowledgementBatch], *, may_renew: bool
 ) -> list[Acknowledgement] | KafkaliteError:
-    found: list[Acknowledgement] = []
+    parsed: list[Acknowledgement] = []
     for batch in batches:
-        first, last, types = batch.first_offset, batch.last_offset, batch.acknowledge_types
+        first = batch.first_offset
+        last = batch.last_offset
+        types = batch.acknowledge_types
         is_valid = 0 <= first <= last and len(types) in (1, last - first + 1)
-        if not is_valid or not all(0 <= one < len(ACKNOWLEDGE_TYPES) for one in types):
+        if not is_valid or not all(0 <= kind < len(ACKNOWLEDGE_TYPES) for kind in types):
             problem = f"the acknowledgement of offsets {first} to {last} is not valid"
             return InvalidRequestError(f"{problem}: send a type from 0 to 4 for each offset, or one for all")
+
         if len(types) == 1:
-            found.append(Acknowledgement(first, last, ACKNOWLEDGE_TYPES[types[0]]))
+            parsed.append(Acknowledgement(first, last, ACKNOWLEDGE_TYPES[types[0]]))
             continue
         for kind, same in groupby(types):
             end = first + len(list(same))
-            found.append(Acknowledgement(first, end - 1, ACKNOWLEDGE_TYPES[kind]))
+            parsed.append(Acknowledgement(first, end - 1, ACKNOWLEDGE_TYPES[kind]))
             first = end
-    if any(one.last >= other.first for one, other in pairwise(found)):
+
+    if any(earlier.last >= later.first for earlier, later in pairwise(parsed)):
         return InvalidRequestError("the offsets do not ascend: acknowledge each offset once, in order")
-    if not may_renew and any(one.type is AcknowledgeType.RENEW for one in found):
+    if not may_renew and any(acknowledgement.type is AcknowledgeType.RENEW for acknowledgement in parsed):
         return InvalidRequestError("this request renews a lock: set IsRenewAck, in version 2 or later")
-    return found
+    return parsed
 
 
 async def _session(request: ShareFetchRequest, call: Call, *, has_acknowledgements: bool) -> ShareSession:
     """Return the request's session, after adding and removing its partitions."""
-    groups, names = call.broker.share_groups, (request.group_id or "", request.member_id or "")
+    groups = call.broker.share_groups
+    names = (request.group_id or "", request.member_id or "")
     if request.share_session_epoch == OPEN:
         if has_acknowledgements:
             raise InvalidRequestError("a new share session holds no records: acknowledge in the next request")
         session = await groups.open(*names, Client(call.client_id, call.client_host), call.stream)
     else:
         session = groups.resume(*names, request.share_session_epoch)
-    partition_ids = {(topic.topic_id, one.partition_index) for topic in request.topics for one in topic.partitions}
+
+    partition_ids = {
+        (topic.topic_id, partition.partition_index) for topic in request.topics for partition in topic.partitions
+    }
     new = partition_ids - session.partition_ids.keys()
     if len(session.partition_ids) + len(new) > MAX_SESSION_PARTITIONS:
         raise InvalidRequestError(f"a share session has at most {MAX_SESSION_PARTITIONS} partitions")
@@ -157,26 +176,28 @@ async def _acquire(request: ShareFetchRequest, session: ShareSession, call: Call
     max_bytes = call.max_fetch_bytes(min(request.max_bytes, MAX_RESPONSE_BYTES))
     max_records = min(request.max_records, MAX_RECORDS)
     take = partial(session.member.take, fills_batch=request.share_acquire_mode == BATCH_OPTIMIZED)
+
     while True:
         await call.broker.until_readable()
         since = call.broker.engine.positions()
         with call.stream.response_budget(max_bytes) as size:
-            found: Acquisition = await call.run(take, call.topic, list(session.partition_ids), max_records, size)
-        if call.stream.is_ended and session.stream is call.stream:  # otherwise the client has reconnected
+            acquisition: Acquisition = await call.run(take, call.topic, list(session.partition_ids), max_records, size)
+        # If the session has another stream by now, the client has reconnected, and the session continues.
+        if call.stream.is_ended and session.stream is call.stream:
             await call.broker.share_groups.end(session)
-        if found.taken or deadline.passed():
-            return found
-        await _wait_for_change(found, since, session, call, deadline)
+        if acquisition.taken or deadline.passed():
+            return acquisition
+        await _wait_for_change(acquisition, since, session, call, deadline)
 
 
 async def _wait_for_change(
-    found: Acquisition, since: Positions, session: ShareSession, call: Call, deadline: Deadline
+    acquisition: Acquisition, since: Positions, session: ShareSession, call: Call, deadline: Deadline
 ) -> None:
     """Return when there may be records, or the deadline has passed."""
-    has_work = partial(session.member.has_work, found, MAX_LOOP_PARTITIONS)
+    has_work = partial(session.member.has_work, acquisition, MAX_LOOP_PARTITIONS)
     seconds = deadline.left()
-    if found.recheck_ms is not None:
-        seconds = min(seconds, max(0, found.recheck_ms - clock.awake_ms() + 1) / 1000)
+    if acquisition.recheck_ms is not None:
+        seconds = min(seconds, max(0, acquisition.recheck_ms - clock.awake_ms() + 1) / 1000)
     with call.stream.cancelable():
         await call.broker.wait_for_change(session.member.interest, since, has_work, Deadline(seconds))
 
@@ -190,47 +211,60 @@ async def _not_leading(request: ShareFetchRequest) -> ShareFetchResponse:
 def _refused(topic: FetchTopic) -> ShareFetchableTopicResponse:
     partitions = [
         PartitionData(
-            partition_index=one.partition_index, error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER,
-            acknowledge_error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER if one.acknowledgement_batches else 0,
+            partition_index=partition.partition_index,
+            error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER,
+            acknowledge_error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER if partition.acknowledgement_batches else 0,
         )
-        for one in topic.partitions
-    ]  # fmt: skip
+        for partition in topic.partitions
+    ]
     return ShareFetchableTopicResponse(topic_id=topic.topic_id, partitions=partitions)
 
 
 def _responses(
     listed: Iterable[PartitionId],
     refused: Mapping[PartitionId, KafkaliteError],
-    found: Acquisition,
+    acquisition: Acquisition,
     request: ShareFetchRequest,
 ) -> list[ShareFetchableTopicResponse]:
     """Describe the `listed` partitions, and those with records or an error."""
     topics: dict[bytes, list[PartitionData]] = {}
-    for partition_id in dict.fromkeys([*listed, *found.taken, *found.errors]):
-        taken = found.taken.get(partition_id) or AcquiredPartition()
+    for partition_id in dict.fromkeys([*listed, *acquisition.taken, *acquisition.errors]):
+        taken = acquisition.taken.get(partition_id) or AcquiredPartition()
         data = PartitionData(
-            partition_index=partition_id[1], error_code=taken.error_code, current_leader=SAME_LEADER,
-            records=taken.batches, acquired_records=_ranges(taken.acquired, request),
-        )  # fmt: skip
-        if error := found.errors.get(partition_id):
-            data.error_code, data.error_message = code_of(error), str(error)
+            partition_index=partition_id[1],
+            error_code=taken.error_code,
+            current_leader=SAME_LEADER,
+            records=taken.batches,
+            acquired_records=_ranges(taken.acquired, request),
+        )
+
+        if error := acquisition.errors.get(partition_id):
+            data.error_code = code_of(error)
+            data.error_message = str(error)
         if error := refused.get(partition_id):
-            data.acknowledge_error_code, data.acknowledge_error_message = code_of(error), str(error)
+            data.acknowledge_error_code = code_of(error)
+            data.acknowledge_error_message = str(error)
         topics.setdefault(partition_id[0], []).append(data)
-    return [ShareFetchableTopicResponse(topic_id=topic_id, partitions=some) for topic_id, some in topics.items()]
+    return [
+        ShareFetchableTopicResponse(topic_id=topic_id, partitions=partitions) for topic_id, partitions in topics.items()
+    ]
 
 
 def _ranges(acquired: Sequence[Acquired], request: ShareFetchRequest) -> list[AcquiredRecords]:
     """Join adjacent records with the same delivery count, into ranges of about the request's `batch_size`."""
-    size = request.batch_size if request.share_acquire_mode == BATCH_OPTIMIZED else MAX_RECORDS
+    size = MAX_RECORDS
+    if request.share_acquire_mode == BATCH_OPTIMIZED:
+        size = request.batch_size
+
     ranges: list[AcquiredRecords] = []
-    for one in acquired:
-        last = ranges[-1] if ranges else None
-        is_next = last is not None and (last.last_offset + 1, last.delivery_count) == (one.first, one.delivery_count)
-        if last is not None and is_next and one.first - last.first_offset < size:
-            last.last_offset = one.last
-        else:
-            ranges.append(
-                AcquiredRecords(first_offset=one.first, last_offset=one.last, delivery_count=one.delivery_count)
-            )
+    for span in acquired:
+        if ranges:
+            last = ranges[-1]
+            is_next = span.first == last.last_offset + 1 and span.delivery_count == last.delivery_count
+            if is_next and span.first - last.first_offset < size:
+                last.last_offset = span.last
+                continue
+        ranges.append(
+            AcquiredRecords(first_offset=span.first, last_offset=span.last, delivery_count=span.delivery_count)
+        )
     return ranges

@@ -27,7 +27,7 @@ from kafkalite.system.loop.threads import SCANS
 )
 async def share_group_describe(request: ShareGroupDescribeRequest, call: Call) -> ShareGroupDescribeResponse:
     """Describe the groups, with a result for each group."""
-    groups = [await call.run(_described, one, call) for one in request.group_ids]
+    groups = [await call.run(_described, group_id, call) for group_id in request.group_ids]
     for group in groups:
         if request.include_authorized_operations and not group.error_code:
             group.authorized_operations = await call.run(call.authorized_operations, "GROUP", group.group_id)
@@ -50,14 +50,19 @@ def share_group(call: Call, group_id: str) -> GroupInfo:
 def _described(group_id: str, call: Call) -> DescribedGroup:
     try:
         info = share_group(call, group_id)
-        call.check_topics_of(group_id, {topic for one in info.members for topic, _ in one.partitions})
-        members = [_member(group_id, one, call) for one in info.members]
+        call.check_topics_of(group_id, {topic for member in info.members for topic, _ in member.partitions})
+        members = [_member(group_id, member, call) for member in info.members]
     except KafkaliteError as error:
         return DescribedGroup(error_code=code_of(error), error_message=str(error), group_id=group_id)
     return DescribedGroup(
-        error_code=0, group_id=group_id, group_state=info.state, group_epoch=info.epoch, assignment_epoch=info.epoch,
-        assignor_name="simple", members=members,
-    )  # fmt: skip
+        error_code=0,
+        group_id=group_id,
+        group_state=info.state,
+        group_epoch=info.epoch,
+        assignment_epoch=info.epoch,
+        assignor_name="simple",
+        members=members,
+    )
 
 
 def _member(group_id: str, member: GroupMember, call: Call) -> Member:
@@ -68,13 +73,22 @@ def _member(group_id: str, member: GroupMember, call: Call) -> Member:
         TopicPartitions(topic_id=call.topic(name).topic_id, topic_name=name, partitions=numbers)
         for name, numbers in partitions.items()
     ]
-    is_own = OWN_MEMBER_ID.fullmatch(member.member_id)
-    member_id = member.member_id if is_own else client_member_id(member.member_id)
-    epoch, names = member.epoch, sorted(partitions)
+
+    # A Kafka client's member is reported with the id that the client chose, and not with the stored one.
+    member_id = member.member_id
+    if not OWN_MEMBER_ID.fullmatch(member_id):
+        member_id = client_member_id(member_id)
+
+    epoch = member.epoch
+    names = sorted(partitions)
     if session := call.broker.share_groups.session(group_id, member_id):
-        epoch, names = session.member_epoch, [name for name in session.topics if call.allows("TOPIC", name)]
+        epoch = session.member_epoch
+        names = [name for name in session.topics if call.allows("TOPIC", name)]
     return Member(
-        member_id=member_id, member_epoch=epoch, client_id=member.client_id, client_host=kafka_host(member),
+        member_id=member_id,
+        member_epoch=epoch,
+        client_id=member.client_id,
+        client_host=kafka_host(member),
         subscribed_topic_names=names,
         assignment=Assignment(topic_partitions=assignment),
-    )  # fmt: skip
+    )

@@ -27,35 +27,48 @@ from kafkalite.system.loop.threads import READS
 )
 async def share_group_heartbeat(request: ShareGroupHeartbeatRequest, call: Call) -> ShareGroupHeartbeatResponse:
     """Handle the heartbeat, and include the member's partitions if they are new to it."""
-    groups, names = call.broker.share_groups, (request.group_id, request.member_id)
+    groups = call.broker.share_groups
+    names = (request.group_id, request.member_id)
     call.check("GROUP", request.group_id)
     call.broker.check_is_coordinator()
     await _validate(request, call)
     if request.member_epoch == LEAVE:
         await groups.leave(*names)
         return ShareGroupHeartbeatResponse(error_code=0, member_id=request.member_id, member_epoch=LEAVE)
+
     topics = request.subscribed_topic_names
     check_subscription(topics or ())
     if request.member_epoch == JOIN:
         session = await groups.join(*names, topics or (), Client(call.client_id, call.client_host), call.stream)
     else:
         session = await groups.heartbeat(*names, request.member_epoch, topics, call.stream)
+
     await groups.assign(session, call.topic, call.may_read)
     settings = await call.broker.group_config(request.group_id)
     session.timeout_ms = settings["share_session_timeout_ms"]
-    is_needed = topics is not None or request.member_epoch < session.assignment_epoch  # new, or in a lost response
-    assignment = session.assignment if is_needed else None
-    assigned = [TopicPartitions(topic_id=one, partitions=range(count)) for one, count in (assignment or {}).items()]
+
+    # The member lacks its assignment if it has just subscribed, or has missed the response that had it.
+    is_needed = topics is not None or request.member_epoch < session.assignment_epoch
+    assignment = None
+    if is_needed:
+        assigned = [
+            TopicPartitions(topic_id=topic_id, partitions=range(count))
+            for topic_id, count in session.assignment.items()
+        ]
+        assignment = Assignment(topic_partitions=assigned)
     return ShareGroupHeartbeatResponse(
-        error_code=0, member_id=request.member_id, member_epoch=session.member_epoch,
+        error_code=0,
+        member_id=request.member_id,
+        member_epoch=session.member_epoch,
         heartbeat_interval_ms=settings["share_heartbeat_interval_ms"],
-        assignment=None if assignment is None else Assignment(topic_partitions=assigned),
-    )  # fmt: skip
+        assignment=assignment,
+    )
 
 
 async def _validate(request: ShareGroupHeartbeatRequest, call: Call) -> None:
     """Raise `InvalidRequestError`, or `GroupNotFoundError` unless this is a share group, or a new one."""
-    group_id, epoch = request.group_id, request.member_epoch
+    group_id = request.group_id
+    epoch = request.member_epoch
     refuse_blank(group_id=group_id, member_id=request.member_id, rack_id=request.rack_id)
     if epoch < LEAVE:
         raise InvalidRequestError(f"the member epoch {epoch} is not valid: use -1 to leave, or 0 to join")

@@ -18,15 +18,20 @@ FIRST_WITH_PROTOCOL = 5
 @Endpoint(SYNC_GROUP, {"GROUP": "READ"}, READS, max_items=MAX_ENTRIES)
 async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse:
     """Only the leader's request has assignments."""
-    assignments = {one.member_id: bytes(one.assignment) for one in request.assignments}
+    assignments = {member.member_id: bytes(member.assignment) for member in request.assignments}
 
     def event(answer: Hashable) -> ClassicSync:
         if call.version >= FIRST_WITH_PROTOCOL and None in (request.protocol_type, request.protocol_name):
             raise RefusalError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "the protocol is missing: send its type and name")
         return ClassicSync(
-            answer, request.member_id, request.generation_id, assignments, request.group_instance_id,
-            request.protocol_type, request.protocol_name,
-        )  # fmt: skip
+            answer,
+            request.member_id,
+            request.generation_id,
+            assignments,
+            request.group_instance_id,
+            request.protocol_type,
+            request.protocol_name,
+        )
 
     try:
         synced: SyncResult = await call.send_to_group(request.group_id, event)

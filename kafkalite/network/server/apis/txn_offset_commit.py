@@ -31,15 +31,16 @@ FIRST_WITH_IMPLICIT_ADD: Final = 5
 async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnOffsetCommitResponse:
     """Add the offsets to the transaction, with a result for each partition."""
     offsets = {
-        TopicPartition(topic.name, one.partition_index): Committed(
-            one.committed_offset, one.committed_metadata or "", one.committed_leader_epoch
+        TopicPartition(topic.name, partition.partition_index): Committed(
+            partition.committed_offset, partition.committed_metadata or "", partition.committed_leader_epoch
         )
         for topic in request.topics
-        for one in topic.partitions
+        for partition in topic.partitions
     }
     producer = TransactionalProducer(request.transactional_id, request.producer_id, request.producer_epoch)
     member = request.member_id, request.generation_id, request.group_instance_id
-    group_id, may_begin = request.group_id, call.version >= FIRST_WITH_IMPLICIT_ADD
+    group_id = request.group_id
+    may_begin = call.version >= FIRST_WITH_IMPLICIT_ADD
 
     def commit(groups: GroupsByProtocol) -> Mapping[TopicPartition, int]:
         call.check("TRANSACTIONAL_ID", request.transactional_id)
@@ -47,12 +48,15 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
         if not request.transactional_id:
             raise InvalidRequestError("the transactional id is empty: send the producer's")
         groups.check_commit(group_id, request.member_id, request.generation_id, is_transactional=True)
+
         refused = _refused(offsets, call)
         return refused | groups.of(group_id, request.member_id).commit(
             group_id,
-            {topic_partition: one for topic_partition, one in offsets.items() if topic_partition not in refused},
+            {topic_partition: offset for topic_partition, offset in offsets.items() if topic_partition not in refused},
             *member,
-            write=lambda at, accepted: call.broker.transactions.offsets(at, producer, group_id, accepted, may_begin),
+            write=lambda snapshot, accepted: call.broker.transactions.offsets(
+                snapshot, producer, group_id, accepted, may_begin
+            ),
         )
 
     codes: Mapping[TopicPartition, int]
@@ -60,16 +64,18 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
         codes = await call.broker.coordinator.run(commit)
     except KafkaliteError as error:
         code = fencing_code_of(error, has_producer_fenced=False)
-        codes = dict.fromkeys(offsets, abortable(code) if call.version >= FIRST_ABORTABLE else code)
+        if call.version >= FIRST_ABORTABLE:
+            code = abortable(code)
+        codes = dict.fromkeys(offsets, code)
     return TxnOffsetCommitResponse(topics=[topic_error_codes(topic, codes) for topic in request.topics])
 
 
 def _refused(topic_partitions: Collection[TopicPartition], call: Call) -> dict[TopicPartition, int]:
     """Return an error code for each partition of a topic that the client may not read."""
     codes = {}
-    for name in {one.topic for one in topic_partitions}:
+    for name in {partition.topic for partition in topic_partitions}:
         try:
             call.check("TOPIC", name)
         except RefusalError as error:
             codes[name] = code_of(error)
-    return {one: codes[one.topic] for one in topic_partitions if one.topic in codes}
+    return {partition: codes[partition.topic] for partition in topic_partitions if partition.topic in codes}

@@ -20,11 +20,10 @@ async def update_features(request: UpdateFeaturesRequest, call: Call) -> UpdateF
     """Succeed if every update names its feature's current level."""
     if not await call.run(call.allows, "CLUSTER"):
         return UpdateFeaturesResponse(error_code=AUTHORIZATION_ERRORS["CLUSTER"])
-    for one in request.feature_updates:
-        if FEATURES.get(one.feature) != one.max_version_level:
-            message = (
-                f"feature {one.feature[:100]!r} cannot have level {one.max_version_level}: the levels are {FEATURES}"
-            )
+    for update in request.feature_updates:
+        if FEATURES.get(update.feature) != update.max_version_level:
+            feature = update.feature[:100]
+            message = f"feature {feature!r} cannot have level {update.max_version_level}: the levels are {FEATURES}"
             return UpdateFeaturesResponse(error_code=ErrorCode.INVALID_UPDATE_VERSION, error_message=message)
-    results = [UpdatableFeatureResult(feature=one.feature, error_code=0) for one in request.feature_updates]
+    results = [UpdatableFeatureResult(feature=update.feature, error_code=0) for update in request.feature_updates]
     return UpdateFeaturesResponse(error_code=0, results=results)

@@ -24,7 +24,7 @@ from kafkalite.system.loop.threads import MAINTENANCE
 @Endpoint(WRITE_TXN_MARKERS, {"CLUSTER": "ALTER"}, MAINTENANCE, max_items=MAX_ENTRIES)
 def write_txn_markers(request: WriteTxnMarkersRequest, call: Call) -> WriteTxnMarkersResponse:
     """Abort the transactions, with a result for each partition."""
-    return WriteTxnMarkersResponse(markers=[_result(one, call) for one in request.markers])
+    return WriteTxnMarkersResponse(markers=[_result(marker, call) for marker in request.markers])
 
 
 def _result(marker: WritableTxnMarker, call: Call) -> WritableTxnMarkerResult:
