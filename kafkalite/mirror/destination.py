@@ -98,10 +98,16 @@ class Destination:
         needed: dict[str, Any] = {}
         if not self.is_cluster:
             return needed
-        if (largest := min(max(part.sizes), MAX_MESSAGE_BYTES)) > self.settings["max_message_bytes"]:
-            needed["max_message_bytes"] = largest
-        if max(part.timestamps_ms) - time.time() * 1000 > self.settings["message_timestamp_after_max_ms"] / 2:
-            needed["message_timestamp_after_max_ms"] = 2**63 - 1  # early, because the broker's clock may differ
+
+        largest_bytes = min(max(part.sizes), MAX_MESSAGE_BYTES)
+        if largest_bytes > self.settings["max_message_bytes"]:
+            needed["max_message_bytes"] = largest_bytes
+
+        # The limit is lifted when half of it is reached, because the broker's clock may differ from this one.
+        ahead_ms = max(part.timestamps_ms) - time.time() * 1000
+        if ahead_ms > self.settings["message_timestamp_after_max_ms"] / 2:
+            needed["message_timestamp_after_max_ms"] = 2**63 - 1
+
         if "compact" in self.settings["cleanup_policy"] and None in part.keys:
             needed |= UNCOMPACTED
         return needed
@@ -111,11 +117,16 @@ class Destination:
         timestamps_ms = self._timestamps(part.timestamps_ms)
         return [
             transaction.send_many(
-                self.topic, part.values[run], keys=part.keys[run], partition=partition,
-                timestamps_ms=timestamps_ms[run], headers=part.headers[run], validate=False,
+                self.topic,
+                part.values[run],
+                keys=part.keys[run],
+                partition=partition,
+                timestamps_ms=timestamps_ms[run],
+                headers=part.headers[run],
+                validate=False,
             )
             for run in _batch_slices(timestamps_ms)
-        ]  # fmt: skip
+        ]
 
     def _timestamps(self, timestamps_ms: list[int]) -> list[int]:
         """Return the nearest timestamps that can be sent. librdkafka replaces 0 with the current time."""
@@ -130,6 +141,7 @@ def _batch_slices(timestamps_ms: Sequence[int]) -> Iterable[slice]:
     if max(timestamps_ms) - min(timestamps_ms) < 2**63:
         yield slice(None)
         return
+
     start = 0
     for _, run in groupby(timestamps_ms, lambda timestamp: timestamp < 0):
         end = start + len(list(run))

@@ -50,7 +50,10 @@ class GroupOffsetSync:
 
     def sync(self, changed: Committed) -> None:
         """Commit the translated offsets in the target."""
-        for name in {one.topic for offsets in changed.values() for one in offsets if self._topics[one.topic].is_merged}:
+        names = {partition.topic for offsets in changed.values() for partition in offsets}
+        for name in names:
+            if not self._topics[name].is_merged:
+                continue
             self._merged.add(name)
             subject = f"group offsets of topic {name!r}"
             self._omissions.add(subject, f"{subject}: its copy has other sources or fewer partitions")
@@ -89,8 +92,10 @@ class GroupOffsetSync:
         }
 
     def _commit(self, group_id: str, offsets: dict[TopicPartition, int], in_target: dict[TopicPartition, int]) -> None:
+        """Translate and commit a group's offsets. `in_target` has those that the group has in the target now."""
         written = self._written.setdefault(group_id, {})
-        updates, synced = {}, {}
+        updates = {}
+        synced = {}
         for topic_partition, offset in offsets.items():
             topic = self._topics[topic_partition.topic]
             if topic.is_merged:
@@ -98,14 +103,17 @@ class GroupOffsetSync:
             translated, is_final = topic.offset_in_copy(topic_partition.partition, offset)
             if is_final:
                 synced[topic_partition] = offset
+
             in_copy = TopicPartition(topic.route.copy, topic_partition.partition)
             current = in_target.get(in_copy)
+            # An offset moves backward only if it is still the one that this mirror committed.
             if current is None or current < translated or (current > translated and current == written.get(in_copy)):
                 updates[in_copy] = translated
 
         try:
             self._alter(group_id, updates)
-        except (GroupNotEmptyError, OffsetOutOfRangeError) as error:  # the latter after an open transaction there
+        except (GroupNotEmptyError, OffsetOutOfRangeError) as error:
+            # An offset is out of range if it is after an open transaction in the target.
             self._report(group_id, error)
             return
         except (UnsupportedError, StorePermissionError) as error:
@@ -130,10 +138,10 @@ class GroupOffsetSync:
 def _committed(groups: Iterable[GroupInfo]) -> Committed:
     return {
         group.group_id: {
-            TopicPartition(one.topic, one.partition): one.committed
-            for one in group.partitions
-            if one.committed is not None
+            TopicPartition(partition.topic, partition.partition): partition.committed
+            for partition in group.partitions
+            if partition.committed is not None
         }
         for group in groups
-        if group.group_id  # only Kafka's clients can commit for the empty id
+        if group.group_id  # Only Kafka's clients can commit for the empty group id.
     }

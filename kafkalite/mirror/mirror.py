@@ -2,6 +2,10 @@
 
 A `MirrorSession` has both stores open. It can be killed at any moment, so there is only one recovery path: after a
 transient error, such as a full disk or an unreachable broker, the mirror closes the session and starts a new one.
+
+A *copy* is the target's topic that receives a source topic's records, and a `Route` names both. The *progress* says how
+far each partition is copied. A session first *claims* its transactional id, which fences any earlier session.
+*Omissions* are what the source has and the mirror does not copy.
 """
 
 import os
@@ -101,9 +105,11 @@ class MirrorPlan(NamedTuple):
     def check(self) -> None:
         """Raise `ConfigError` for an invalid argument."""
         texts = [("name", self.name, 0, 100), ("prefix", self.prefix, 0, 248)]
-        for what, text, minimum, maximum in texts + [("rename", copy, 1, 249) for copy in self.rename.values()]:
+        texts += [("rename", copy, 1, 249) for copy in self.rename.values()]
+        for what, text, minimum, maximum in texts:
             if not isinstance(text, str) or not re.fullmatch(f"[a-zA-Z0-9._-]{{{minimum},{maximum}}}", text):
                 raise ConfigError(f"{text!r} is not valid for {what}: use {minimum} to {maximum} of a-z A-Z 0-9 . _ -")
+
         for topic in self.rename:
             if not isinstance(topic, str) or not self.selects(topic):
                 raise ConfigError(f"topic {topic!r} is renamed, but is not copied: select it, or do not rename it")
@@ -115,7 +121,8 @@ class MirrorPlan(NamedTuple):
 
     def route(self, topic: str, source_id: str) -> Route:
         """Return where a topic is copied to. Raises `ConfigError`."""
-        if (copy := self.rename.get(topic, self.prefix + topic)) == TOPIC:
+        copy = self.rename.get(topic, self.prefix + topic)
+        if copy == TOPIC:
             raise ConfigError(f"topic {topic!r} cannot be copied to {TOPIC!r}, which has the progress: rename it")
         return Route(copy, topic, self.name, source_id)
 
@@ -169,9 +176,11 @@ class Mirror:
     ) -> None:
         self._source = source
         self._target = target
-        self._configs = source_config, target_config
+        self._source_config = source_config
+        self._target_config = target_config
         self._plan = MirrorPlan(tuple(topics), (*exclude, TOPIC), dict(rename or {}), prefix, name, sync_settings)
         self._plan.check()
+
         self._progress = progress
         self._stop = threading.Event()
         self._status = Status(0, 0)
@@ -213,27 +222,21 @@ class Mirror:
             KafkaliteError: Opening a store or appending failed.
         """
         has_started = False
-        late_claims: list[float] = []
+        late_claims: list[float] = []  # The times of the claims that timed out, and may still arrive.
+
         while not self._stop.is_set():
-            session, self._active_at = None, time()
+            session = None
+            self._active_at = time()
             try:
                 with ExitStack() as stack:
-                    config, target_config = self._configs
-                    source = stack.enter_context(connect(self._source, create=False, read_only=True, config=config))
-                    try:
-                        target = stack.enter_context(connect(self._target, create=False, config=target_config))
-                    except StoreNotFoundError:
-                        if not is_cluster(source):
-                            create_private(self._target)
-                        target = stack.enter_context(connect(self._target, config=target_config))
-                        target.admin.copy_permissions(source)
+                    source, target = self._connect(stack)
                     session = MirrorSession(source, target, self._plan, self._report, self._omissions)
                     has_started = True
                     session.run(self._stop, until)
                 break
             except ProducerFencedError as error:
                 if late_claims and monotonic() - late_claims.pop() < LATE_CLAIM_SECONDS:
-                    continue  # it may have fenced itself
+                    continue  # One of the mirror's own claims may have arrived late, and fenced it.
                 if until is None and time() - self._active_at > STALL_SECONDS:
                     self._outage.fail("its transaction has timed out")
                     continue
@@ -250,6 +253,18 @@ class Mirror:
                 self._outage.fail(error)
             self._stop.wait(RETRY_SECONDS)
         return self._status
+
+    def _connect(self, stack: ExitStack) -> tuple[Store, Store]:
+        """Open the source and the target until `stack` closes. A missing target is created."""
+        source = stack.enter_context(connect(self._source, create=False, read_only=True, config=self._source_config))
+        try:
+            target = stack.enter_context(connect(self._target, create=False, config=self._target_config))
+        except StoreNotFoundError:
+            if not is_cluster(source):
+                create_private(self._target)
+            target = stack.enter_context(connect(self._target, config=self._target_config))
+            target.admin.copy_permissions(source)
+        return source, target
 
     def _report(self, records: int, lag: int) -> None:
         self._outage.end()
@@ -271,18 +286,24 @@ class MirrorSession:
         self._plan = plan
         self._report = report
         self._omissions = omissions
+
         self._check_not_a_clone()
         for name in plan.rename.keys() - source.topics():
             rarely.warning("topic %r is to be renamed, but does not exist in the source yet", name)
-        identity = f"kafkalite-mirror-{source.admin.cluster_id}{plan.name and '.'}{plan.name}"
+
+        identity = f"kafkalite-mirror-{source.admin.cluster_id}"
+        if plan.name:
+            identity += f".{plan.name}"
         self._producer = target.producer(transactional_id=identity, compression_type="zstd")
         # From now on an earlier mirror cannot commit, so its progress can be read.
         self._progress_topic = without_interceptors(target.topic(TOPIC, cleanup_policy="compact"))
+
         self._topics: dict[str, MirroredTopic] = {}
         self._malformed: dict[str, CorruptRecordError] = {}
         """The topics that are not copied, because their progress cannot be read."""
         self._known: StoredProgress | None = None
         """The last read of the progress topic."""
+
         self._groups = GroupOffsetSync(source, target, self._topics, omissions)
         self._commit_bytes = COMMIT_BYTES
         if not is_cluster(target):
@@ -309,32 +330,41 @@ class MirrorSession:
                 self._omissions.find_configuration(self._source, self._target)
 
     def _poll(self, stop: threading.Event, until: Literal["end"] | None) -> None:
-        topics_due = groups_due = monotonic()
+        topics_due = monotonic()
+        groups_due = topics_due
         while True:
             now = monotonic()
             for store in (self._source, self._target):
                 if not is_cluster(store):
                     store.ping()
+
             if topics_due <= now:
                 self._sync_topics(stop)
                 # This precedes the copying, so that a record that becomes due in between is not missed by both.
                 self._omissions.find_scheduled(self._topics.values())
                 topics_due = now + TOPIC_SECONDS
+
             committed = None
             if groups_due <= now and not self._plan.name:
-                committed = self._groups.committed()  # before the records that these groups have read are copied
+                # The offsets are read first, so that the records that the groups have consumed are copied below.
+                committed = self._groups.committed()
                 groups_due = now + GROUP_SECONDS
-            is_idle = not self._copy(stop, is_final=until == "end")
+
+            copied_count = self._copy(stop, is_final=until == "end")
             for topic in self._topics.values():
                 topic.finish_creation()
-            if committed and (changed := self._groups.changed(committed)):
-                self._sync_groups(changed, stop, OPEN_TRANSACTION_SECONDS if until else GROUP_SECONDS)
+
+            changed = self._groups.changed(committed) if committed else {}
+            if changed:
+                wait_seconds = OPEN_TRANSACTION_SECONDS if until else GROUP_SECONDS
+                self._sync_groups(changed, stop, wait_seconds)
+
             self._report(0, self._lag())
             if until == "end" and self._malformed:
                 raise next(iter(self._malformed.values()))
             if until == "end" or stop.is_set():
                 return
-            if is_idle:
+            if not copied_count:
                 stop.wait(max(POLL_SECONDS, IDLE_FACTOR * (monotonic() - now)))
 
     def _routes(self) -> list[Route]:
@@ -360,12 +390,20 @@ class MirrorSession:
             self._find_other_sources()
         for name in self._topics.keys() & {route.topic for route in routes}:
             self._topics[name].sync()
-        if new := [route for route in routes if route.topic not in self._topics]:
-            self._check_no_loop({route.topic for route in new})
-            opened = [self._open(route) for route in new]
-            if known := read_after_barrier(self._target, self._progress_topic, self._producer, stop):
-                self._malformed |= {one.copy: known.malformed[one.copy] for one in new if one.copy in known.malformed}
-                self._add([topic for topic in opened if topic.route.copy not in self._malformed], known)
+
+        new_routes = [route for route in routes if route.topic not in self._topics]
+        if not new_routes:
+            return
+        self._check_no_loop({route.topic for route in new_routes})
+        opened = [self._open(route) for route in new_routes]
+        known = read_after_barrier(self._target, self._progress_topic, self._producer, stop)
+        if known is None:
+            return  # The mirror was stopped.
+
+        for route in new_routes:
+            if route.copy in known.malformed:
+                self._malformed[route.copy] = known.malformed[route.copy]
+        self._add([topic for topic in opened if topic.route.copy not in self._malformed], known)
 
     def _add(self, added: list[MirroredTopic], known: StoredProgress) -> None:
         """Resume topics, and commit their progress, which tells other mirrors about this source."""
@@ -374,16 +412,13 @@ class MirrorSession:
             topic.has_other_sources = copies[topic.route.copy] > 1
             topic.resume(known)
             topic.sync()
-            for old in known.progress if topic.route not in known.progress else ():
-                if old[1:] == topic.route[1:]:
-                    rarely.warning(
-                        "topic %r was copied to %r before: %r gets those records too",
-                        topic.name, old.copy, topic.route.copy,
-                    )  # fmt: skip
+            _warn_if_renamed(topic.route, known)
+
         with self._producer.transaction() as transaction:
             for topic in added:
                 for number in range(len(topic.partitions)):
                     self._send_progress(transaction, topic, number)
+
         self._topics |= {topic.name: topic for topic in added}
         self._known = known
         for topic in self._topics.values():
@@ -445,7 +480,8 @@ class MirrorSession:
                 for batch, copied in topic.new_batches(is_final=is_final):
                     yield topic, batch, copied
             except UnknownTopicError:
-                _ = topic.target.partition_count  # raises if it is the copy that was deleted
+                # This raises the error again if it is the copy that was deleted, and not the source's topic.
+                _ = topic.target.partition_count
                 rarely.warning("topic %r was deleted in the source: its copy is kept", topic.name)
                 del self._topics[topic.name]
 
@@ -453,17 +489,22 @@ class MirrorSession:
         """Commit records together with the progress of their partitions."""
         if not commit.parts:
             return 0
+
         sent = {}
         with self._admitting(commit), self._producer.transaction() as transaction:
             for (topic, number), part in commit.parts.items():
-                to = topic.partitions[number].target_partition
-                sent[topic, number] = topic.destination.send(transaction, to, part)
+                target_partition = topic.partitions[number].target_partition
+                sent[topic, number] = topic.destination.send(transaction, target_partition, part)
                 self._send_progress(transaction, topic, number)
+
         for (topic, number), deliveries in sent.items():
             offsets = commit.parts[topic, number].offsets
-            ranges = [delivery.result()[topic.partitions[number].target_partition] for delivery in deliveries]
-            if ranges[-1].stop - ranges[0].start == len(offsets):  # otherwise another producer wrote too
-                topic.partitions[number].offsets.add(offsets, ranges[0].start)
+            progress = topic.partitions[number]
+            ranges = [delivery.result()[progress.target_partition] for delivery in deliveries]
+            # If another producer has written between the records, their offsets in the copy are not mapped.
+            if ranges[-1].stop - ranges[0].start == len(offsets):
+                progress.offsets.add(offsets, ranges[0].start)
+
         count = sum(len(part.offsets) for part in commit.parts.values())
         self._report(count, self._lag())
         return count
@@ -475,15 +516,19 @@ class MirrorSession:
         with ExitStack() as restore:
             for (topic, _), part in commit.parts.items():
                 destination = topic.destination
-                if destination.is_cluster:  # Kafka would accept the records into a new topic with the same name
-                    _ = topic.target.partition_count  # raises then
+                if destination.is_cluster:
+                    # This raises if the copy was created again. Kafka would accept the records into the new topic.
+                    _ = topic.target.partition_count
+
                 needed = destination.needed_for(part)
                 if needed and not topic.may_alter:
                     lacking = f"Topic {topic.route.copy!r} of the target needs {settings_text(needed)}"
                 elif needed:
                     if "cleanup_policy" in needed:
-                        restore.callback(destination.alter, **{one: destination.settings[one] for one in UNCOMPACTED})
+                        original = {name: destination.settings[name] for name in UNCOMPACTED}
+                        restore.callback(destination.alter, **original)
                     destination.alter(**needed)
+
             try:
                 yield
             except KafkaliteError as error:
@@ -495,6 +540,17 @@ class MirrorSession:
 
     def _lag(self) -> int:
         return sum(topic.lag() for topic in self._topics.values())
+
+
+def _warn_if_renamed(route: Route, known: StoredProgress) -> None:
+    """Warn if a route is new, and its topic was copied under another name before."""
+    if route in known.progress:
+        return
+    for old in known.progress:
+        if old._replace(copy=route.copy) == route:
+            rarely.warning(
+                "topic %r was copied to %r before: %r gets those records too", route.topic, old.copy, route.copy
+            )
 
 
 class MirrorCommit:
@@ -511,9 +567,13 @@ class MirrorCommit:
         """
         sizes = sizes_of(batch.keys[start:], batch.values[start:], batch.headers[start:])
         if self.size + sum(sizes) > max_bytes:
-            del sizes[max(bisect_right(list(accumulate(sizes)), max_bytes - self.size), not self.parts) :]
+            fitting = bisect_right(list(accumulate(sizes)), max_bytes - self.size)
+            if not self.parts:
+                fitting = max(fitting, 1)
+            del sizes[fitting:]
         if not sizes:
             return start
+
         end = start + len(sizes)
         part = self.parts.setdefault((topic, batch.partition), PartitionRecords())
         part.offsets += batch.offsets[start:end]
@@ -523,11 +583,14 @@ class MirrorCommit:
         part.headers += batch.headers[start:end]
         part.sizes += sizes
         self.size += sum(sizes)
+
         progress = topic.partitions[batch.partition]
         progress.next_offset = part.offsets[-1] + 1
-        for at in range(max(start, end - 2), end):
-            found = checksum(batch.timestamps_ms[at], batch.keys[at], batch.values[at])
-            progress.previous, progress.last = progress.last, (batch.offsets[at], found)
+        # The progress has the checksums of the last two records.
+        for index in range(max(start, end - 2), end):
+            record_checksum = checksum(batch.timestamps_ms[index], batch.keys[index], batch.values[index])
+            progress.previous = progress.last
+            progress.last = (batch.offsets[index], record_checksum)
         epoch, timestamp_ms = progress.newest
         progress.newest = max(epoch, batch.leader_epoch), max(timestamp_ms, *batch.timestamps_ms[start:end])
         return end

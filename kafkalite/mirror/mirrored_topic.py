@@ -1,5 +1,6 @@
 """MirroredTopic: a topic, its copy, and the progress of each partition.
 
+A *route* is a topic of one source together with its *copy*, the topic in the target that receives its records.
 `MirroredTopic` creates the copy, and `resume` checks whether an existing one can be continued:
 
     the copy                            what happens
@@ -51,11 +52,14 @@ class MirroredTopic:
         self._syncs_settings = syncs_settings
         self._is_new = False
         """Whether this session has created the copy, and has not caught up yet."""
+
         self.target = self._open_copy(target)
         self.destination = Destination(target, self.target)
         self.partitions: list[PartitionProgress] = []
         self.has_other_sources = False
-        self._topic_ids = [urlsafe_b64decode(one.topic_id + "==").hex() for one in (self.source, self.target)]
+
+        self._topic_ids = [urlsafe_b64decode(topic.topic_id + "==").hex() for topic in (self.source, self.target)]
+        """The ids of the source's topic and of the copy, in hexadecimal."""
         self._copy_ends = self.target.end_offsets(isolation_level="read_uncommitted")
         """Read before the progress: a mirror commits its progress before its first record."""
         self._high_watermarks: Mapping[int, int] = {}
@@ -64,24 +68,23 @@ class MirroredTopic:
         """The offsets up to which everything visible was read. Transaction markers may follow the last record."""
 
     def _open_copy(self, target: Store) -> RawTopic:
-        name, count = self.route.copy, self.source.partition_count
-        with suppress(TopicSettingsError):  # it has its own partition count, or another mirror has just created it
-            try:  # an empty topic that was created without a count adopts this one
+        """Open the copy. If it is missing, create it with the source's partition count and settings."""
+        name = self.route.copy
+        count = self.source.partition_count
+
+        # `TopicSettingsError` means that the copy has its own partition count, or another mirror has just created it.
+        with suppress(TopicSettingsError):
+            try:
+                # An empty topic that was created without a partition count adopts this one.
                 return target.topic(name, create=False, partitions=count)
-            except StorePermissionError:  # adopting needs CREATE
+            except StorePermissionError:  # Adopting a count needs the permission CREATE.
                 return target.topic(name, create=False)
             except UnknownTopicError:
                 settings = self._source_settings()
+
             copy = target.topic(name, partitions=count, **settings)
             self._is_new = True
-            changed = {key: value for key, value in settings.items() if value != SETTINGS["topic"][key].default}
-            text = settings_text({"partitions": count, **changed})
-            if max(settings["retention_ms"], settings["retention_bytes"]) < 0:
-                rarely.info("created topic %r in the target, with %s", name, text)
-            else:
-                rarely.warning(
-                    "created topic %r in the target, with the source's %s: alter it to keep records longer", name, text
-                )
+            _log_creation(name, count, settings)
             return copy
         return target.topic(name, create=False)
 
@@ -94,6 +97,7 @@ class MirroredTopic:
                 f"topic {self.route.copy!r} of the target has records that no mirror copied there, or was "
                 "repartitioned: exclude or rename the topic, mirror into another target, or delete the topic there"
             )
+
         own = routes.get(self.route, [])
         for route, partitions in routes.items():
             if route.mirror != self.route.mirror and self._has_copied_more(partitions, own):
@@ -106,25 +110,40 @@ class MirroredTopic:
 
     def verify(self, known: StoredProgress) -> None:
         """Load this route's progress. Raise `OffsetConflictError` unless it is that of the source's log."""
-        self._load(self._routes(known).get(self.route, []) if any(self._copy_ends.values()) else [])
+        partitions: list[PartitionProgress] = []
+        if any(self._copy_ends.values()):  # An empty copy starts over, whatever its progress says.
+            partitions = self._routes(known).get(self.route, [])
+        self._load(partitions)
 
     def _routes(self, known: StoredProgress) -> dict[Route, list[PartitionProgress]]:
         """Return the progress of all routes into the copy, without that of a deleted topic of the same name."""
         routes: dict[Route, list[PartitionProgress]] = {}
         for route, partitions in known.progress.items():
-            while route.copy == self.route.copy and (one := partitions.get(len(routes.get(route, ())))):
-                if one.topic_ids[1] != self._topic_ids[1]:
+            if route.copy != self.route.copy:
+                continue
+            # Only the partitions from 0 up to the first one without valid progress count.
+            for number in range(len(partitions)):
+                progress = partitions.get(number)
+                if progress is None or not self._is_of_this_copy(progress):
                     break
-                routes.setdefault(route, []).append(one)
+                routes.setdefault(route, []).append(progress)
         return routes
 
+    def _is_of_this_copy(self, progress: PartitionProgress) -> bool:
+        """Return whether progress has the id of the copy, and not that of a deleted topic of the same name."""
+        return progress.topic_ids[1] == self._topic_ids[1]
+
     def _load(self, partitions: list[PartitionProgress]) -> None:
+        """Adopt this progress. Raise `OffsetConflictError` unless it is that of the source's log."""
         self.partitions = partitions
         for number, progress in enumerate(partitions):
             if progress.topic_ids != self._topic_ids:
                 raise self._conflict(number, "it was repartitioned, or deleted and created again")
+
         self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
-        self._check_last_records({number: one.last[0] for number, one in enumerate(partitions) if one.last is not None})
+        self._check_last_records(
+            {number: progress.last[0] for number, progress in enumerate(partitions) if progress.last is not None}
+        )
 
     def _has_copied_more(self, other: list[PartitionProgress], own: list[PartitionProgress]) -> bool:
         """Return whether another route has copied records of this very log that this route would copy too."""
@@ -132,22 +151,27 @@ class MirroredTopic:
             self._load(other)
         except OffsetConflictError:
             return False
+
         starts = dict(self.source.beginning_offsets())
-        starts |= {number: max(one.next_offset, starts.get(number, 0)) for number, one in enumerate(own)}
-        return any(one.last is not None and one.last[0] >= starts[number] for number, one in enumerate(other))
+        starts |= {number: max(progress.next_offset, starts.get(number, 0)) for number, progress in enumerate(own)}
+        return any(
+            progress.last is not None and progress.last[0] >= starts[number] for number, progress in enumerate(other)
+        )
 
     def find_other_sources(self, known: StoredProgress) -> None:
         """Update `has_other_sources`. The progress may be that of only some partitions."""
         self.has_other_sources |= any(
-            route != self.route and one.topic_ids[1] == self._topic_ids[1]
+            route != self.route and self._is_of_this_copy(progress)
             for route, partitions in known.progress.items()
-            for one in partitions.values()
+            for progress in partitions.values()
         )
 
     @property
     def is_merged(self) -> bool:
         """Whether a partition of the copy may receive the records of several partitions."""
-        return self.has_other_sources or any(one.target_partition != n for n, one in enumerate(self.partitions))
+        return self.has_other_sources or any(
+            progress.target_partition != number for number, progress in enumerate(self.partitions)
+        )
 
     # Validating positions
 
@@ -164,10 +188,12 @@ class MirroredTopic:
 
     def _check_bounds(self, high_watermarks: Mapping[int, int]) -> dict[int, int]:
         """Return the source's log start offsets. Raise `OffsetConflictError` if they belong to another log."""
-        log_starts, stable_ends = self.source.beginning_offsets(), self.source.end_offsets()
+        log_starts = self.source.beginning_offsets()
+        stable_ends = self.source.end_offsets()
         for number, progress in enumerate(self.partitions):
             end = high_watermarks.get(number, -1)
-            if number in log_starts:  # in a backup, a transaction whose records were copied may still be open
+            if number in log_starts:
+                # In a restored backup, a transaction whose records were copied may still be open.
                 end = min(end, max(log_starts[number], stable_ends.get(number, -1)))
             if progress.next_offset > end or number not in log_starts:
                 raise self._conflict(number, RESTORED, end)
@@ -181,7 +207,8 @@ class MirroredTopic:
             try:
                 for _ in self._read(starts, {number: offset + 1 for number, offset in starts.items()}):
                     pass
-            except OffsetOutOfRangeError:  # removed just now, unless this raises
+            except OffsetOutOfRangeError:
+                # Retention has just removed a record, unless the following check finds another log.
                 self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
             else:
                 return
@@ -192,10 +219,11 @@ class MirroredTopic:
         assert last is not None
         if batch is not None and batch.offsets[0] == last[0]:
             is_same = checksum(batch.timestamps_ms[0], batch.keys[0], batch.values[0]) == last[1]
-        else:  # compaction or `delete_key` may have removed it
+        else:
+            # Compaction or `delete_key` may have removed the record, even if the settings no longer allow that.
             settings = self.source.settings
-            is_same = "compact" in settings["cleanup_policy"] or settings["key_index"]
-            is_same = is_same or not self._has_uncopied_before(partition, last[0])  # the settings may have changed
+            may_be_removed = "compact" in settings["cleanup_policy"] or settings["key_index"]
+            is_same = may_be_removed or not self._has_uncopied_before(partition, last[0])
         if not is_same:
             raise self._conflict(partition, RESTORED)
 
@@ -204,16 +232,15 @@ class MirroredTopic:
 
         That tells a deleted record from a transaction's marker that a restored source has at its offset.
         """
-        progress, count = self.partitions[partition], 1
+        progress = self.partitions[partition]
+        span = 1  # The search goes backward, over ranges of offsets that grow until one has a record.
         while end > (log_start := self.source.beginning_offsets()[partition]):
-            start = max(log_start, end - count)
-            for batch in deque(self.source.batches(partition, start=start, until=end), 1):
-                if progress.previous and batch.offsets[-1] >= progress.previous[0]:
-                    found = checksum(batch.timestamps_ms[-1], batch.keys[-1], batch.values[-1])
-                    return (batch.offsets[-1], found) != progress.previous
-                epoch, timestamp_ms = progress.newest
-                return batch.leader_epoch > epoch or batch.timestamps_ms[-1] > timestamp_ms
-            end, count = start, 8 * count
+            start = max(log_start, end - span)
+            last_batches = deque(self.source.batches(partition, start=start, until=end), maxlen=1)
+            if last_batches:
+                return _ends_with_uncopied(last_batches[0], progress)
+            end = start
+            span *= 8
         return False
 
     # Settings
@@ -221,25 +248,35 @@ class MirroredTopic:
     def sync(self) -> None:
         """Add the source's new partitions, and on request its settings. Raises as `resume`."""
         high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
-        count, log_starts = len(high_watermarks), self._check_bounds(high_watermarks)
+        count = len(high_watermarks)
+        log_starts = self._check_bounds(high_watermarks)
         copy_count = len(self.target.beginning_offsets())
         self.destination.refresh()
         if self._syncs_settings:
             self._apply_settings(count if copy_count < count else None)
-        new = range(len(self.partitions), count)
-        ends = self.target.end_offsets(isolation_level="read_uncommitted") if new else {}
-        for number in new:
-            start, to = log_starts[number], number % len(ends)
-            offsets = OffsetTranslator([OffsetRun(start, ends[to], 0)])
-            self.partitions.append(PartitionProgress(self.route.source_id, self._topic_ids, to, start, offsets))
+
+        new_partitions = range(len(self.partitions), count)
+        ends = self.target.end_offsets(isolation_level="read_uncommitted") if new_partitions else {}
+        for number in new_partitions:
+            start = log_starts[number]
+            target_partition = number % len(ends)
+            offsets = OffsetTranslator([OffsetRun(start, ends[target_partition], 0)])
+            self.partitions.append(
+                PartitionProgress(self.route.source_id, self._topic_ids, target_partition, start, offsets)
+            )
             if start:
                 self._report_removed(number, 0, start)
+
         self.check_merge()
-        if new and len(ends) < count:
+        if new_partitions and len(ends) < count:
             rarely.warning(
                 "topic %r has %d partitions, and its copy %r has %d: partition N is copied to partition N %% %d",
-                self.name, count, self.route.copy, len(ends), len(ends),
-            )  # fmt: skip
+                self.name,
+                count,
+                self.route.copy,
+                len(ends),
+                len(ends),
+            )
 
     def check_merge(self) -> None:
         """Raise `TopicSettingsError` if the copy is both merged and compacted."""
@@ -252,25 +289,30 @@ class MirroredTopic:
 
     def _source_settings(self) -> dict[str, Any]:
         """Return the settings for the copy. It keeps the records' timestamps, including those of LogAppendTime."""
-        settings = {
-            name: value
-            for name, value in self.source.settings.items()
-            if (name == "max_message_bytes" and value > SETTINGS["topic"][name].default)
-            or (SETTINGS["topic"][name].is_mirrored and not (self._has_cluster and name in TOPIC_EXTENSIONS))
-        }
+        settings = {}
+        for name, value in self.source.settings.items():
+            setting = SETTINGS["topic"][name]
+            is_raised_limit = name == "max_message_bytes" and value > setting.default
+            is_unknown_to_kafka = self._has_cluster and name in TOPIC_EXTENSIONS
+            if is_raised_limit or (setting.is_mirrored and not is_unknown_to_kafka):
+                settings[name] = value
         return settings | {"message_timestamp_type": "CreateTime"}
 
     def _apply_settings(self, partitions: int | None) -> None:
-        wanted, current = self._source_settings(), self.destination.settings
-        wanted["max_message_bytes"] = max(self.source.settings["max_message_bytes"], current["max_message_bytes"])
-        changed = {name: value for name, value in wanted.items() if current[name] != value}
+        """Give the copy the source's settings, and this number of `partitions` unless it is None."""
+        desired = self._source_settings()
+        current = self.destination.settings
+        desired["max_message_bytes"] = max(self.source.settings["max_message_bytes"], current["max_message_bytes"])
+        changed = {name: value for name, value in desired.items() if current[name] != value}
         if changed and self.has_other_sources:
             raise TopicSettingsError(
                 f"topic {self.route.copy!r} of the target has other sources, so it cannot follow the settings of this "
                 f"one ({settings_text(changed)}): omit sync_settings (--sync-settings)"
             )
+
         if partitions:
-            if current.get("key_index"):  # it forbids new partitions
+            if current.get("key_index"):
+                # A topic with a key index cannot get new partitions, so the index is turned off meanwhile.
                 self.destination.alter(key_index=False)
                 changed = {"key_index": True} | changed
             self.destination.alter(partitions=partitions)
@@ -294,6 +336,7 @@ class MirroredTopic:
         return sum(max(0, ends.get(number, 0) - self._reached(number)) for number in range(len(self.partitions)))
 
     def _reached(self, number: int) -> int:
+        """Return the offset up to which a partition has nothing left to copy."""
         return max(self.partitions[number].next_offset, self._read_ends.get(number, 0))
 
     def new_batches(self, *, is_final: bool) -> Iterator[tuple[RawBatch, int]]:
@@ -309,18 +352,20 @@ class MirroredTopic:
         self._high_watermarks = high_watermarks
         if high_watermarks == self._read_ends:
             return
+
         ends = self.source.end_offsets()
         catches_up = is_final and "compact" in self.source.settings["cleanup_policy"]
         while True:
             log_starts = self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
             starts = self._starts(log_starts, ends)
             try:
-                yield from self._read(starts, "end" if catches_up else {number: ends[number] for number in starts})
+                until: Until = "end" if catches_up else {number: ends[number] for number in starts}
+                yield from self._read(starts, until)
             except OffsetOutOfRangeError:
                 high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
                 if catches_up and self._check_bounds(high_watermarks) == log_starts:
-                    raise  # retention has removed nothing, so the read could not catch up
-                continue  # removed while they were read, unless the next check raises
+                    raise  # Retention has removed nothing, so the error means that the read could not catch up.
+                continue  # Retention has removed records during the read, unless the next check finds another log.
             self._read_ends = {number: ends[number] for number in range(len(self.partitions))}
             return
 
@@ -332,21 +377,30 @@ class MirroredTopic:
                 if self._reached(number) < log_starts[number]:
                     self._report_removed(number, self._reached(number), log_starts[number])
                 progress.next_offset = log_starts[number]
-            if progress.next_offset < ends.get(number, 0) != self._read_ends.get(number):
-                has_last = progress.last is not None and progress.last[0] >= log_starts[number]
-                starts[number] = progress.last[0] if progress.last and has_last else progress.next_offset
+
+            end = ends.get(number, 0)
+            if progress.next_offset >= end or end == self._read_ends.get(number):
+                continue
+            if progress.last is not None and progress.last[0] >= log_starts[number]:
+                starts[number] = progress.last[0]
+            else:
+                starts[number] = progress.next_offset
         return starts
 
     def _report_removed(self, partition: int, start: int, end: int) -> None:
-        place = f"topic {self.name!r}, partition {partition}"  # in the format, so that each has its own limit
+        # The partition is part of the format string, so that each partition's warnings are rate-limited separately.
+        place = f"topic {self.name!r}, partition {partition}"
         rarely.warning(
             place + ": offsets %d to %d were removed from the source before they were copied", start, end - 1
         )
 
     def _read(self, starts: Mapping[int, int], ends: Until) -> Iterator[tuple[RawBatch, int]]:
         """As `new_batches`, between these offsets. A read that starts at a copied record verifies that record."""
+        if not starts:
+            return
+
         unchecked = {number for number, offset in starts.items() if offset < self.partitions[number].next_offset}
-        for batch in self.source.batches(start=starts, until=ends) if starts else ():
+        for batch in self.source.batches(start=starts, until=ends):
             if batch.partition in unchecked:
                 self._check_last_record(batch.partition, batch)
                 unchecked.remove(batch.partition)
@@ -360,18 +414,48 @@ class MirroredTopic:
         If the map does not have the offset, this counts the records after the nearest one that it has. In a compacted
         topic they cannot be counted, so the reader receives some records again.
         """
-        known, translated = self.partitions[partition].offsets.find(offset)
-        log_start, is_final = self.target.beginning_offsets()[partition], offset <= self._reached(partition)
-        if known < offset and translated >= log_start and "compact" not in self.source.settings["cleanup_policy"]:
-            start = max(known, self.source.beginning_offsets()[partition])
-            until = max(start, min(offset, self.partitions[partition].next_offset))
-            skipped = sum(map(len, self.source.batches(partition, start=start, until=until)))
-            if skipped and translated > self.target.end_offsets()[partition]:
-                return translated, False
-            for batch in self.target.batches(partition, start=translated) if skipped else ():
-                if skipped < len(batch):
-                    return batch.offsets[skipped], is_final
-                skipped -= len(batch)
-                translated = batch.offsets[-1] + 1
-            is_final = is_final and not skipped
-        return max(translated, log_start), is_final
+        mapped, translated = self.partitions[partition].offsets.find(offset)
+        log_start = self.target.beginning_offsets()[partition]
+        is_final = offset <= self._reached(partition)
+        if mapped >= offset or translated < log_start or "compact" in self.source.settings["cleanup_policy"]:
+            return max(translated, log_start), is_final
+
+        # Count the source's records from the mapped offset to the requested one.
+        start = max(mapped, self.source.beginning_offsets()[partition])
+        until = max(start, min(offset, self.partitions[partition].next_offset))
+        to_skip = sum(map(len, self.source.batches(partition, start=start, until=until)))
+        if not to_skip:
+            return translated, is_final
+        if translated > self.target.end_offsets()[partition]:
+            return translated, False
+
+        # Skip as many records in the copy.
+        for batch in self.target.batches(partition, start=translated):
+            if to_skip < len(batch):
+                return batch.offsets[to_skip], is_final
+            to_skip -= len(batch)
+            translated = batch.offsets[-1] + 1
+        return translated, is_final and not to_skip
+
+
+def _log_creation(name: str, partition_count: int, settings: Mapping[str, Any]) -> None:
+    """Log a new copy. It is a warning if the copy has inherited a limited retention."""
+    changed = {key: value for key, value in settings.items() if value != SETTINGS["topic"][key].default}
+    text = settings_text({"partitions": partition_count, **changed})
+    if max(settings["retention_ms"], settings["retention_bytes"]) < 0:
+        rarely.info("created topic %r in the target, with %s", name, text)
+    else:
+        rarely.warning(
+            "created topic %r in the target, with the source's %s: alter it to keep records longer", name, text
+        )
+
+
+def _ends_with_uncopied(batch: RawBatch, progress: PartitionProgress) -> bool:
+    """Return whether the last record of a batch, which precedes the last copied offset, is known not to be copied."""
+    if progress.previous and batch.offsets[-1] >= progress.previous[0]:
+        last_checksum = checksum(batch.timestamps_ms[-1], batch.keys[-1], batch.values[-1])
+        return (batch.offsets[-1], last_checksum) != progress.previous
+
+    # There is no checksum of this record. It was not copied if it is newer than all records that were.
+    epoch, timestamp_ms = progress.newest
+    return batch.leader_epoch > epoch or batch.timestamps_ms[-1] > timestamp_ms

@@ -34,12 +34,14 @@ class OffsetTranslator:
     def add(self, offsets: Sequence[int], target: int) -> None:
         """Add copied records: their offsets in the source, and the offset of the first in the target."""
         first = 0
-        if offsets[-1] - offsets[0] + 1 != len(offsets):
+        has_gaps = offsets[-1] - offsets[0] + 1 != len(offsets)
+        if has_gaps:
             for index in range(1, len(offsets)):
                 if offsets[index] != offsets[index - 1] + 1:
                     self._add(OffsetRun(offsets[first], target + first, index - first))
                     first = index
         self._add(OffsetRun(offsets[first], target + first, len(offsets) - first))
+
         while len(self.runs) > MAX_RUNS:
             del self.runs[1 : len(self.runs) // 2 : 2]
 
@@ -55,6 +57,7 @@ class OffsetTranslator:
 
         An offset before the first run maps to the start of that run.
         """
-        nearest = self.runs[max(0, bisect_right(self.runs, offset, key=lambda run: run.source) - 1)]
+        index = bisect_right(self.runs, offset, key=lambda run: run.source) - 1
+        nearest = self.runs[max(0, index)]
         ahead = min(max(0, offset - nearest.source), nearest.records)
         return nearest.source + ahead, nearest.target + ahead

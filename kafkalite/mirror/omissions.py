@@ -74,7 +74,7 @@ class Omissions:
         # Copying records needs no right to list users or ACLs, so a failure here must not stop the mirror.
         try:
             missing = set(list_source())
-        except UnsupportedError:  # such as ACLs in a cluster without an authorizer
+        except UnsupportedError:  # For example, a cluster without an authorizer has no ACLs.
             return
         except KafkaliteError as error:
             self.add(subject, f"{subject}, if the source has any. They cannot be listed: {error}")

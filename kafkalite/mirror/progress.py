@@ -86,7 +86,8 @@ class PartitionProgress:
         """Parse a progress record. Raises `ValueError`, `TypeError` or `LookupError` if it is malformed."""
         fields: dict[str, Any] = json.loads(value)
         runs = [OffsetRun(*map(int, run)) for run in fields["runs"]]
-        last, previous = fields["last"], fields.get("previous")
+        last = fields["last"]
+        previous = fields.get("previous")
         epoch, timestamp_ms = map(int, fields.get("newest", (-1, -1)))
         source_topic_id, copy_id = map(str, fields["topics"])
         return cls(
@@ -118,11 +119,15 @@ def read_after_barrier(
     therefore commits a barrier, and waits until it is visible. Raises `KafkaTimeoutError`.
     """
     with producer.transaction() as transaction:
-        sent = [transaction.send(topic, None, key=BARRIER, partition=one) for one in range(topic.partition_count)]
-    ends = {barrier.partition: barrier.offset + 1 for barrier in (one.result() for one in sent)}
-    return (
-        read_progress(topic, ends) if wait_until_visible(store, topic, ends, stop, OPEN_TRANSACTION_SECONDS) else None
-    )
+        deliveries = [
+            transaction.send(topic, None, key=BARRIER, partition=number) for number in range(topic.partition_count)
+        ]
+    barriers = [delivery.result() for delivery in deliveries]
+    ends = {barrier.partition: barrier.offset + 1 for barrier in barriers}
+
+    if not wait_until_visible(store, topic, ends, stop, OPEN_TRANSACTION_SECONDS):
+        return None
+    return read_progress(topic, ends)
 
 
 def wait_until_visible(
@@ -159,12 +164,17 @@ def read_progress(
     known = StoredProgress({}, {}, ends or topic.end_offsets())
     records = topic.read(start=after.ends if after else "earliest")
     latest = {record.key or b"": record for record in records if record.key != BARRIER}
-    for key in sorted(latest, key=len):  # a key of an earlier version is superseded
+
+    # The keys of earlier versions are shorter. They are read first, so that the current keys supersede them.
+    for key in sorted(latest, key=len):
         record = latest[key]
-        name, partition, *source = key.decode(errors="replace").split("/", 4) if b"/" in key else ("", "")
+        parts = key.decode(errors="replace").split("/", 4) if b"/" in key else ["", ""]
+        name, partition, *source = parts
         try:
             progress = PartitionProgress.decode(record.value or b"", int(partition))
-            route = Route(name, *(source or (name, "", progress.source_id)))
+            if not source:  # An earlier version wrote only the topic and the partition.
+                source = [name, "", progress.source_id]
+            route = Route(name, *source)
             known.progress.setdefault(route, {})[int(partition)] = progress
         except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as error:
             problem = CorruptRecordError(
