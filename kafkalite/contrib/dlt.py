@@ -89,8 +89,12 @@ def source(
         state = dlt.current.resource_state()
         if state.setdefault("topic_id", raw.topic_id) != raw.topic_id:
             raise _replaced(raw, "it was deleted and created again, or this is another store")
-        ends, starts = raw.end_offsets(), raw.beginning_offsets()
-        positions = state.setdefault("partitions", {str(one): {"next": start} for one, start in starts.items()})
+
+        # A partition's position has the "next" offset to extract, and the offset and the digest of the "last" record.
+        ends = raw.end_offsets()
+        starts = raw.beginning_offsets()
+        initial_positions = {str(partition): {"next": start} for partition, start in starts.items()}
+        positions = state.setdefault("partitions", initial_positions)
         _check_history(raw, positions)
         for partition, start in starts.items():
             position = positions.setdefault(str(partition), {"next": 0})
@@ -99,7 +103,10 @@ def source(
                     f"offsets {position['next']} to {start - 1} of partition {partition} of topic {topic!r} were "
                     "removed before they were loaded: raise its retention, and pass skip_removed=True for one run"
                 )
-        hints = _prepare_table(delete_incomplete)  # only now: the files that it deletes may have removed records
+
+        # This follows the checks, because the files that it deletes may have the only copy of removed records.
+        hints = _prepare_table(delete_incomplete)
+
         is_compacted = _may_be_compacted(raw)
         reads = []
         for partition, end in ends.items():
@@ -109,17 +116,21 @@ def source(
             reads.append((partition, start, end, islice(unread, max_records)))
 
         while reads:
-            partition, start, end, records = reads.pop(0)  # which frees the previous reader's connection
+            # Removing each read from the list frees its connection when the next one begins.
+            partition, start, end, records = reads.pop(0)
             position = positions[str(partition)]
-            count, last = 0, start - 1
+            count = 0
+            last = start - 1
             while batch := list(islice(records, BATCH_ROWS)):
-                count, last = count + len(batch), batch[-1].offset
+                count += len(batch)
+                last = batch[-1].offset
                 yield dlt.mark.with_hints(_rows(batch), hints)
+
             if count:
                 position |= {"last": last, "digest": _digest(raw, partition, last)}
-                if isinstance(table := dlt.current.resource().table_name, str):
-                    _last_loads()[_naming().normalize_tables_path(table)] = dlt.current.load_package_state()["load_id"]
-            position["next"] = last + 1 if count == max_records else max(last + 1, end)
+                _record_last_load()
+            is_cut_short = count == max_records
+            position["next"] = last + 1 if is_cut_short else max(last + 1, end)
 
     return dlt.resource(rows, name=topic, section="kafkalite", max_table_nesting=0)
 
@@ -139,15 +150,28 @@ def _last_loads() -> Any:
     return dlt.current.source_state().setdefault("kafkalite_loads", {})
 
 
+def _record_last_load() -> None:
+    """Make the current load the last one of the resource's table, unless the table's name depends on the rows."""
+    table = dlt.current.resource().table_name
+    if isinstance(table, str):
+        load_id = dlt.current.load_package_state()["load_id"]
+        _last_loads()[_naming().normalize_tables_path(table)] = load_id
+
+
 def _prepare_table(delete_incomplete: bool) -> Any:
     """Make it safe to repeat the rows of a lost load. Return the hints that this takes."""
-    pipeline, resource = dlt.current.pipeline(), dlt.current.resource()
+    pipeline = dlt.current.pipeline()
+    resource = dlt.current.resource()
     if resource.limit:
         raise UnsupportedError("add_limit can drop records that count as extracted: pass max_records to the source")
-    loaded = () if isinstance(pipeline.destination, destination) else dlt.current.source().selected_resources.values()
-    if names := [one.name for one in loaded if one.is_transformer and one.write_disposition == "append"]:
+    if isinstance(pipeline.destination, destination):
+        return dlt.mark.make_hints()  # A store detects repeated and overlapping loads itself.
+
+    selected = dlt.current.source().selected_resources.values()
+    names = [other.name for other in selected if other.is_transformer and other.write_disposition == "append"]
+    if names:
         raise UnsupportedError(f"a crash would repeat the rows of the transformers {names}: use add_map, or merge them")
-    if not pipeline.destination or isinstance(pipeline.destination, destination):  # a store detects overlaps itself
+    if not pipeline.destination:
         return dlt.mark.make_hints()
 
     is_appending = resource.write_disposition == "append"
@@ -155,11 +179,11 @@ def _prepare_table(delete_incomplete: bool) -> Any:
     table = None if callable(resource.table_name) else _naming().normalize_tables_path(resource.table_name)
     with inspecting(table) as announce_change:
         if is_appending and has_files:
-            with suppress(DestinationUndefinedEntity):  # nothing was loaded yet
+            with suppress(DestinationUndefinedEntity):  # Nothing was loaded yet.
                 _check_files(pipeline, table, delete_incomplete, announce_change)
 
     if is_appending and not has_files and pipeline.destination.capabilities().supported_merge_strategies:
-        if "YieldMapItem" in repr(resource):  # the only public list of its steps
+        if "YieldMapItem" in repr(resource):  # The `repr` is the only public list of a resource's steps.
             raise UnsupportedError("rows from add_yield_map share an offset: set 'merge' and a primary key of your own")
         return dlt.mark.make_hints(write_disposition="merge", primary_key=["_topic", "_partition", "_offset"])
     return dlt.mark.make_hints()
@@ -170,23 +194,35 @@ def _check_files(pipeline: dlt.Pipeline, table: str | None, delete: bool, announ
     files = cast("FilesystemClient", pipeline.destination_client())
     if table is None or "{load_id}" not in files.config.layout:
         raise UnsupportedError("incomplete loads cannot be found: use a fixed table name, and {load_id} in the layout")
+
     stored = files.get_stored_state(pipeline.pipeline_name)
-    known = [*pipeline.list_extracted_load_packages(), *pipeline.list_normalized_load_packages()]
-    if stored and not known and stored.version_hash != _extracted_hash(pipeline.state):
+    pending_ids = [*pipeline.list_extracted_load_packages(), *pipeline.list_normalized_load_packages()]
+    if stored and not pending_ids and stored.version_hash != _extracted_hash(pipeline.state):
         raise UsageError(f"the local state of pipeline {pipeline.pipeline_name!r} is not the stored one: {DISCARD}")
-    known += re.findall(LOAD_ID, " ".join(files.list_table_files(files.schema.loads_table_name)))
-    parts = {"load_id": LOAD_ID, "file_id": "[0-9a-f]+"}
-    layout = re.sub(r"\\{(\w+)\\}", lambda found: parts.get(found[1], ".+"), re.escape(files.config.layout))
+    completed_ids = re.findall(LOAD_ID, " ".join(files.list_table_files(files.schema.loads_table_name)))
+    known_ids = pending_ids + completed_ids
+
+    # Turn the layout's placeholders into a pattern for paths, whose only group is the load id.
+    patterns = {"load_id": LOAD_ID, "file_id": "[0-9a-f]+"}
+    layout = re.sub(
+        r"\\{(\w+)\\}", lambda placeholder: patterns.get(placeholder[1], ".+"), re.escape(files.config.layout)
+    )
+
     for path in files.list_table_files(table):
-        found = re.search(layout, path.replace("\\", "/"))  # other files are not dlt's
-        if found and found[1] > _last_loads().get(table, "") and found[1] not in known:
-            if not delete:
-                raise UsageError(
-                    f"{path} is from a load that has not completed, and its rows would be loaded twice: "
-                    "pass delete_incomplete=True"
-                )
-            announce_change()  # the load of this file must not be resumed without it
-            files.fs_client.rm(path)
+        match = re.search(layout, path.replace("\\", "/"))
+        if match is None:
+            continue  # dlt has not written this file.
+        load_id = match[1]
+        if load_id <= _last_loads().get(table, "") or load_id in known_ids:
+            continue
+
+        if not delete:
+            raise UsageError(
+                f"{path} is from a load that has not completed, and its rows would be loaded twice: "
+                "pass delete_incomplete=True"
+            )
+        announce_change()  # This keeps the file's load from being resumed without the file.
+        files.fs_client.rm(path)
 
 
 def _extracted_hash(state: Any) -> Any:
@@ -205,6 +241,7 @@ def _check_history(raw: Topic[Any, Any], positions: dict[str, Any]) -> None:
 
 
 def _digest(raw: Topic[Any, Any], partition: int, offset: int) -> str | None:
+    """Return a hash of the record at an offset, or None if it has been removed."""
     with suppress(OffsetOutOfRangeError):
         for record in raw.read(partition, start=offset, until=offset + 1):
             return sha256(repr((record.timestamp_ms, record.key, record.value)).encode()).hexdigest()
@@ -216,11 +253,17 @@ def _replaced(topic: Topic[Any, Any], reason: str) -> UsageError:
 
 
 def _rows(records: list[Record[Any, Any]]) -> list[dict[str, Any]]:
-    rows, column_of = [*map(_row, records)], _naming().normalize_identifier
-    for names, record in dict(zip(map(tuple, rows), records, strict=True)).items():
-        fields: dict[str, str] = {}
+    """Convert records to rows. Raises `UsageError` if two fields of a row would share a column."""
+    rows = [*map(_row, records)]
+    column_of = _naming().normalize_identifier
+
+    # Rows usually have the same fields, so each combination of names is checked only once.
+    record_by_names = dict(zip(map(tuple, rows), records, strict=True))
+    for names, record in record_by_names.items():
+        field_by_column: dict[str, str] = {}
         for name in filter(str.strip, map(str, names)):
-            if (other := fields.setdefault(column_of(name), name)) != name:
+            other = field_by_column.setdefault(column_of(name), name)
+            if other != name:
                 raise UsageError(
                     f"{_location(record)} has the fields {other!r} and {name!r}, which dlt would store in one column: "
                     "load it into a new dataset with SCHEMA__NAMING=direct, or pass value=str"
@@ -234,13 +277,20 @@ def _location(record: Record[Any, Any]) -> str:
 
 def _row(record: Record[Any, Any]) -> dict[str, Any]:
     value = _plain(record.value)
-    fields = value if isinstance(value, dict) else {"_is_tombstone": True} if value is None else {"_value": value}
+    if isinstance(value, dict):
+        fields = value
+    elif value is None:
+        fields = {"_is_tombstone": True}
+    else:
+        fields = {"_value": value}
+
     timestamp = EPOCH + timedelta(milliseconds=record.timestamp_ms)
     row = {"_topic": record.topic, "_partition": record.partition, "_offset": record.offset, "_timestamp": timestamp}
     if record.key is not None:
         row["_key"] = _plain(record.key)
     if isinstance(value, dict) and not isinstance(record.value, dict):
         row["_type"] = type(record.value).__name__
+
     if reserved := sorted(row.keys() & fields.keys()):
         raise UsageError(f"{_location(record)} has the reserved fields {reserved}: pass value=str, or another class")
     return fields | row
@@ -256,8 +306,10 @@ class _Marker(msgspec.Struct):
     """The progress of a pipeline's latest load. Its unpublished batches are at the offsets `start` to `end`."""
 
     load_id: str = ""
-    files: dict[str, int] = {}  # the number of staged rows of each unfinished file
+    files: dict[str, int] = {}
+    """The number of staged rows of each unfinished file."""
     staging_id: str = ""
+    """The topic id of the staging topic, which shows whether that was deleted and created again."""
     start: int = 0
     end: int = 0
     is_sealed: bool = False
@@ -267,64 +319,91 @@ class _Loads:
     """What a store knows about one pipeline, and the four steps of its loads."""
 
     def __init__(self, store: Store, name: str) -> None:
-        self._store, self._name = store, name
+        self._store = store
+        self._name = name
         self._documents = store.topic(
-            "dlt.pipelines", key=str, partitions=1, key_index=True, cleanup_policy="compact",
+            "dlt.pipelines",
+            key=str,
+            partitions=1,
+            key_index=True,
+            cleanup_policy="compact",
             max_message_bytes=MAX_RECORD_BYTES,
-        )  # fmt: skip
+        )
         staging = f"dlt.staging.{sha256(name.encode()).hexdigest()[:16]}"
         self._staging = store.topic(
             staging, value=MSGPACK, partitions=1, retention_ms=-1, max_message_bytes=MAX_RECORD_BYTES
         )
 
     def get(self, kind: str) -> Any:
+        """Return the pipeline's "marker", "state" or "schema", or None if it is not stored."""
         record = self._documents.get(f"{self._name}/{kind}")
-        return json.typed_loadb(record.value) if record and record.value else None
+        if record is None or not record.value:
+            return None
+        return json.typed_loadb(record.value)
 
     @contextmanager
     def update(self, load_id: str | None = None) -> Iterator[tuple[Transaction, _Marker]]:
         """Commit a transaction with the changed marker, which must be that of `load_id`."""
         with self._store.transaction() as tx:
             record = tx.get(self._documents, f"{self._name}/marker")
-            marker = msgspec.json.decode((record and record.value) or b"{}", type=_Marker)
+            stored = record.value if record else None
+            marker = msgspec.json.decode(stored or b"{}", type=_Marker)
             before = msgspec.json.encode(marker)
             if load_id and (marker.load_id, marker.staging_id) != (load_id, self._staging.topic_id):
                 raise _refusal(f"load {load_id} was superseded by another run, or its staged rows were deleted")
+
             yield tx, marker
-            if (after := msgspec.json.encode(marker)) != before:
+
+            after = msgspec.json.encode(marker)
+            if after != before:
                 tx.send(self._documents, after, key=f"{self._name}/marker")
 
     def begin(self, load_id: str, files: list[str], base_hash: str | None) -> None:
+        """Start a load of these files. `base_hash` identifies the state from which it was extracted."""
         self.publish()
         with self.update() as (_, marker):
             if marker.is_sealed and marker.load_id == load_id:
                 return
+
             is_publishing = marker.is_sealed and marker.start < marker.end
             if is_publishing or (self.get("state") or {}).get("version_hash") != base_hash:
                 raise _refusal(f"load {load_id} is outdated, because another run was faster or the store was restored")
-            marker.load_id, marker.files, marker.is_sealed = load_id, dict.fromkeys(files, 0), False
+
+            marker.load_id = load_id
+            marker.files = dict.fromkeys(files, 0)
+            marker.is_sealed = False
             marker.staging_id = self._staging.topic_id
-            marker.start = marker.end = self._staging.end_offsets()[0]
+            marker.start = self._staging.end_offsets()[0]
+            marker.end = marker.start
         self._staging.delete_records({0: marker.start})
 
     def stage(self, load_id: str, file: str, topic: str, records: Iterator[tuple[bytes | None, bytes]]) -> None:
+        """Append those records of a file to the staging topic that it does not have yet."""
         with self.update(load_id) as (_, marker):
-            position = marker.files.get(file)  # none for a finished file, and for that of dlt's state
+            position = marker.files.get(file)
+        if position is None:
+            return  # The file is finished, or has dlt's state.
+
         records = islice(records, position, None)
-        while position is not None:
+        while True:
             batch = list(_take_batch(records))
-            with self._store.transaction() as trial:  # after the seal, it would be too late to refuse a row
+            # The batch is tried on its topic now. After the seal, it would be too late to refuse a row.
+            with self._store.transaction() as trial:
                 self._send(trial, topic, batch)
                 trial.abort()
+
             with self.update(load_id) as (tx, marker):
                 if marker.files.pop(file, None) != position:
                     raise _refusal(f"another run is loading {file}")
-                position = position + len(batch) if batch else None
-                if position is not None:
-                    tx.send(self._staging, [topic, batch], expected_end_offset=marker.end)
-                    marker.files[file], marker.end = position, marker.end + 1
+                if not batch:
+                    return  # This commits the marker without the file.
+                tx.send(self._staging, [topic, batch], expected_end_offset=marker.end)
+                position += len(batch)
+                marker.files[file] = position
+                marker.end += 1
 
     def seal(self, load_id: str, **documents: Any) -> None:
+        """Store dlt's state and schema. From this commit on, the staged batches will be published."""
         with self.update(load_id) as (tx, marker):
             if marker.files:
                 raise _refusal(f"nothing of load {load_id} was appended, because {sorted(marker.files)} failed")
@@ -334,26 +413,36 @@ class _Loads:
                     tx.send(self._documents, json.typed_dumpb(document), key=f"{self._name}/{kind}")
 
     def publish(self) -> None:
-        while (seen := _Marker(**self.get("marker") or {})).is_sealed and seen.start < seen.end:
+        """Append the batches of a sealed load to their topics. Several runs may do this at the same time."""
+        while True:
+            seen = _Marker(**self.get("marker") or {})
+            if not seen.is_sealed or seen.start >= seen.end:
+                break
             if seen.staging_id != self._staging.topic_id:
                 raise DestinationTerminalException(
                     f"topic {self._staging.name!r} was deleted with rows of load {seen.load_id}: use a new dataset"
                 )
-            try:
-                for record in self._staging.read(0, start=seen.start, until=seen.end):
-                    with self.update() as (tx, marker):
-                        if marker != seen:
-                            break
-                        self._send(tx, *record.value)
-                        marker.start += 1
-                    seen = marker
-                    self._staging.delete_records({0: marker.start})
-            except (OffsetConflictError, OffsetOutOfRangeError):
-                self._store.flush()
-                if _Marker(**self.get("marker")) == seen:  # otherwise, another run has published the batch
-                    raise
+            self._publish_from(seen)
+
         if seen.staging_id == self._staging.topic_id:
             self._staging.delete_records({0: seen.start})
+
+    def _publish_from(self, seen: _Marker) -> None:
+        """Publish the batches that a marker names, until another run changes the marker."""
+        try:
+            for record in self._staging.read(0, start=seen.start, until=seen.end):
+                with self.update() as (tx, marker):
+                    if marker != seen:
+                        break
+                    self._send(tx, *record.value)
+                    marker.start += 1
+                seen = marker
+                self._staging.delete_records({0: marker.start})
+        except (OffsetConflictError, OffsetOutOfRangeError):
+            # These errors are expected if another run has published the batch, and so has changed the marker.
+            self._store.flush()
+            if _Marker(**self.get("marker")) == seen:
+                raise
 
     def _send(self, tx: Transaction, topic: str, batch: list[Any]) -> None:
         tx.send_many(self._store.topic(topic), [value for _, value in batch], keys=[key for key, _ in batch])
@@ -363,7 +452,8 @@ def _take_batch(records: Iterator[tuple[bytes | None, bytes]]) -> Iterator[tuple
     size = 0
     for key, value in islice(records, BATCH_ROWS):
         yield key, value
-        if (size := size + len(value)) >= BATCH_BYTES:
+        size += len(value)
+        if size >= BATCH_BYTES:
             return
 
 
@@ -379,7 +469,8 @@ class _Job(client.RunnableLoadJob):
         try:
             with FileStorage.open_zipsafe_ro(self._file_path, "rb") as lines:
                 self._job_client.loads().stage(self._load_id, self.job_id(), topic, self._records(lines))
-        except UsageError as error:  # dlt retries any other error
+        except UsageError as error:
+            # dlt would retry an error of any other class.
             raise DestinationTerminalException(str(error)) from error
 
     def _records(self, lines: Iterable[bytes]) -> Iterator[tuple[bytes | None, bytes]]:
@@ -387,16 +478,31 @@ class _Job(client.RunnableLoadJob):
         key_names = sorted(name for name, column in columns.items() if column.get("primary_key"))
         has_nested_tables = any(table.get("parent") for table in self._schema.tables.values())
         variants = [name for name, column in columns.items() if column.get("variant")]
+
         for line in lines:
-            row = dict.fromkeys(columns) | json.loadb(line)  # dlt omits nulls
-            for name in variants:  # dlt moves a value of another type to a column of its own, which JSON does not need
-                if (value := row.pop(name)) is not None:
-                    row[name.rpartition(self._schema.naming.PATH_SEPARATOR)[0]] = value
-            key = row[key_names[0]] if len(key_names) == 1 else [row[name] for name in key_names]
+            row = dict.fromkeys(columns) | json.loadb(line)  # dlt omits null values from its files.
+            # dlt moves a value of an unexpected type to a "variant" column. JSON needs none, so the value moves back.
+            for name in variants:
+                value = row.pop(name)
+                if value is not None:
+                    column, _, _ = name.rpartition(self._schema.naming.PATH_SEPARATOR)
+                    row[column] = value
+
+            key = _encoded_key(row, key_names) if key_names else None
             row.pop("_dlt_load_id", None)
             if not has_nested_tables:
                 row.pop("_dlt_id", None)
-            yield (key.encode() if isinstance(key, str) else json.dumpb(key) if key_names else None), json.dumpb(row)
+            yield key, json.dumpb(row)
+
+
+def _encoded_key(row: dict[str, Any], key_names: list[str]) -> bytes:
+    """Return a row's primary key: a single string as text, and anything else as JSON."""
+    if len(key_names) > 1:
+        return json.dumpb([row[name] for name in key_names])
+    key = row[key_names[0]]
+    if isinstance(key, str):
+        return key.encode()
+    return json.dumpb(key)
 
 
 @configspec
@@ -426,13 +532,18 @@ class _Client(client.JobClientBase, client.WithStateSync):
         """Begin the load. dlt calls this before the first job, and not again when it resumes."""
         tables = super().verify_schema(only_tables, new_jobs)
         package = Container()[LoadPackageStateInjectableContext]
+
         for table in tables:
-            if (mode := table["write_disposition"]) not in ("append", "skip"):
+            mode = table["write_disposition"]
+            if mode not in ("append", "skip"):
                 raise _refusal(f"table {table['name']!r} has the write disposition {mode!r}, but must have 'append'")
         if package.state.get("dropped_tables") or package.state.get("truncated_tables"):
             raise _refusal("a topic cannot be refreshed, dropped or truncated, only loaded again as a new dataset")
-        if len(names := dlt.current.pipeline().schema_names) > 1:  # their rows and state would be in separate loads
+        names = dlt.current.pipeline().schema_names
+        if len(names) > 1:
+            # The rows and the state of several sources would be in separate loads.
             raise _refusal(f"the sources {sorted(names)} need a pipeline each")
+
         base = json.typed_loads(package.storage.load_pipeline_state(package.load_id)[0] or "")
         files = [job.job_id() for job in new_jobs if job.table_name != self.schema.state_table_name]
         self.loads().begin(package.load_id, files, _extracted_hash(base))
@@ -442,7 +553,9 @@ class _Client(client.JobClientBase, client.WithStateSync):
         return _Job(file_path)
 
     def complete_load(self, load_id: str) -> None:
-        loads, schema, package = self.loads(), self.schema, dlt.current.load_package_state()["state"]
+        loads = self.loads()
+        schema = self.schema
+        package = dlt.current.load_package_state()["state"]
         info = [schema.version_hash, schema.name, schema.version, schema.ENGINE_VERSION, package["created_at"]]
         loads.seal(load_id, state=package.get("pipeline_state"), schema=[*info, json.dumps(schema.to_dict())])
         loads.publish()
@@ -451,14 +564,18 @@ class _Client(client.JobClientBase, client.WithStateSync):
     def get_stored_state(self, pipeline_name: str) -> client.StateInfo | None:
         loads = self.loads(pipeline_name)
         if not loads.get("marker") and not dlt.current.pipeline().has_pending_data:
-            raise DestinationUndefinedEntity(pipeline_name)  # dlt then clears the folder, which is of an earlier store
+            # This makes dlt clear its local folder, which belongs to an earlier store.
+            raise DestinationUndefinedEntity(pipeline_name)
         state = loads.get("state")
         loads.publish()
         return client.StateInfo(**state) if state else None
 
     def get_stored_schema(self, schema_name: str | None = None) -> Any:
-        info = (stored := self.loads().get("schema")) and client.StorageSchemaInfo(*stored)
-        return info if info and schema_name in (None, info.schema_name) else None
+        stored = self.loads().get("schema")
+        if not stored:
+            return None
+        info = client.StorageSchemaInfo(*stored)
+        return info if schema_name in (None, info.schema_name) else None
 
     def get_stored_schema_by_hash(self, version_hash: str) -> Any:
         info = self.get_stored_schema()

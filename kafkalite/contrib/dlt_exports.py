@@ -67,7 +67,8 @@ def _lock_path(client: Any, subject: str) -> str:
 
     dataset = None
     if isinstance(client.config, DestinationClientDwhConfiguration):
-        dataset = client.config.normalize_dataset_name(client.schema)  # "Shop" is stored as "shop"
+        # The name is normalized as in the destination, where "Shop" is stored as "shop".
+        dataset = client.config.normalize_dataset_name(client.schema)
     name = sha256(repr((location, dataset, subject)).encode()).hexdigest()[:32]
     return str(directory.absolute() / ".kafkalite-locks" / name)
 
@@ -86,7 +87,8 @@ def _locked(paths: Collection[str]) -> Iterator[dict[str, BinaryIO]]:
                     f"another export of this pipeline, or to the same table, is running and has locked {path}: "
                     "run this one again when that has finished"
                 )
-            cleanup.callback(disk.unlock_call(file.fileno(), LOCK_BYTE))  # a forked child may keep the file open
+            # Closing the file would not release the lock if a forked child keeps it open.
+            cleanup.callback(disk.unlock_call(file.fileno(), LOCK_BYTE))
             files[path] = file
         yield files
 

@@ -71,11 +71,17 @@ def _versions(record: Record[str, bytes]) -> tuple[int, int]:
 
 
 def _topic_name(application: str, purpose: str) -> str:
-    """Return a valid name. One that had to change gets a hash after a capital letter, which no factory's name has."""
+    """Return a valid topic name for an application's "events", "snapshots" or "tracking".
+
+    A name that had to be changed ends in a capital H and a hash. A factory's names are in lower case, so it cannot
+    collide with an unchanged one.
+    """
     name = f"{application}_{purpose}"
-    if (valid := re.sub(r"[^A-Za-z0-9._-]", "-", name)[-249:]) == name:
+    valid = re.sub(r"[^A-Za-z0-9._-]", "-", name)[-249:]
+    if valid == name:
         return name
-    return f"{valid[-200:]}.H{sha256(name.encode(errors='surrogatepass')).hexdigest()[:16]}".lstrip("-")
+    digest = sha256(name.encode(errors="surrogatepass")).hexdigest()[:16]
+    return f"{valid[-200:]}.H{digest}".lstrip("-")
 
 
 class _Recorder:
@@ -91,8 +97,10 @@ class _Recorder:
         settings |= {"key": str, "value": value, "partitions": 1, "key_index": True}
         with suppress(TopicSettingsError):
             return self.store.topic(name, create=self._create, max_message_bytes=MAX_RECORD_BYTES, **settings)
+
+        # The topic exists with another limit. The default is raised, but any other limit is an operator's choice.
         topic: kafkalite.Topic[str, Any] = self.store.topic(name, create=False, **settings)
-        if topic.settings["max_message_bytes"] == MIB:  # any other limit is an operator's choice
+        if topic.settings["max_message_bytes"] == MIB:
             with suppress(StorePermissionError):
                 topic.alter(max_message_bytes=MAX_RECORD_BYTES)
         return topic
@@ -118,19 +126,26 @@ class AggregateRecorder(_Recorder, persistence.AggregateRecorder):
         except persistence.PersistenceError as error:
             if not (self._has_snapshots and isinstance(error.__cause__, RecordTooLargeError)):
                 raise
-            rarely.warning("a snapshot was skipped: %s", str(error))  # `save` has committed its events already
+            # `Application.save` has committed its events already, so it must not fail.
+            rarely.warning("a snapshot was skipped: %s", str(error))
         return None
 
     @_translated_errors()
     def _insert(self, events: Sequence[StoredEvent], tracking: Tracking | None) -> list[int]:
-        keys, states = [str(event.originator_id) for event in events], [event.state for event in events]
+        """Append events, and a position if there is one. Return the events' notification ids."""
+        keys = [str(event.originator_id) for event in events]
+        states = [event.state for event in events]
         if len({(key, event.originator_version) for key, event in zip(keys, events, strict=True)}) < len(events):
             raise IntegrityError("two of the events have the same aggregate and version: nothing was stored")
+
         while True:
-            with suppress(OffsetConflictError):  # another writer was first: the next attempt checks its records too
-                if tracking is None and len(set(keys)) == 1:  # the usual save: cheaper without a transaction
+            # After a conflict with another writer, the next attempt checks that writer's records too.
+            with suppress(OffsetConflictError):
+                if tracking is None and len(set(keys)) == 1:
+                    # The usual save has one aggregate, and is cheaper without a transaction.
                     last = self.topic.get(keys[0])
-                    headers, expected = self._headers(events, {keys[0]: last}), -1 if last is None else last.offset
+                    headers = self._headers(events, {keys[0]: last})
+                    expected = -1 if last is None else last.offset
                     offsets = self.topic.append_many(states, keys=keys, headers=headers, expected_key_offset=expected)
                 else:
                     with self.store.transaction() as transaction:
@@ -146,17 +161,19 @@ class AggregateRecorder(_Recorder, persistence.AggregateRecorder):
     ) -> list[dict[str, bytes]]:
         """Return the headers of events that follow these records. Raises `IntegrityError` for a known version."""
         highest = {key: _versions(last)[1] for key, last in last_records.items() if last is not None}
-        found = []
+        all_headers = []
         for event in events:
-            key, version = str(event.originator_id), event.originator_version
-            found.append({"version": b"%d" % version, "type": event.topic.encode()})
+            key = str(event.originator_id)
+            version = event.originator_version
+            headers = {"version": b"%d" % version, "type": event.topic.encode()}
             if key not in highest or version > highest[key]:
                 highest[key] = version
             elif version == highest[key] or self.select_events(key, gt=version - 1, lte=version):
                 raise IntegrityError(f"aggregate {key} already has version {version}: load it again, and retry")
             else:
-                found[-1]["highest"] = b"%d" % highest[key]
-        return found
+                headers["highest"] = b"%d" % highest[key]
+            all_headers.append(headers)
+        return all_headers
 
     @_translated_errors()
     def select_events(
@@ -181,20 +198,29 @@ class AggregateRecorder(_Recorder, persistence.AggregateRecorder):
                     events.append(StoredEvent(typed_id, version, headers["type"].decode(), record.value))
             return sorted(events, key=attrgetter("originator_version"), reverse=desc)[:limit]
 
-        if gt is None and not (desc and limit):
+        wants_newest = desc and limit
+        if gt is None and not wants_newest:
             return matches(self.topic.read(key=key))
+
+        # Read more and more of the key's last records, until no earlier record can be part of the result.
         last = self.topic.get(key)
-        records, count = [] if last is None else [last], 1
+        records = [] if last is None else [last]
+        count = 1
         while True:
-            found = matches(records)
+            selected = matches(records)
             if len(records) < count:
-                return found
+                return selected  # The key has no earlier records.
+
             version, highest = _versions(records[0])
             highest_unread = highest - 1 if highest == version else highest
-            is_full = desc and limit and len(found) == limit and found[-1].originator_version > highest_unread
+            is_full = wants_newest and len(selected) == limit and selected[-1].originator_version > highest_unread
             if is_full or (gt is not None and gt >= highest_unread):
-                return found
-            count = 4 * count if gt is None or (desc and limit) else max(2 * count, count + highest_unread - gt)
+                return selected
+
+            if gt is None or wants_newest:
+                count *= 4
+            else:
+                count = max(2 * count, count + highest_unread - gt)
             records = list(self.topic.tail(count, key=key))
 
 
@@ -216,12 +242,21 @@ class ApplicationRecorder(AggregateRecorder, persistence.ApplicationRecorder):
         inclusive_of_start: bool = True,
     ) -> Sequence[Notification]:
         """Return up to `limit` events with ids from `start` to `stop`; with `topics`, only those of these types."""
-        first, end = max(0, (start or 0) - inclusive_of_start), self.topic.end_offsets()[0]
-        end = end if stop is None else min(end, stop)
-        ranges = pairwise((first, min(end, first + limit), end))  # the second makes up for other types, and for gaps
-        runs = (self.topic.read(0, start=low, until=high) for low, high in ranges if low < high)
-        found = (_notification(record, self._id_type) for record in chain.from_iterable(runs))
-        return list(islice((one for one in found if not topics or one.topic in topics), limit))
+        # A notification's id is its offset plus 1.
+        first = start or 0
+        if inclusive_of_start:
+            first -= 1
+        first = max(0, first)
+        end = self.topic.end_offsets()[0]
+        if stop is not None:
+            end = min(end, stop)
+
+        # The first range usually has all results. The second one is read only to make up for other types and for gaps.
+        ranges = pairwise((first, min(end, first + limit), end))
+        reads = (self.topic.read(0, start=low, until=high) for low, high in ranges if low < high)
+        notifications = (_notification(record, self._id_type) for record in chain.from_iterable(reads))
+        matching = (notification for notification in notifications if not topics or notification.topic in topics)
+        return list(islice(matching, limit))
 
     @_translated_errors()
     def max_notification_id(self) -> int | None:
@@ -236,7 +271,8 @@ class ApplicationRecorder(AggregateRecorder, persistence.ApplicationRecorder):
 
 def _notification(record: Record[Any, bytes], id_type: type[UUID | str]) -> Notification:
     headers: dict[str, Any] = dict(record.headers)
-    version, topic = int(headers["version"]), headers["type"].decode()
+    version = int(headers["version"])
+    topic = headers["type"].decode()
     return Notification(id_type(record.key), version, topic, record.value, record.offset + 1)
 
 
@@ -253,7 +289,8 @@ class _Subscription(persistence.Subscription[ApplicationRecorder]):
                 with _translated_errors():
                     record = next(self._records, None)
             except persistence.PersistenceError:
-                if self._has_been_stopped:  # by another thread, which then closed the store
+                # Another thread may have stopped the subscription, and then closed the store.
+                if self._has_been_stopped:
                     break  # type: ignore[unreachable]
                 raise
             if record is not None and record.offset >= (self._last_notification_id or 0):
@@ -285,7 +322,8 @@ class TrackingRecorder(_Recorder, persistence.TrackingRecorder):
         Raises:
             IntegrityError: This position or a later one is already recorded.
         """
-        name, position = tracking.application_name, tracking.notification_id
+        name = tracking.application_name
+        position = tracking.notification_id
         last = transaction.get(self._tracking, name)
         if last is not None and last.value >= position:
             raise IntegrityError(f"notification {position} of {name} was already processed: resume after {last.value}")
@@ -331,16 +369,19 @@ class Factory(persistence.InfrastructureFactory[TrackingRecorder]):
 
     def __init__(self, env: Environment | EnvType | None) -> None:
         super().__init__(env)
-        target, id_type = self.env.get("KAFKALITE_STORE"), self.env.get("ORIGINATOR_ID_TYPE", "uuid").lower()
+        target = self.env.get("KAFKALITE_STORE")
+        id_type = self.env.get("ORIGINATOR_ID_TYPE", "uuid").lower()
         if not target:
             names = " or ".join(self.env.create_keys("KAFKALITE_STORE"))
             raise OSError(f"no store is configured: set {names} to a path or a kafka:// URL")
         if id_type not in ("uuid", "text"):
             raise OSError(f"ORIGINATOR_ID_TYPE={id_type!r} is not valid: set it to 'uuid' or 'text'")
+
         try:
             config = json.loads(self.env.get("KAFKALITE_SETTINGS") or "{}")
         except ValueError as error:
             raise OSError(f"KAFKALITE_SETTINGS is not valid ({error}): set it to a JSON object") from None
+
         self._id_type = UUID if id_type == "uuid" else str
         with _translated_errors():
             self.store = kafkalite.connect(target, create=self._may_create(), config=config)
@@ -350,7 +391,7 @@ class Factory(persistence.InfrastructureFactory[TrackingRecorder]):
 
     def _recorder(self, default: type[R], variable: str | None = None, **options: Any) -> R:
         """Create a recorder of the class `default`, or of the subclass that the variable names."""
-        topic = variable and self.env.get(variable)
+        topic = self.env.get(variable) if variable else None
         kind: type[R] = resolve_topic(topic) if topic else default
         if not issubclass(kind, default):
             raise OSError(f"{variable}={topic!r} is not valid: name a subclass of {__name__}.{default.__name__}")

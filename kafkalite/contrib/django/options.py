@@ -43,10 +43,10 @@ class Options:
     """`TASK_MODULES`, and the modules of the tasks in `CRON`."""
 
 
-def parse_options(alias: str, given: Mapping[str, Any]) -> Options:
+def parse_options(alias: str, options: Mapping[str, Any]) -> Options:
     """Check a backend's options, and add the defaults. Raises `ConfigError`."""
     default_prefix = f"django.{topic_part(alias)[-MAX_ALIAS_LENGTH:]}"
-    values = with_defaults(given, DEFAULTS | {"PREFIX": default_prefix})
+    values = with_defaults(options, DEFAULTS | {"PREFIX": default_prefix})
     for name, value in values.items():
         _check_option(name, value)
 
@@ -64,12 +64,12 @@ def parse_options(alias: str, given: Mapping[str, Any]) -> Options:
     )
 
 
-def with_defaults(given: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+def with_defaults(options: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options with their defaults. Raises `ConfigError` for an unknown name."""
-    for name in given:
+    for name in options:
         if name not in defaults:
             raise ConfigError(f"there is no option {name!r}: use {', '.join(defaults)}")
-    return {**defaults, **given}
+    return {**defaults, **options}
 
 
 def invalid_option(name: str, value: object, expected: str) -> ConfigError:

@@ -38,9 +38,9 @@ def load_schedule(alias: str, options: Options, name: str) -> Schedule:
         raise ConfigError(f"CRON[{name!r}] of task backend {alias!r}: {reason}") from error
 
 
-def _parse_entry(given: Mapping[str, Any]) -> dict[str, Any]:
+def _parse_entry(configured: Mapping[str, Any]) -> dict[str, Any]:
     defaults = {"TASK": None, "SCHEDULE": None, "ARGS": (), "KWARGS": {}, "TIME_ZONE": settings.TIME_ZONE}
-    entry = with_defaults(given, defaults)
+    entry = with_defaults(configured, defaults)
 
     if not is_dotted_name(entry["TASK"]) or "." not in entry["TASK"]:
         raise invalid_option("TASK", entry["TASK"], "the dotted path of a task, such as 'shop.tasks.clean_up'")
