@@ -1,6 +1,6 @@
 """What kafkalite's own APIs have in common. Their keys start at 10000, far above Apache Kafka's.
 
-Kafka's error codes are coarser than kafkalite's errors, so a `ErrorDetails` also carries the error's class and
+Kafka's error codes are coarser than kafkalite's errors, so `ErrorDetails` also carries the error's class and
 attributes.
 """
 

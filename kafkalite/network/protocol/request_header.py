@@ -28,10 +28,14 @@ def decode_header(frame: bytes | memoryview) -> tuple[RequestHeader, int]:
     An API or a version that is not in `APIS` must be rejected by the caller: the header says which request to answer.
     Raises `InvalidRequestError` for bytes that are not a valid header.
     """
-    key, version = KEY_AND_VERSION.unpack_from(frame) if len(frame) >= KEY_AND_VERSION.size else (-1, 0)
-    is_flexible = key in APIS and version >= APIS[key].flexible
+    is_flexible = False
+    if len(frame) >= KEY_AND_VERSION.size:
+        key, version = KEY_AND_VERSION.unpack_from(frame)
+        is_flexible = key in APIS and version >= APIS[key].flexible
+
     header = object.__new__(RequestHeader)
     try:
-        return header, fill_counting(header, (RequestHeader, 0, is_flexible), frame, 0, MAX_TAGGED_FIELDS)[0]
+        body_start, _ = fill_counting(header, (RequestHeader, 0, is_flexible), frame, 0, MAX_TAGGED_FIELDS)
     except ValueError as error:
         raise invalid("header", frame, error) from error
+    return header, body_start

@@ -75,11 +75,12 @@ class Signature:
         result = hints.pop("return")
         self.changes_topic = result is NoneType and TopicState in hints.values()
         self._result = TopicDescription if result is TopicState or self.changes_topic else result
-        fields = [
-            (one.name, _limited(hints[one.name]), msgspec.NODEFAULT if one.default is one.empty else one.default)
-            for one in self._signature.parameters.values()
-            if one.name != "self"
-        ]
+
+        fields = []
+        for parameter in self._signature.parameters.values():
+            if parameter.name != "self":
+                default = msgspec.NODEFAULT if parameter.default is parameter.empty else parameter.default
+                fields.append((parameter.name, _limited(hints[parameter.name]), default))
         self._decoder = msgpack.Decoder(msgspec.defstruct(self.name, fields, kw_only=True, forbid_unknown_fields=True))
 
     def encode_arguments(self, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> bytes:
@@ -109,11 +110,13 @@ class Signature:
     def decode_result(self, encoded: bytes) -> Any:
         """Decode a result, without the fields that a newer server has added. Raises `UnsupportedError`."""
         try:
-            msgpack.decode(encoded, type=msgspec.Raw)  # refuses a false array length before it is allocated
+            # This pass allocates nothing, so it refuses a false array length before memory is reserved for it.
+            msgpack.decode(encoded, type=msgspec.Raw)
             try:
                 return msgpack.decode(encoded, type=self._result)
             except msgspec.ValidationError:
-                return msgspec.convert(_known_fields(msgpack.decode(encoded), type_info(self._result)), self._result)
+                known = _known_fields(msgpack.decode(encoded), type_info(self._result))
+                return msgspec.convert(known, self._result)
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise UnsupportedError(
                 f"the server's result of {self.name} cannot be read ({error}): check that its version matches this "
@@ -126,7 +129,8 @@ signature_of = cache(Signature)
 
 def _limited(hint: Any) -> Any:
     """Return the type in which an argument is decoded. `Any` stands for the value of a setting."""
-    origin, parameters = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    parameters = get_args(hint)
     if hint is TopicState:
         return TopicReference
     if hint is Any:
@@ -143,22 +147,29 @@ def _limited(hint: Any) -> Any:
 
 
 def _as_builtin(value: Any) -> object:
+    """Convert a value that MessagePack cannot encode to one that it can."""
     if isinstance(value, TopicState):
         return TopicReference(value.name, value.topic_id)
     if isinstance(value, Mapping):
         return dict(value)
-    for kind in (int, float, str):  # the API accepts subclasses
-        if isinstance(value, kind):
-            return str.__str__(value) if kind is str else kind(value)
+
+    # The API accepts subclasses of these types, such as enums, but the encoder does not.
+    if isinstance(value, int):
+        return int(value)
+    if isinstance(value, float):
+        return float(value)
+    if isinstance(value, str):
+        return str.__str__(value)  # A subclass may override `__str__`.
     return list(value)
 
 
 def _known_fields(value: Any, kind: msgspec.inspect.Type) -> Any:
     """Shorten the named tuples in a decoded value to the fields that this version has."""
     if isinstance(value, list) and isinstance(kind, NamedTupleType):
-        return [_known_fields(one, field.type) for one, field in zip(value, kind.fields, strict=False)]
+        return [_known_fields(item, field.type) for item, field in zip(value, kind.fields, strict=False)]
     if isinstance(value, list) and isinstance(kind, CollectionType):
-        return [_known_fields(one, kind.item_type) for one in value]
-    for member in kind.types if isinstance(kind, msgspec.inspect.UnionType) else ():
-        value = _known_fields(value, member)
+        return [_known_fields(item, kind.item_type) for item in value]
+    if isinstance(kind, msgspec.inspect.UnionType):
+        for member in kind.types:
+            value = _known_fields(value, member)
     return value

@@ -11,7 +11,7 @@ from typing import Final
 from kafkalite.network.protocol.api import Api
 
 _ROWS: Final[list[Api]] = [
-    getattr(import_module(f"{__name__}.{one.name}"), one.name.upper()) for one in iter_modules(__path__)
+    getattr(import_module(f"{__name__}.{module.name}"), module.name.upper()) for module in iter_modules(__path__)
 ]
 APIS: Final[Mapping[int, Api]] = {api.key: api for api in sorted(_ROWS, key=lambda api: api.key)}
 """All APIs, by key."""
