@@ -1,9 +1,13 @@
 """Applies the commits of the Commit API exactly once. `protocol.apis.commit` describes the protocol.
 
-A stored commit leaves a receipt in the index. A refused one leaves nothing, so an earlier attempt that is still in the
+A stored commit leaves a receipt in the index: the producer id and epoch of its first batch in each log. A retry finds
+the receipt, and is not stored again. A refused commit leaves nothing, so an earlier attempt that is still in the
 network could be stored after the client has reported the refusal. The server therefore remembers each retry, and
 ignores attempts that precede it. Memory is enough for that: an attempt cannot outlive its connection, and a deposed
 leader cannot commit.
+
+A commit may *claim* a transactional id, which fences the id's previous producer. A *lone letter* is a commit of one
+dead letter and the offset that skips its record (see `dead_letters`).
 
 Readers see the producer id of a receipt, and some logs are shared by all users. So that id is a digest of the principal
 and of the id that the client chose, in a range that Produce refuses: nobody can write another client's receipt.
@@ -58,6 +62,7 @@ from kafkalite.system import clock
 MAX_RETRIES_KEPT: Final = 100_000
 """Producer ids whose latest retry is remembered."""
 _BEFORE_WRITING: Final = (NotLeaderError, NotEnoughReplicasError, StoreFullError, StoreBusyError)
+"""The errors that the engine raises before it has written anything."""
 
 
 class Target(NamedTuple):
@@ -76,7 +81,10 @@ class Offsets(NamedTuple):
 
 
 class PendingCommit:
-    """An authorized commit, and then its outcome. If it is invalid, `refusal` says why, but a receipt comes first."""
+    """An authorized commit, and then its outcome.
+
+    If the commit is invalid, `refusal` says why. That is reported only if no earlier attempt has left a receipt.
+    """
 
     def __init__(self, engine: Engine, data: CommitData, principal: str) -> None:
         self._engine = engine
@@ -104,14 +112,17 @@ class PendingCommit:
     def operation(self) -> Operation:
         """Return the engine's operation. Plain appends need no `decide`, so they share an index transaction."""
         data = self.data
-        is_plain = not (
+        needs_decision = (
             data.attempt or data.claim or self.refusal or self.expectations or self.offsets or self.cancellations
         )
-        if is_plain and len({one.log_id for one in self.appends if not one.schedule_ids}) == len(self.appends):
+        # Plain appends are not scheduled, and each has a log of its own.
+        unscheduled_log_ids = {append.log_id for append in self.appends if not append.schedule_ids}
+        if not needs_decision and len(unscheduled_log_ids) == len(self.appends):
             operation = Operation(self._stamped(self.appends))
         else:
             priority = Priority.of_transaction(has_records=self.targets, has_state=self.offsets or data.claim)
-            operation = (InternalWrite if self._is_lone_letter() else Operation)((), self._decide, priority)
+            operation_class = InternalWrite if self._is_lone_letter() else Operation
+            operation = operation_class((), self._decide, priority)
         operation.min_free = data.min_free
         return operation
 
@@ -119,23 +130,29 @@ class PendingCommit:
         """Return whether this is a marked dead letter with its owner's offset, and nothing else."""
         data = self.data
         is_alone = len(data.batches) == 1 and not (data.cancellations or data.claim)
-        has_one_offset = [(one.is_owner, len(one.offsets)) for one in data.groups] == [(True, 1)]
+        has_one_offset = [(group.is_owner, len(group.offsets)) for group in data.groups] == [(True, 1)]
         return data.is_dead_letter and self.letter is not None and is_alone and has_one_offset
 
     def _passes_record(self, snapshot: Snapshot) -> bool:
         """Return whether a lone letter moves its group past its record."""
         if self.letter is None or self.letter.origin is None:
             return False
-        (topic, partition, offset), (group,) = self.letter.origin, self.data.groups
-        old, (new,) = committed(snapshot, group.group_id, topic.name, partition), group.offsets
-        start = old.offset if old is not None and belongs_to(old, topic) else 0
-        return new.partition == partition and start <= offset < new.offset
+
+        topic, partition, offset = self.letter.origin
+        (group,) = self.data.groups
+        (requested,) = group.offsets
+        stored = committed(snapshot, group.group_id, topic.name, partition)
+        start = 0
+        if stored is not None and belongs_to(stored, topic):
+            start = stored.offset
+        return requested.partition == partition and start <= offset < requested.offset
 
     def record_outcome(self, operation: Operation, failure: KafkaliteError | None) -> None:
         """Record the outcome of the operation. `failure` is what the engine raised for the whole batch."""
         error = operation.error
         if operation.is_done and isinstance(error, KafkaliteError) and not isinstance(error, OutcomeUnknownError):
-            self.status, self.error = Status.REFUSED if self._is_absent else Status.NOT_TRIED, error
+            self.status = Status.REFUSED if self._is_absent else Status.NOT_TRIED
+            self.error = error
         elif failure is not None or isinstance(error, KafkaliteError):
             self.error = error if isinstance(error, KafkaliteError) else failure
             is_withdrawn = failure is not None and not isinstance(failure.__cause__, OutcomeUnknownError)
@@ -144,50 +161,66 @@ class PendingCommit:
         else:
             self.status = Status.STORED
             if not self.is_repeat:
-                self.base_offsets, self.is_empty = operation.offsets[: len(self.appends)], not operation.appends
+                self.base_offsets = operation.offsets[: len(self.appends)]
+                self.is_empty = not operation.appends
 
     def validate(self, snapshot: Snapshot) -> list[Append]:
         """Check the preconditions and the fencing, and return the records for the internal logs."""
-        for expectation in self.expectations:  # first, so that keys that were routed by a stale read are a conflict
+        # Expectations come first, so that keys that were routed by a stale read are reported as a conflict.
+        for expectation in self.expectations:
             check_expectation(snapshot, expectation)
         if self.refusal is not None:
             raise self.refusal
-        records = [record for one in self.offsets for record in _offset_records(self._engine, snapshot, one)]
+
+        records = [record for offsets in self.offsets for record in _offset_records(self._engine, snapshot, offsets)]
         appends = [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
-        if (claim := self.data.claim) is not None:
-            name, now_ms = claim.transactional_id, clock.now_ms()
-            is_new, producer_id = claim.producer_id < 0, claim.producer_id
-            if read(snapshot, name).producer_id != producer_id:  # a forgotten id adopts it: it must not be another's
-                producer_id = _digest(producer_id, name)
-            event = (
-                Claim(new_producer_id(), TIMEOUT_MS, now_ms)
-                if is_new
-                else Whole(producer_id, claim.producer_epoch, now_ms)
-            )
-            state, changes = step(self._engine, snapshot, name, event)
-            self.claim = TransactionalClaim(
-                transactional_id=name, producer_id=state.producer_id, producer_epoch=state.epoch
-            )
-            appends += changes
+        if self.data.claim is not None:
+            appends += self._apply_claim(snapshot, self.data.claim)
+        return appends
+
+    def _apply_claim(self, snapshot: Snapshot, claim: TransactionalClaim) -> list[Append]:
+        """Claim a transactional id, or check that the producer still holds it. Return the transaction log's records."""
+        name = claim.transactional_id
+        now_ms = clock.now_ms()
+        producer_id = claim.producer_id
+        if read(snapshot, name).producer_id != producer_id:
+            # A forgotten transactional id adopts the producer id, which therefore must not be another producer's.
+            producer_id = _digest(producer_id, name)
+
+        event: Claim | Whole
+        if claim.producer_id < 0:
+            event = Claim(new_producer_id(), TIMEOUT_MS, now_ms)
+        else:
+            event = Whole(producer_id, claim.producer_epoch, now_ms)
+        state, appends = step(self._engine, snapshot, name, event)
+        self.claim = TransactionalClaim(
+            transactional_id=name, producer_id=state.producer_id, producer_epoch=state.epoch
+        )
         return appends
 
     def _decide(self, snapshot: WritableSnapshot) -> list[Append]:
+        """Return what to append, which is nothing if an earlier attempt was stored. Runs under the write lock."""
         is_claim = self.data.claim is not None and self.data.claim.producer_id < 0
         if is_claim:  # claiming twice is harmless, and the last claim is the one that the client learns
             self._is_absent = True
             return self.validate(snapshot)
+
         self.is_repeat = self._find_receipt(snapshot)
         if self.is_repeat:
             return []
+
         internal_appends = self.validate(snapshot)
         if self._is_lone_letter():
             snapshot.priority = Priority.COPYING if self._passes_record(snapshot) else Priority.APPEND
         appends = delayed.schedule(self._engine, snapshot, self.appends, self.cancellations, replicas=None)
-        return self._stamped(appends) + internal_appends if appends else self._stamped(internal_appends)
+        if not appends:
+            return self._stamped(internal_appends)
+        return self._stamped(appends) + internal_appends
 
     def _stamped(self, appends: Sequence[Append]) -> list[Append]:
         """Make the first batch of each log the receipt. The others follow it without a gap."""
-        stamped, seen = [], set()
+        stamped: list[Append] = []
+        seen: set[int] = set()
         for append in appends:
             if append.log_id in seen:
                 stamped.append(append)
@@ -199,25 +232,29 @@ class PendingCommit:
 
     def _find_receipt(self, snapshot: Snapshot) -> bool:
         """Return whether an earlier attempt was stored, and if so, set `base_offsets`."""
-        log_ids = {one.log_id for one in self.targets} or {OFFSETS_LOG, TRANSACTION_LOG, DELAYED_LOG}
-        states = {log_id: snapshot.producer(log_id, self.receipt_id) for log_id in log_ids}
-        ends = {
-            key: base_offset
-            for key, one in states.items()
-            if one and one.epoch == self.data.producer_epoch
-            for _, _, base_offset in one.batches[:1]
-        }
-        if ends and (not self.targets or ends.keys() == log_ids):
+        log_ids = {target.log_id for target in self.targets}
+        if not log_ids:
+            log_ids = {OFFSETS_LOG, TRANSACTION_LOG, DELAYED_LOG}
+
+        next_offsets: dict[int, int] = {}
+        for log_id in log_ids:
+            producer = snapshot.producer(log_id, self.receipt_id)
+            if producer and producer.epoch == self.data.producer_epoch and producer.batches:
+                _, _, base_offset = producer.batches[0]
+                next_offsets[log_id] = base_offset
+
+        if next_offsets and (not self.targets or next_offsets.keys() == log_ids):
             offsets = []
             for _, log_id, size in self.targets:
-                offsets.append(ends[log_id])
-                ends[log_id] += size
+                offsets.append(next_offsets[log_id])
+                next_offsets[log_id] += size
             self.base_offsets = offsets
             return True
-        for topic in {one.topic for one in self.targets}:
+
+        for topic in {target.topic for target in self.targets}:
             snapshot.refresh(topic)
-        self._is_absent = not ends
-        if ends:
+        self._is_absent = not next_offsets
+        if next_offsets:
             raise SequenceError("a part of this commit's receipt has expired: read its topics to learn the outcome")
         return False
 
@@ -237,38 +274,56 @@ def _offset_records(engine: Engine, snapshot: Snapshot, offsets: Offsets) -> lis
     requested, topics = offsets
     for topic in set(topics):
         snapshot.refresh(topic)
-    wanted = {TopicPartition(one.name, one.partition): Committed(one.offset, one.metadata) for one in requested.offsets}
-    if requested.is_owner and (classic := _classic_owners(engine, snapshot, requested.group_id)) is not None:
-        members = {one.member_id: assigned(classic, one.assignment) for one in classic.members}
-        if not wanted.keys() <= set(members.get(requested.member_id, ())):
+    new_offsets = {
+        TopicPartition(entry.name, entry.partition): Committed(entry.offset, entry.metadata)
+        for entry in requested.offsets
+    }
+
+    classic = _classic_owners(engine, snapshot, requested.group_id) if requested.is_owner else None
+    if classic is not None:
+        assignments = {member.member_id: assigned(classic, member.assignment) for member in classic.members}
+        if not new_offsets.keys() <= set(assignments.get(requested.member_id, ())):
             raise FencedMemberError(
                 f"a partition of group {requested.group_id!r} is no longer assigned to {requested.member_id}, and "
                 "nothing was committed: iterate again"
             )
-        return offset_records(snapshot, requested.group_id, wanted)
-    refuse_other_type(engine, snapshot, requested.group_id)
-    if requested.is_owner or (requested.member_id, requested.member_epoch) != ("", -1):
-        group = load(snapshot, requested.group_id, engine.member_files).group
-        if not requested.is_owner:
-            try:
-                group.refuse_stale(requested.member_id, requested.member_epoch)
-            except GroupError as error:
-                kind = StaleMemberEpochError if error.reason == "stale_member_epoch" else FencedMemberError
-                raise kind(f"{error}: nothing of the transaction was committed") from error
-        elif (member := group.members.get(requested.member_id)) is None:
+    else:
+        refuse_other_type(engine, snapshot, requested.group_id)
+        if requested.is_owner:
+            _check_ownership(engine, snapshot, offsets)
+        elif (requested.member_id, requested.member_epoch) != ("", -1):
+            _check_member_epoch(engine, snapshot, requested)
+    return offset_records(snapshot, requested.group_id, new_offsets)
+
+
+def _check_ownership(engine: Engine, snapshot: Snapshot, offsets: Offsets) -> None:
+    """Raise `FencedMemberError` unless the sender is a member of the consumer group, and owns all the partitions."""
+    requested, topics = offsets
+    group = load(snapshot, requested.group_id, engine.member_files).group
+    member = group.members.get(requested.member_id)
+    if member is None:
+        raise FencedMemberError(
+            f"{requested.member_id} is no longer a member of group {requested.group_id!r}, and nothing was "
+            "committed: iterate again to rejoin"
+        )
+
+    owned = member.owned
+    for topic, entry in zip(topics, requested.offsets, strict=True):
+        if topic.log_id(entry.partition) not in owned:
             raise FencedMemberError(
-                f"{requested.member_id} is no longer a member of group {requested.group_id!r}, and nothing was "
-                "committed: iterate again to rejoin"
+                f"{topic.name}-{entry.partition} of group {requested.group_id!r} is not assigned to this "
+                "member: nothing was committed"
             )
-        else:
-            owned = member.owned
-            for topic, one in zip(topics, requested.offsets, strict=True):
-                if topic.log_id(one.partition) not in owned:
-                    raise FencedMemberError(
-                        f"{topic.name}-{one.partition} of group {requested.group_id!r} is not assigned to this "
-                        "member: nothing was committed"
-                    )
-    return offset_records(snapshot, requested.group_id, wanted)
+
+
+def _check_member_epoch(engine: Engine, snapshot: Snapshot, requested: CommitGroup) -> None:
+    """Raise `StaleMemberEpochError` or `FencedMemberError` unless the member that the commit names is at its epoch."""
+    group = load(snapshot, requested.group_id, engine.member_files).group
+    try:
+        group.refuse_stale(requested.member_id, requested.member_epoch)
+    except GroupError as error:
+        error_class = StaleMemberEpochError if error.reason == "stale_member_epoch" else FencedMemberError
+        raise error_class(f"{error}: nothing of the transaction was committed") from error
 
 
 class Commits:
@@ -281,8 +336,8 @@ class Commits:
 
     def apply(self, requests: Sequence[Sequence[PendingCommit]]) -> list[None]:
         """Apply the commits of several requests with a shared flush, and record the outcome in each commit."""
-        commits = [one for one in chain.from_iterable(requests) if self._admit(one)]
-        operations = [one.operation() for one in commits]
+        commits = [commit for commit in chain.from_iterable(requests) if self._admit(commit)]
+        operations = [commit.operation() for commit in commits]
         failure = None
         try:
             if operations:
@@ -294,11 +349,14 @@ class Commits:
         return [None] * len(requests)
 
     def _admit(self, commit: PendingCommit) -> bool:
+        """Return False for an attempt that precedes a retry that has already arrived. Remember each retry."""
         data = commit.data
-        key, attempt = commit.receipt_id, (data.producer_epoch, data.attempt)
+        key = commit.receipt_id
+        attempt = (data.producer_epoch, data.attempt)
         if attempt < self._retries.get(key, attempt):
             commit.error = SequenceError(f"producer {data.producer_id} has already sent a later attempt")
             return False
+
         if data.attempt:
             self._retries[key] = attempt
             self._retries.move_to_end(key)

@@ -39,24 +39,39 @@ def checked_letter(
     """Validate a batch that is one dead letter. Return None for any other batch."""
     if envelope.parse(records).count != 1 or budget.decompressed_bytes <= 0 or is_budget_spent():
         return None
+
     checked = native_check.check(records, MAX_LETTER_BYTES, budget, MAX_LETTER_BYTES, MAX_LETTER_HEADERS)
     letter = batch.decode(records)[1]
     name, partition, offset, *_ = parse_headers(letter.headers[0])
-    topic = next((one for one in sources if one.name == name), None)
+    topic = next((source for source in sources if source.name == name), None)
     if topic is None or partition is None or offset is None or partition >= topic.partition_count:
         return None
-    has_delta = checked.max_timestamp != checked.envelope.base_timestamp  # the server could not replace the timestamp
-    if has_delta or offset >= bounds(engine, topic, [partition])[partition][1]:
+
+    # If the record's timestamp is a delta from the batch's, the server could not replace it.
+    has_timestamp_delta = checked.max_timestamp != checked.envelope.base_timestamp
+    if has_timestamp_delta or offset >= _end_offset(engine, topic, partition):
         return None
+
     original = None
     with suppress(OffsetOutOfRangeError):
-        if (found := LogReader(engine, topic, partition, offset).next_batch()) is not None:
-            original = between(found.columns, offset, offset + 1)
-    if original is None or not original.values:
-        return Letter(checked, None) if checked.size <= target.max_record_bytes + MAX_ADDED_BYTES else None
+        source_batch = LogReader(engine, topic, partition, offset).next_batch()
+        if source_batch is not None:
+            original = between(source_batch.columns, offset, offset + 1)
+    if original is None or not original.values:  # The record has been removed.
+        if checked.size > target.max_record_bytes + MAX_ADDED_BYTES:
+            return None
+        return Letter(checked, None)
+
     if (*original.keys, *original.values) != (*letter.keys, *letter.values):
         return None
-    added = letter.headers[0][len(original.headers[0]) :]
-    is_copy = letter.headers[0] == (*original.headers[0], *added)
-    origin = (topic, partition, offset) if len(records) <= checked.size + MAX_ADDED_BYTES else None
-    return Letter(checked, origin) if is_copy and record_size(None, None, added) <= MAX_ADDED_BYTES else None
+    added_headers = letter.headers[0][len(original.headers[0]) :]
+    keeps_headers = letter.headers[0] == (*original.headers[0], *added_headers)
+    if not keeps_headers or record_size(None, None, added_headers) > MAX_ADDED_BYTES:
+        return None
+    is_padded = len(records) > checked.size + MAX_ADDED_BYTES
+    return Letter(checked, None if is_padded else (topic, partition, offset))
+
+
+def _end_offset(engine: Engine, topic: TopicState, partition: int) -> int:
+    _, end_offset = bounds(engine, topic, [partition])[partition]
+    return end_offset

@@ -33,11 +33,11 @@ def epoch_end_offset(engine: Engine, topic: TopicState, partition: int, epoch: i
     low, high = bounds(engine, topic, [partition])[partition]
     while low < high:  # epochs rise with the offsets: bisect to the first later one
         middle = (low + high) // 2
-        found = header_at(engine, log_id, middle)
-        if found is None:
+        header = header_at(engine, log_id, middle)
+        if header is None:
             high = middle
-        elif found.leader_epoch > epoch:
-            high = max(low, min(middle, found.base_offset))
+        elif header.leader_epoch > epoch:
+            high = max(low, min(middle, header.base_offset))
         else:
-            low = found.last_offset + 1
+            low = header.last_offset + 1
     return low

@@ -95,7 +95,9 @@ class ProducedBatch(NamedTuple):
     @property
     def added_bytes(self) -> int:
         """How much more the store writes for a checked batch than the client has sent."""
-        return max(0, stored_bytes(self.checked[0]) - len(self.batch)) if isinstance(self.checked, tuple) else 0
+        if not isinstance(self.checked, tuple):
+            return 0
+        return max(0, stored_bytes(self.checked[0]) - len(self.batch))
 
     @property
     def is_transactional(self) -> bool:
@@ -180,15 +182,15 @@ class _ReadAheads:
 
     def take(self, log_id: int, offset: int) -> Markers | None:
         with self._lock:
-            for at, (kept_log_id, markers) in enumerate(self._kept):
+            for index, (kept_log_id, markers) in enumerate(self._kept):
                 if kept_log_id == log_id and markers.start <= offset < markers.end:
-                    return self._kept.pop(at)[1]
+                    return self._kept.pop(index)[1]
         return None
 
     def keep(self, log_id: int, markers: Markers) -> None:
         with self._lock:
             self._kept.append((log_id, markers))
-            count = sum(one.count for _, one in self._kept)
+            count = sum(kept.count for _, kept in self._kept)
             while len(self._kept) > MAX_READ_AHEADS or count > MAX_KEPT_MARKERS:
                 count -= self._kept.pop(0)[1].count
 
@@ -215,34 +217,45 @@ class PartitionLogs:
         If an idempotent producer sends a batch again, it is appended once, and keeps its first offset. With a
         timeout of 0, this raises `WouldWaitError` if the commit does not succeed at once.
         """
-        sealed = [one.attempt[0] if one.attempt else _outcome(_seal, one) for one in batches]
-        sequenced = [Sequenced.of(one.topic.name, one.partition, one.batch, one.principal) for one in batches]
+        sealed = [produced.attempt[0] if produced.attempt else _outcome(_seal, produced) for produced in batches]
+        sequenced = [
+            Sequenced.of(produced.topic.name, produced.partition, produced.batch, produced.principal)
+            for produced in batches
+        ]
+
         operations: dict[int, Operation] = {}
         added: dict[TransactionalProducer, list[TopicPartition]] = {}
-        for number, (one, batch, sequence) in enumerate(zip(batches, sealed, sequenced, strict=True)):
+        for index, (produced, batch, sequence) in enumerate(zip(batches, sealed, sequenced, strict=True)):
             is_next = sequence is None or self.order.receive(sequence)
-            if isinstance(batch, SealedBatch):
-                operations[number] = one.attempt[1] if one.attempt else self._operation(one, batch, added)
-                must_start_at_0 = one.may_begin and batch.fields[1] & TRANSACTIONAL  # its epoch is new (KIP-890)
-                operations[number].may_start_sequence = is_next and not (must_start_at_0 and batch.base_sequence)
+            if not isinstance(batch, SealedBatch):
+                continue
+            operation = produced.attempt[1] if produced.attempt else self._operation(produced, batch, added)
+            # With KIP-890 each transaction has a new epoch, whose sequence starts at 0.
+            must_start_at_0 = produced.may_begin and batch.fields[1] & TRANSACTIONAL
+            operation.may_start_sequence = is_next and not (must_start_at_0 and batch.base_sequence)
+            operations[index] = operation
+
         failures: dict[int, KafkaliteError] = {}
         try:
             if operations:
                 self._engine.commit_all(list(operations.values()), timeout)
         except KafkaliteError as error:
             if timeout == 0:
-                attempts = {
-                    at: (batch, operations[at]) for at, batch in enumerate(sealed) if isinstance(batch, SealedBatch)
-                }
-                raise WouldWaitError(
-                    [one._replace(attempt=attempts.get(at)) for at, one in enumerate(batches)]
-                ) from error
-            is_refusal = isinstance(error, (NotLeaderError, NotEnoughReplicasError))  # earlier outcomes stand
-            failures = {number: error for number, one in operations.items() if not (is_refusal and one.is_done)}
-        outcomes = [
-            batch if isinstance(batch, KafkaliteError) else failures.get(number) or _appended(operations[number], batch)
-            for number, batch in enumerate(sealed)
-        ]
+                raise WouldWaitError(_with_attempts(batches, sealed, operations)) from error
+            # After these two errors, the operations that are already done keep their outcomes.
+            is_refusal = isinstance(error, (NotLeaderError, NotEnoughReplicasError))
+            failures = {
+                index: error for index, operation in operations.items() if not (is_refusal and operation.is_done)
+            }
+
+        outcomes: list[Appended | KafkaliteError] = []
+        for index, batch in enumerate(sealed):
+            if isinstance(batch, KafkaliteError):
+                outcomes.append(batch)
+            elif index in failures:
+                outcomes.append(failures[index])
+            else:
+                outcomes.append(_appended(operations[index], batch))
         return list(map(self._in_order, sequenced, outcomes))
 
     def append_requests(self, requests: Sequence[Sequence[ProducedBatch]]) -> list[list[Appended | KafkaliteError]]:
@@ -252,10 +265,11 @@ class PartitionLogs:
 
     def log_start_offsets(self, batches: Iterable[ProducedBatch]) -> list[int]:
         """Return the log start offset of each batch's partition, which must exist."""
-        log_ids = [one.topic.log_id(one.partition) for one in batches]
+        log_ids = [produced.topic.log_id(produced.partition) for produced in batches]
         return self._engine.read(lambda snapshot: [snapshot.log_start_offset(log_id) for log_id in log_ids])
 
     def _in_order(self, batch: Sequenced | None, outcome: Appended | KafkaliteError) -> Appended | KafkaliteError:
+        """Record an idempotent batch's outcome in `order`, and return the outcome to respond with."""
         if batch is None:
             return outcome
         if isinstance(outcome, KafkaliteError):
@@ -272,16 +286,19 @@ class PartitionLogs:
         append = Append(topic.log_id(number), batch, topic, prepared=prepared)
         if transactional_id is None or not batch.fields[1] & TRANSACTIONAL:
             return Operation([append])
+
         producer = TransactionalProducer(transactional_id, batch.producer_id, batch.producer_epoch)
         topic_partition = TopicPartition(topic.name, number)
         others = added.setdefault(producer, [])
         others.append(topic_partition)
         return Operation(
-            decide=lambda at: self.transactions.batch(at, producer, topic_partition, append, may_begin, others)
+            decide=lambda snapshot: self.transactions.batch(
+                snapshot, producer, topic_partition, append, may_begin, others
+            )
         )
 
     def fetch(
-        self, wanted: Sequence[FetchRange], max_bytes: int, *, reads_committed: bool = False
+        self, ranges: Sequence[FetchRange], max_bytes: int, *, reads_committed: bool = False
     ) -> list[FetchedPartition | KafkaliteError]:
         """Fetch batches from partitions in turn, up to `max_bytes` in total, but at least one batch.
 
@@ -290,67 +307,84 @@ class PartitionLogs:
         outcomes: list[FetchedPartition | KafkaliteError] = []
         size = count = last_batch_bytes = 0
         try:
-            at_end = self._engine.read(self._unchanged, wanted)
+            at_end = self._engine.read(self._unchanged, ranges)
         except KafkaliteError:  # each partition reports it
-            at_end = [None] * len(wanted)
-        for one, known in zip(wanted, at_end, strict=True):
-            if known is not None and known.high_watermark == one.offset:
-                outcomes.append(known)
+            at_end = [None] * len(ranges)
+
+        for fetch_range, cached in zip(ranges, at_end, strict=True):
+            if cached is not None and cached.high_watermark == fetch_range.offset:
+                outcomes.append(cached)
                 continue
-            free_bytes = min(one.max_bytes, max_bytes - size)
-            if one.decompresses and free_bytes < last_batch_bytes:
+
+            free_bytes = min(fetch_range.max_bytes, max_bytes - size)
+            if fetch_range.decompresses and free_bytes < last_batch_bytes:
                 # Otherwise each further partition would decompress a batch, only to find that it does not fit.
                 free_bytes = 0
             room = _FetchBudget(free_bytes, MAX_FETCHED_BATCHES - count, is_first=not size)
-            outcomes.append(_outcome(self._fetch, one, room, reads_committed))
-            if isinstance(outcomes[-1], FetchedPartition) and outcomes[-1].batches:
-                last_batch_bytes = len(outcomes[-1].batches[-1])
-                size += sum(map(len, outcomes[-1].batches))
-                count += len(outcomes[-1].batches) + outcomes[-1].joined
+            outcome = _outcome(self._fetch, fetch_range, room, reads_committed)
+            outcomes.append(outcome)
+            if isinstance(outcome, FetchedPartition) and outcome.batches:
+                last_batch_bytes = len(outcome.batches[-1])
+                size += sum(map(len, outcome.batches))
+                count += len(outcome.batches) + outcome.joined
         return outcomes
 
-    def _unchanged(self, snapshot: Snapshot, wanted: Sequence[FetchRange]) -> list[FetchedPartition | None]:
+    def _unchanged(self, snapshot: Snapshot, ranges: Sequence[FetchRange]) -> list[FetchedPartition | None]:
         """Return what an earlier fetch found at the end of each partition, or None if it may have changed since."""
         at_end = self._at_end
-        grown = self._changes.take(snapshot.positions, len(at_end))
-        for log_id in list(at_end) if grown is None else grown:
-            at_end.pop(log_id, None)
+        changed_log_ids = self._changes.take(snapshot.positions, len(at_end))
+        if changed_log_ids is None:
+            at_end.clear()
+        else:
+            for log_id in changed_log_ids:
+                at_end.pop(log_id, None)
+
+        # This runs for every partition of every fetch, so it stays one expression.
         return [
-            at_end.get(one.topic.log_ids[one.partition]) if 0 <= one.partition < len(one.topic.log_ids) else None
-            for one in wanted
+            at_end.get(fetch_range.topic.log_ids[fetch_range.partition])
+            if 0 <= fetch_range.partition < len(fetch_range.topic.log_ids)
+            else None
+            for fetch_range in ranges
         ]
 
-    def _fetch(self, wanted: FetchRange, room: _FetchBudget, reads_committed: bool) -> FetchedPartition:
-        log_id = wanted.topic.log_id(wanted.partition)
+    def _fetch(self, fetch_range: FetchRange, room: _FetchBudget, reads_committed: bool) -> FetchedPartition:
+        log_id = fetch_range.topic.log_id(fetch_range.partition)
         try:
-            fetched = retrying(self._read, wanted, log_id, room, reads_committed)
+            fetched = retrying(self._read, fetch_range, log_id, room, reads_committed)
         except UnreadableBatchError as error:
             self._report_damage()
             if error.log_id != log_id:
                 raise
-            last, problem = error.row.last_offset, f"the batch at offset {wanted.offset} is damaged"
-            raise log_reader.damaged(wanted.topic, wanted.partition, wanted.offset, last, problem) from None
-        return self._committed(wanted, fetched) if reads_committed else fetched
+            last = error.row.last_offset
+            problem = f"the batch at offset {fetch_range.offset} is damaged"
+            raise log_reader.damaged(
+                fetch_range.topic, fetch_range.partition, fetch_range.offset, last, problem
+            ) from None
+        return self._committed(fetch_range, fetched) if reads_committed else fetched
 
     def _report_damage(self) -> None:
         if self._on_damage is not None:
             self._on_damage()
 
-    def _read(self, wanted: FetchRange, log_id: int, room: _FetchBudget, reads_committed: bool) -> FetchedPartition:
-        found, rows = self._look_up(wanted, log_id, room, reads_committed)
+    def _read(
+        self, fetch_range: FetchRange, log_id: int, room: _FetchBudget, reads_committed: bool
+    ) -> FetchedPartition:
+        """Read a partition's batches, and convert them to Kafka's format, while they fit into `room`."""
+        bounds, rows = self._look_up(fetch_range, log_id, room, reads_committed)
         batches: list[bytes | memoryview] = []
         size = joined = 0
-        while (number := len(batches) + joined) < len(rows):
+        while (index := len(batches) + joined) < len(rows):
             if (batches or not room.is_first) and is_budget_spent():
                 break
             try:
-                batch = batch_reads.read(self._engine.journal, log_id, rows[number])
+                batch = batch_reads.read(self._engine.journal, log_id, rows[index])
             except UnreadableBatchError:
                 if batches:
                     break  # the next fetch begins here
                 raise
-            converted, added = self._convert(wanted, batch, rows, number, room.max_bytes - size)
-            if wanted.decompresses:
+
+            converted, added = self._convert(fetch_range, batch, rows, index, room.max_bytes - size)
+            if fetch_range.decompresses:
                 converted = conversion.without_compression(converted)
             size += len(converted)  # more than it has in the journal if it was compressed there
             if size > room.max_bytes and (batches or not room.is_first):
@@ -358,33 +392,38 @@ class PartitionLogs:
             batches.append(converted)
             joined += added
 
-        visible_end = found.last_stable_offset if reads_committed else found.high_watermark
-        if wanted.marks_end and batches and rows[len(batches) + joined - 1].last_offset + 1 == visible_end:
-            batches[-1:] = conversion.with_end_marker(batches[-1], wanted.offset)
+        visible_end = bounds.last_stable_offset if reads_committed else bounds.high_watermark
+        if fetch_range.marks_end and batches and rows[len(batches) + joined - 1].last_offset + 1 == visible_end:
+            batches[-1:] = conversion.with_end_marker(batches[-1], fetch_range.offset)
             if len(batches) > 1 and sum(map(len, batches)) > room.max_bytes:
                 batches.pop()  # the next fetch gets the marker
-        return found._replace(batches=batches, joined=joined)
+        return bounds._replace(batches=batches, joined=joined)
 
     def _convert(
-        self, wanted: FetchRange, batch: memoryview, rows: Sequence[BatchRow], number: int, max_bytes: int
+        self, fetch_range: FetchRange, batch: memoryview, rows: Sequence[BatchRow], index: int, max_bytes: int
     ) -> tuple[bytes | memoryview, int]:
-        """Convert the batch of `rows[number]`. Return it, and the number of later batches that were added to it.
+        """Convert the batch of `rows[index]`. Return it, and the number of later batches that were added to it.
 
-        A run lies within the wanted offsets, so the runs of a share consumer's ranges never overlap.
+        Consecutive tiny batches, a *run*, are joined into one. A run lies within the requested offsets, so the runs of
+        a share consumer's ranges never overlap.
         """
-        may_join = conversion.is_tiny(batch) and envelope.parse(batch).base_offset >= wanted.offset
-        later = rows[number + 1 : number + runs.MAX_RECORDS] if may_join else ()
-        while later:
-            end = min(wanted.end, rows[number].last_offset + runs.MAX_RECORDS)
-            views = log_reader.read_run(self._engine, wanted.topic.log_id(wanted.partition), later, end)
-            if (run := conversion.run_to_v2(batch, views, max_bytes)) is None:
+        may_join = conversion.is_tiny(batch) and envelope.parse(batch).base_offset >= fetch_range.offset
+        later_rows = rows[index + 1 : index + runs.MAX_RECORDS] if may_join else ()
+        while later_rows:
+            end = min(fetch_range.end, rows[index].last_offset + runs.MAX_RECORDS)
+            views = log_reader.read_run(self._engine, fetch_range.topic.log_id(fetch_range.partition), later_rows, end)
+            run = conversion.run_to_v2(batch, views, max_bytes)
+            if run is None:
                 break
-            if len(run[0]) <= max_bytes:
+            run_batch, joined = run
+            if len(run_batch) <= max_bytes:
                 return run
-            later = () if is_budget_spent() else later[: run[1] // 2]
-        return self._converted.get(rows[number].position, batch), 0
+            if is_budget_spent():
+                break
+            later_rows = later_rows[: joined // 2]
+        return self._converted.get(rows[index].position, batch), 0
 
-    def _committed(self, wanted: FetchRange, fetched: FetchedPartition) -> FetchedPartition:
+    def _committed(self, fetch_range: FetchRange, fetched: FetchedPartition) -> FetchedPartition:
         """Add the list of aborted transactions to a fetch.
 
         If a marker is not published yet, or compaction has just removed it, the fetch ends before that transaction's
@@ -392,61 +431,66 @@ class PartitionLogs:
         """
         reader: LogReader | None = None
         aborted: list[AbortedRange] = []
-        aborting: set[int] = set()
-        for number, batch in enumerate(fetched.batches):
+        aborting: set[int] = set()  # the producers whose aborted transaction has not reached its marker yet
+
+        for index, batch in enumerate(fetched.batches):
             header = envelope.parse(batch)
-            producer_id, offset = header.producer_id, header.base_offset
+            producer_id = header.producer_id
+            offset = header.base_offset
             if header.is_control:
                 aborting.discard(producer_id)
             elif header.is_transactional and producer_id not in aborting:
                 if reader is None:
-                    reader = LogReader(self._engine, wanted.topic, wanted.partition, offset)
+                    reader = LogReader(self._engine, fetch_range.topic, fetch_range.partition, offset)
                     reader.markers = self._read_aheads.take(reader.log_id, offset)
                 try:
                     is_committed = reader.is_committed(header)
                 except CorruptRecordError:
-                    if number:  # the next fetch begins here
-                        return fetched._replace(batches=fetched.batches[:number], aborted=aborted)
+                    if index:  # the next fetch begins here
+                        return fetched._replace(batches=fetched.batches[:index], aborted=aborted)
                     self._report_damage()
                     raise
                 if is_committed is None:
-                    return fetched._replace(
-                        batches=fetched.batches[:number], last_stable_offset=offset, aborted=aborted
-                    )
+                    return fetched._replace(batches=fetched.batches[:index], last_stable_offset=offset, aborted=aborted)
                 if not is_committed:
                     aborting.add(producer_id)
                     aborted.append(AbortedRange(producer_id, offset))
+
         if reader is not None and reader.markers is not None and reader.markers.end > header.last_offset + 1:
             self._read_aheads.keep(reader.log_id, reader.markers)
         return fetched._replace(aborted=aborted)
 
     def _look_up(
-        self, wanted: FetchRange, log_id: int, room: _FetchBudget, reads_committed: bool
+        self, fetch_range: FetchRange, log_id: int, room: _FetchBudget, reads_committed: bool
     ) -> tuple[FetchedPartition, Sequence[BatchRow]]:
         """Return the partition's bounds, and the next batches that fit: at least one for the first partition."""
 
         def find(snapshot: Snapshot) -> tuple[FetchedPartition, list[BatchRow]]:
-            rows, size = list[BatchRow](), 0
-            snapshot.refresh(wanted.topic)
+            rows: list[BatchRow] = []
+            size = 0
+            snapshot.refresh(fetch_range.topic)
             start = snapshot.log_start_offset(log_id)
             end = snapshot.high_watermark(log_id)
-            if not start <= wanted.offset <= end:
+            if not start <= fetch_range.offset <= end:
                 raise OffsetOutOfRangeError(
-                    f"topic {wanted.topic.name!r}, partition {wanted.partition} has offsets {start} to {end}, not "
-                    f"{wanted.offset}"
+                    f"topic {fetch_range.topic.name!r}, partition {fetch_range.partition} has offsets {start} to "
+                    f"{end}, not {fetch_range.offset}"
                 )
-            stable_end = self.transactions.stable_end(snapshot, wanted.topic, wanted.partition, end)
+
+            stable_end = self.transactions.stable_end(snapshot, fetch_range.topic, fetch_range.partition, end)
             visible_end = stable_end if reads_committed else end
-            limits = min(wanted.end, visible_end) - 1, max(0, room.max_batches), room.max_bytes
-            for row in snapshot.published_batches(log_id, wanted.offset, *limits):
+            last_offset = min(fetch_range.end, visible_end) - 1
+            max_batches = max(0, room.max_batches)
+            for row in snapshot.published_batches(log_id, fetch_range.offset, last_offset, max_batches, room.max_bytes):
                 size += row.length
                 if row.last_offset >= visible_end or (size > room.max_bytes and (rows or not room.is_first)):
                     break
                 rows.append(row)
-            found = FetchedPartition((), start, end, stable_end)
-            if wanted.offset == stable_end == end:
-                self._at_end[log_id] = found
-            return found, rows
+
+            bounds = FetchedPartition((), start, end, stable_end)
+            if fetch_range.offset == stable_end == end:
+                self._at_end[log_id] = bounds
+            return bounds, rows
 
         return self._engine.read(find)
 
@@ -469,7 +513,19 @@ class PartitionLogs:
         if timestamp_ms == MAX_TIMESTAMP:
             timestamp_ms, _ = timestamps.max_timestamp(engine, topic.log_id(partition), end)
         offset, found_ms = log_reader.first_since(engine, topic, partition, timestamp_ms)
-        return ListedOffset(NO_OFFSET) if found_ms is None or offset >= end else ListedOffset(offset, found_ms)
+        if found_ms is None or offset >= end:
+            return ListedOffset(NO_OFFSET)
+        return ListedOffset(offset, found_ms)
+
+
+def _with_attempts(
+    batches: Sequence[ProducedBatch], sealed: Sequence[SealedBatch | KafkaliteError], operations: dict[int, Operation]
+) -> list[ProducedBatch]:
+    """Return the batches with the operations that were begun for them, so that another `append` continues those."""
+    attempts = {
+        index: (batch, operations[index]) for index, batch in enumerate(sealed) if isinstance(batch, SealedBatch)
+    }
+    return [produced._replace(attempt=attempts.get(index)) for index, produced in enumerate(batches)]
 
 
 def _outcome(call: Callable[..., T], *arguments: object) -> T | KafkaliteError:
@@ -483,38 +539,56 @@ def _outcome(call: Callable[..., T], *arguments: object) -> T | KafkaliteError:
 
 def check_all(batches: Sequence[ProducedBatch]) -> list[ProducedBatch]:
     """Check the records of one request's batches. This is the costly part of an append, and any thread can do it."""
-    budget = produce_budget(sum(len(one.batch) for one in batches))
-    return [one._replace(checked=_outcome(_check, one, budget)) for one in batches]
+    budget = produce_budget(sum(len(produced.batch) for produced in batches))
+    return [produced._replace(checked=_outcome(_check, produced, budget)) for produced in batches]
 
 
 def check_quickly(batches: Sequence[ProducedBatch]) -> list[ProducedBatch] | None:
     """Like `check_all`, for the event loop. Return None if the batches are too large, or may be recompressed."""
-    if any(one.topic.settings["compression_type"] != "producer" for one in batches):
+    if any(produced.topic.settings["compression_type"] != "producer" for produced in batches):
         return None
     budget = Budget(QUICK_ENTRIES, QUICK_BYTES)
-    found = [one._replace(checked=_outcome(_check, one, budget, QUICK_BYTES)) for one in batches]
-    return None if any(isinstance(one.checked, RecordTooLargeError) for one in found) else found
+    checked_batches = [
+        produced._replace(checked=_outcome(_check, produced, budget, QUICK_BYTES)) for produced in batches
+    ]
+    if any(isinstance(produced.checked, RecordTooLargeError) for produced in checked_batches):
+        return None
+    return checked_batches
 
 
 def _check(produced: ProducedBatch, budget: Budget, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> tuple[Append, Checked]:
+    """Validate a client's batch, and apply the topic's settings to it. Raises the error to respond with."""
     topic, partition, batch, *_ = produced
-    log_id, entries = topic.log_id(partition), budget.entries  # raises UnknownPartitionError
+    log_id = topic.log_id(partition)  # raises UnknownPartitionError
+    entries_before = budget.entries
     produce_rules.check_size(topic, len(batch))
     produce_rules.check_framing(batch)
+
     sealed = envelope.from_client(batch)
     checked = kafka_v2.check(sealed, min(MAX_EXPANSION * topic.max_record_bytes, max_bytes), budget)
-    check_entries(entries - budget.entries, topic.max_record_bytes, is_compressed=bool(envelope.codec_of(sealed)))
+    check_entries(
+        entries_before - budget.entries, topic.max_record_bytes, is_compressed=bool(envelope.codec_of(sealed))
+    )
     if topic.is_compacted and not checked.have_keys:
         raise produce_rules.missing_keys(topic, sealed)
+
     append = Append(log_id, produce_rules.apply(topic, sealed, checked.max_timestamp), topic)
-    return prepare(append) if topic.settings["key_index"] else append, checked
+    if topic.settings["key_index"]:
+        append = prepare(append)
+    return append, checked
 
 
 def _seal(produced: ProducedBatch) -> SealedBatch:
-    topic, checked = produced.topic, produced.checked or _check(produced, produce_budget(len(produced.batch)))
+    """Return a batch as it is stored: with the timestamp and the attributes that the server derives."""
+    topic = produced.topic
+    checked = produced.checked
+    if checked is None:
+        checked = _check(produced, produce_budget(len(produced.batch)))
     if isinstance(checked, KafkaliteError):
         raise checked
-    sealed, max_timestamp = checked[0].batch, checked[1].max_timestamp
+
+    sealed = checked[0].batch
+    max_timestamp = checked[1].max_timestamp
     attributes, _, base_timestamp, *_ = envelope.FIELDS.unpack(sealed.fields)
     if attributes & TRANSACTIONAL and produced.transactional_id is None:
         raise RefusalError(
@@ -524,21 +598,32 @@ def _seal(produced: ProducedBatch) -> SealedBatch:
         raise InvalidRecordError("a batch of a transaction needs a producer id")
     if sealed.producer_id >= FIRST_RECEIPT_ID and not attributes & TRANSACTIONAL:
         raise InvalidRecordError(f"the producer id {sealed.producer_id} is reserved: get one with InitProducerId")
-    derived = attributes
+
+    new_attributes = attributes
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
-        derived, max_timestamp = derived | LOG_APPEND_TIME, clock.now_ms()
+        new_attributes |= LOG_APPEND_TIME
+        max_timestamp = clock.now_ms()
     elif max_timestamp < 0:  # no record has a timestamp: as in Kafka, retention counts from the append
-        derived, max_timestamp = derived | NO_TIMESTAMPS, clock.now_ms()
-    if (derived, max_timestamp) == (attributes, sealed.max_timestamp):
+        new_attributes |= NO_TIMESTAMPS
+        max_timestamp = clock.now_ms()
+    if (new_attributes, max_timestamp) == (attributes, sealed.max_timestamp):
         return sealed
     return envelope.seal(
-        sealed.payload, sealed.count, base_timestamp, max_timestamp, derived,
-        sealed.last_offset_delta, sealed.producer_id, sealed.producer_epoch, sealed.base_sequence, magic=sealed.magic,
-    )  # fmt: skip
+        sealed.payload,
+        sealed.count,
+        base_timestamp,
+        max_timestamp,
+        new_attributes,
+        sealed.last_offset_delta,
+        sealed.producer_id,
+        sealed.producer_epoch,
+        sealed.base_sequence,
+        magic=sealed.magic,
+    )
 
 
 def _appended(operation: Operation, batch: SealedBatch) -> Appended | KafkaliteError:
     if isinstance(operation.error, KafkaliteError):
         return operation.error
-    has_our_time = batch.fields[1] & LOG_APPEND_TIME
-    return Appended(operation.offsets[0], batch.max_timestamp if has_our_time else NO_TIMESTAMP)
+    has_append_time = batch.fields[1] & LOG_APPEND_TIME
+    return Appended(operation.offsets[0], batch.max_timestamp if has_append_time else NO_TIMESTAMP)

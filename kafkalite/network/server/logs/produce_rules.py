@@ -74,7 +74,8 @@ def check_size(topic: TopicState, size: int) -> None:
 
 def check_replicas(topic: TopicState, in_sync: int) -> None:
     """Raise `NotEnoughReplicasError` if the topic requires more in-sync replicas."""
-    if (required := topic.settings["min_insync_replicas"]) > max(1, in_sync):
+    required = topic.settings["min_insync_replicas"]
+    if required > max(1, in_sync):
         raise NotEnoughReplicasError(
             f"topic {topic.name!r} has min.insync.replicas={required}, but the number of in-sync replicas is "
             f"{in_sync}: add or start replicas, or lower the setting"
@@ -86,13 +87,14 @@ def apply(topic: TopicState, batch: SealedBatch, max_timestamp: int) -> SealedBa
 
     Raises `RefusedRecordsError`, `InvalidRecordError`, `RecordTooLargeError`.
     """
-    settings, codec = topic.settings, envelope.codec_of(batch)
+    settings = topic.settings
+    codec = envelope.codec_of(batch)
     if settings["message_timestamp_type"] == "CreateTime":
         _check_timestamps(topic, batch, max_timestamp)
     if codec and "max_decompressed_message_bytes" in topic.overrides:
         _check_decompressed(topic, batch)
-    wanted = compression.CODECS.get(settings["compression_type"], codec)
-    return batch if wanted == codec else _recompressed(topic, batch, wanted)
+    topic_codec = compression.CODECS.get(settings["compression_type"], codec)
+    return batch if topic_codec == codec else _recompressed(topic, batch, topic_codec)
 
 
 def _check_timestamps(topic: TopicState, batch: SealedBatch, max_timestamp: int) -> None:
@@ -102,7 +104,7 @@ def _check_timestamps(topic: TopicState, batch: SealedBatch, max_timestamp: int)
             append_rules.check_earliest(topic, opened(batch, with_headers=False)[1].timestamps_ms)
     except InvalidTimestampError as error:
         timestamps_ms = opened(batch, with_headers=False)[1].timestamps_ms
-        indexes = (index for index, one in enumerate(timestamps_ms) if not _is_allowed(topic, one))
+        indexes = (index for index, timestamp_ms in enumerate(timestamps_ms) if not _is_allowed(topic, timestamp_ms))
         raise RefusedRecordsError(error, "this record's timestamp is out of range", indexes) from error
 
 
@@ -118,7 +120,8 @@ def _is_allowed(topic: TopicState, timestamp_ms: int) -> bool:
 def _check_decompressed(topic: TopicState, batch: SealedBatch) -> None:
     _, _, keys, values, headers = opened(batch)[1]
     size = max(map(record_size, keys, values, headers))
-    if size > (limit := topic.settings["max_decompressed_message_bytes"]):
+    limit = topic.settings["max_decompressed_message_bytes"]
+    if size > limit:
         raise InvalidRecordError(
             f"a compressed record of {size} bytes exceeds max_decompressed_message_bytes={limit} of topic "
             f"{topic.name!r}: split the value, or raise the setting"
@@ -132,6 +135,14 @@ def _recompressed(topic: TopicState, batch: SealedBatch, codec: int) -> SealedBa
     check_size(topic, HEADER_SIZE + len(payload))
     attributes, _, base_timestamp, *_ = envelope.FIELDS.unpack(batch.fields)
     return envelope.seal(
-        payload, batch.count, base_timestamp, batch.max_timestamp, attributes & ~CODEC_BITS | codec,
-        batch.last_offset_delta, batch.producer_id, batch.producer_epoch, batch.base_sequence, magic=batch.magic,
-    )  # fmt: skip
+        payload,
+        batch.count,
+        base_timestamp,
+        batch.max_timestamp,
+        attributes & ~CODEC_BITS | codec,
+        batch.last_offset_delta,
+        batch.producer_id,
+        batch.producer_epoch,
+        batch.base_sequence,
+        magic=batch.magic,
+    )

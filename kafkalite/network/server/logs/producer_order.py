@@ -9,6 +9,7 @@ in two, but the following ones are already on their way. Two things must hold fo
   take a new epoch and resend everything, including a batch that was appended but not acknowledged.
 
 So the server remembers, for each producer and partition, the earliest batch that it has received and not appended.
+That batch is a *gap*.
 """
 
 import threading
@@ -57,6 +58,7 @@ class _Gap:
     retriable: tuple[type[KafkaliteError], str] | None = None
 
     def precedes(self, batch: Sequenced) -> bool:
+        """Return whether a batch of the same epoch comes after this one. Sequence numbers wrap around."""
         return batch.epoch == self.epoch and 0 < next_sequence(batch.sequence, -self.sequence) <= SEQUENCE_LIMIT // 2
 
 
@@ -85,15 +87,17 @@ class ProducerOrder:
             if not gap.precedes(batch):
                 gap.retriable = (type(error), str(error)) if error.code in RETRIED_CODES else None
             elif gap.retriable is not None and isinstance(error, SequenceError):
-                kind, message = gap.retriable
-                return kind(f"an earlier batch of this producer was refused: {message}")
+                error_class, message = gap.retriable
+                return error_class(f"an earlier batch of this producer was refused: {message}")
             return error
 
     def _gap_up_to(self, batch: Sequenced) -> _Gap:
         """Return the gap that precedes a batch. If there is none, the batch itself becomes the gap."""
-        gaps, now = self._gaps, clock.monotonic()
+        gaps = self._gaps
+        now = clock.monotonic()
         while gaps and (len(gaps) >= MAX_GAPS or next(iter(gaps.values())).expires <= now):
             del gaps[next(iter(gaps))]
+
         gap = gaps.pop(batch.stream, None)
         if gap is None or not gap.precedes(batch):
             gap = _Gap(batch.epoch, batch.sequence, now)

@@ -98,9 +98,13 @@ class ServedTopics:
             with contextlib.suppress(UnknownTopicError):  # its message has the store's path
                 return self._engine.topic(name or "")
             raise UnknownTopicError(f"topic {repr(name)[:MAX_QUOTED]} does not exist: create it, or check the name")
-        known = self._names.get(topic_id) or self._look_up(topic_id)
+
+        topic_name = self._names.get(topic_id)
+        if not topic_name:
+            topic_name = self._look_up(topic_id)
         with contextlib.suppress(UnknownTopicError):
-            if (topic := self._engine.topic(known)).topic_id == topic_id:
+            topic = self._engine.topic(topic_name)
+            if topic.topic_id == topic_id:
                 return topic
         self._names.pop(topic_id, None)
         raise _unknown(topic_id)
@@ -146,11 +150,11 @@ class ServedTopics:
 
     def all(self) -> list[TopicState]:
         """Return all topics, sorted by name."""
-        found = []
+        topics = []
         for name in self.names():
             with contextlib.suppress(UnknownTopicError):  # just deleted
-                found.append(self._engine.topic(name))
-        return found
+                topics.append(self._engine.topic(name))
+        return topics
 
 
 class PartitionBudget:

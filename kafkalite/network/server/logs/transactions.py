@@ -1,8 +1,8 @@
 """Transactions of Kafka clients: events of the state machine, each in one commit.
 
-The state is in the index, and each step reads it there under WRITE. So nothing is lost with the server, and an embedded
-producer may fence a Kafka client, or be fenced. This process only remembers which ids may have an open transaction:
-only the server opens them.
+The state is in the index, and each step reads it there under WRITE, the store's write lock. So nothing is lost with the
+server, and an embedded producer may fence a Kafka client, or be fenced. This process only remembers which transactional
+ids may have an open transaction: only the server opens them.
 
 In the first version of the protocol a client adds partitions and groups to its transaction, then uses them. In the
 second one, KIP-890, it just uses them (`may_begin`), and every transaction has its own epoch.
@@ -59,8 +59,8 @@ class Transactions:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._guard = Outage("aborting a transaction after its timeout", is_shared=True)
-        found = [one.name for one in engine.read(open_transactions)]
-        self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(found)
+        open_names = [transaction.name for transaction in engine.read(open_transactions)]
+        self._open: dict[str, tuple[bytes, TransactionalId] | None] = dict.fromkeys(open_names)
         """The ids that may have an open transaction, with their last record, both raw and decoded."""
         self._first_offsets: tuple[int, dict[TopicPartition, int]] = -1, {}
         """An end offset of the transaction log, and where the first open transaction of each partition began then."""
@@ -82,40 +82,40 @@ class Transactions:
 
     def end(self, producer: TransactionalProducer, *, is_commit: bool, gets_epoch: bool) -> TransactionalId:
         """Commit or abort a transaction, in one atomic commit; see `state_machine.End`."""
-        event = End(
-            producer.producer_id, producer.epoch, clock.now_ms(), is_commit, new_producer_id() if gets_epoch else -1
-        )
+        next_producer_id = new_producer_id() if gets_epoch else -1
+        event = End(producer.producer_id, producer.epoch, clock.now_ms(), is_commit, next_producer_id)
         return self._apply(producer.transactional_id, event)
 
     def abort(self, producer_id: int, epoch: int, topic_partition: TopicPartition) -> None:
         """Abort a producer's transaction if it includes this partition. Raises `InvalidProducerEpochError`."""
 
         def decide(snapshot: Snapshot) -> list[Append]:
-            for one in self.open(snapshot):
-                if one.producer_id == producer_id and topic_partition in one.partitions:
-                    if epoch < one.epoch:
+            for transaction in self.open(snapshot):
+                if transaction.producer_id == producer_id and topic_partition in transaction.partitions:
+                    if epoch < transaction.epoch:
                         raise InvalidProducerEpochError(
-                            f"the transaction of producer {producer_id} has epoch {one.epoch}, not {epoch}: describe "
-                            "the producer again"
+                            f"the transaction of producer {producer_id} has epoch {transaction.epoch}, not {epoch}: "
+                            "describe the producer again"
                         )
-                    return self._step(snapshot, one.name, Expire(clock.now_ms(), is_forced=True))[1]
+                    return self._step(snapshot, transaction.name, Expire(clock.now_ms(), is_forced=True))[1]
             return []
 
         self._engine.decide(decide, priority=Priority.DRAINING)
 
     def _apply(self, name: str, event: Event, *, waits: bool = True) -> TransactionalId:
-        found: list[TransactionalId] = []
+        """Commit an event of a transactional id, and return the id's new state."""
+        new_states: list[TransactionalId] = []
 
         def decide(snapshot: Snapshot) -> list[Append]:
             if isinstance(event, Add | End):
                 _check_name(name)
                 _check_producer_id(read(snapshot, name), event.producer_id)
             after, appends = self._step(snapshot, name, event)
-            found[:] = [after]
+            new_states[:] = [after]
             return appends
 
         self._engine.decide(decide, waits=waits)
-        return found[0]
+        return new_states[0]
 
     def _step(self, snapshot: Snapshot, name: str, event: Event) -> tuple[TransactionalId, list[Append]]:
         after, appends = step(self._engine, snapshot, name, event)
@@ -140,12 +140,15 @@ class Transactions:
         batches in this commit. They are recorded together, because each change writes the whole transaction again.
         """
         name = producer.transactional_id
-        known = (self._cached_state(snapshot, name) if name in self._open else None) or read(snapshot, name)
+        known = self._cached_state(snapshot, name) if name in self._open else None
+        if known is None:
+            known = read(snapshot, name)
         _check_producer_id(known, producer.producer_id)
         try:
             refuse_fenced(known, producer.producer_id, producer.epoch)
         except ProducerFencedError as error:
             raise InvalidProducerEpochError(str(error)) from error
+
         if known.partitions.get(topic_partition, NO_BATCH) != NO_BATCH:
             return [append]
         if not may_begin and topic_partition not in known.partitions:
@@ -153,18 +156,21 @@ class Transactions:
                 f"topic {topic_partition.topic!r}, partition {topic_partition.partition}, is not part of a "
                 f"transaction of {producer.transactional_id!r}: add it first"
             )
+
         topics = TopicLookup(snapshot)
-        logs = {
-            other: topic.log_id(other.partition)
-            for other in others
-            if known.partitions.get(other, NO_BATCH if may_begin else None) == NO_BATCH
-            and (topic := topics.named(other.topic)) is not None
-            and other.partition < topic.partition_count
-            and not topic.settings["key_index"]
-        }
-        logs[topic_partition] = append.log_id
-        begins = {one: snapshot.log_end_offset(log_id) for one, log_id in logs.items()}
-        event = Add(producer.producer_id, producer.epoch, clock.now_ms(), begins)
+        log_ids: dict[TopicPartition, int] = {}
+        for other in others:
+            is_allowed = may_begin or other in known.partitions
+            has_batch = known.partitions.get(other, NO_BATCH) != NO_BATCH
+            if has_batch or not is_allowed:
+                continue
+            topic = topics.named(other.topic)
+            if topic is not None and other.partition < topic.partition_count and not topic.settings["key_index"]:
+                log_ids[other] = topic.log_id(other.partition)
+        log_ids[topic_partition] = append.log_id
+
+        first_offsets = {partition: snapshot.log_end_offset(log_id) for partition, log_id in log_ids.items()}
+        event = Add(producer.producer_id, producer.epoch, clock.now_ms(), first_offsets)
         return [append, *self._step(snapshot, producer.transactional_id, event)[1]]
 
     def offsets(
@@ -197,41 +203,51 @@ class Transactions:
 
     def _cached_state(self, snapshot: Snapshot, name: str) -> TransactionalId | None:
         """Return the state of an id that may have an open transaction. It is decoded only if it has changed."""
-        key, known = TransactionLog.key_of(transactional_id=name), self._open.get(name)
+        key = TransactionLog.key_of(transactional_id=name)
+        cached = self._open.get(name)
         raw = snapshot.state(TRANSACTION_LOG, key)
         if raw is None:
             return None
-        if known is None or known[0] != raw:
-            known = self._open[name] = raw, decoded(key, raw)
-        return known[1]
+        if cached is None or cached[0] != raw:
+            cached = self._open[name] = raw, decoded(key, raw)
+        return cached[1]
 
     def stable_end(self, snapshot: Snapshot, topic: TopicState, partition: int, end: int) -> int:
         """Return the last stable offset of a partition whose high watermark is `end`."""
-        version, (known, firsts) = snapshot.log_end_offset(TRANSACTION_LOG), self._first_offsets
-        if version != known:
-            firsts = {}
-            for one in self.open(snapshot):
-                for added, offset in one.partitions.items():
-                    firsts[added] = min(offset, firsts.get(added, offset))
-            self._first_offsets = version, firsts
-        for _, begin in ending_transactions(self._engine, snapshot, topic, [partition]) if version else ():
-            end = min(end, begin)
-        end = min(end, firsts.get(TopicPartition(topic.name, partition), end))
-        return max(end, snapshot.log_start_offset(topic.log_id(partition))) if version else end
+        transaction_log_end = snapshot.log_end_offset(TRANSACTION_LOG)
+        cached_log_end, first_offsets = self._first_offsets
+        if transaction_log_end != cached_log_end:
+            first_offsets = {}
+            for transaction in self.open(snapshot):
+                for topic_partition, offset in transaction.partitions.items():
+                    first_offsets[topic_partition] = min(offset, first_offsets.get(topic_partition, offset))
+            self._first_offsets = transaction_log_end, first_offsets
+
+        end = min(end, first_offsets.get(TopicPartition(topic.name, partition), end))
+        if not transaction_log_end:  # The store has never had a transaction.
+            return end
+        for _, first_offset in ending_transactions(self._engine, snapshot, topic, [partition]):
+            end = min(end, first_offset)
+        return max(end, snapshot.log_start_offset(topic.log_id(partition)))
 
     def unstable(self, group_id: str) -> set[TopicPartition]:
         """Return the partitions whose offsets an open transaction may change."""
         return self._engine.read(
-            lambda snapshot: {key for one in self.open(snapshot) for key in one.offsets.get(group_id, ())}
+            lambda snapshot: {
+                key for transaction in self.open(snapshot) for key in transaction.offsets.get(group_id, ())
+            }
         )
 
     def tick(self) -> None:
         """Abort timed-out transactions, and forget ids without an open one. Called a few times per second."""
         if not self._open:
             return
+
         now_ms = clock.now_ms()
-        found = self._engine.read(lambda snapshot: {one.name: one.next_deadline() for one in self.open(snapshot)})
-        for name, deadline_ms in found.items():
+        deadlines = self._engine.read(
+            lambda snapshot: {transaction.name: transaction.next_deadline() for transaction in self.open(snapshot)}
+        )
+        for name, deadline_ms in deadlines.items():
             if deadline_ms is not None and deadline_ms <= now_ms:
                 with self._guard:
                     try:
@@ -240,13 +256,14 @@ class Transactions:
                         if error.retriable:  # the others would fail as well; the next tick tries again
                             return
                         raise
-        if len(found) < len(self._open):
-            with contextlib.suppress(KafkaliteError):  # as above
+
+        if len(deadlines) < len(self._open):
+            with contextlib.suppress(KafkaliteError):  # the next tick tries again
                 self._engine.decide(self._forget, waits=False, priority=Priority.FREEING)
 
     def _forget(self, snapshot: Snapshot) -> list[Append]:
         """Forget ids without an open transaction. This runs under WRITE, so that no other thread can open one."""
-        open_names = {one.name for one in self.open(snapshot)}
+        open_names = {transaction.name for transaction in self.open(snapshot)}
         for name in self._open.keys() - open_names:
             del self._open[name]
         return []
