@@ -63,9 +63,11 @@ class Admission:
                 ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"this connection has {MAX_MEMBERS_PER_CONNECTION} group members already: use one for each member",
             )
+
         if len(others) >= self._max_members or sum(held.size for held in others) + size > MAX_MEMBER_BYTES:
+            may_retry = self._make_room()
             raise RefusalError(
-                ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if self._make_room() else ErrorCode.GROUP_MAX_SIZE_REACHED,
+                ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if may_retry else ErrorCode.GROUP_MAX_SIZE_REACHED,
                 f"the server is full: it holds {self._max_members} group members with {MAX_MEMBER_BYTES} bytes at "
                 "most. Close some, or raise its limit of open files (ulimit -n)",
             )
@@ -87,7 +89,7 @@ class Admission:
         by_peer: dict[Peer, list[MemberKey]] = {}
         for key, held in self._held.items():
             by_peer.setdefault(held.peer, []).append(key)
-        peer = max(by_peer, key=lambda one: (one.is_ended, len(by_peer[one])))
+        peer = max(by_peer, key=lambda candidate: (candidate.is_ended, len(by_peer[candidate])))
         if not peer.is_ended and len(by_peer[peer]) == 1:
             return False
         for key in by_peer[peer]:

@@ -169,23 +169,24 @@ def refused(answer: ClassicResponse, code: ErrorCode) -> ClassicResponse:
 
 # The table
 
-_E, _P, _C, _S = ClassicGroupState
+_EMPTY, _PREPARING, _COMPLETING, _STABLE = ClassicGroupState
 TRANSITIONS: Final[Mapping[tuple[ClassicGroupState, type[Event]], set[ClassicGroupState]]] = {
-    (_E, ClassicJoin): {_E, _P, _C},
-    (_P, ClassicJoin): {_P, _C},
-    (_C, ClassicJoin): {_C, _P},
-    (_S, ClassicJoin): {_S, _P, _C},
-    (_C, ClassicSync): {_C, _S},
-    (_P, ClassicLeave): {_P, _C, _E},
-    (_C, ClassicLeave): {_C, _P, _E},
-    (_S, ClassicLeave): {_S, _P, _E},
-    (_E, ClassicTick): {_E},
-    (_P, ClassicTick): {_P, _C, _E},
-    (_C, ClassicTick): {_C, _P, _E},
-    (_S, ClassicTick): {_S, _P, _E},
-    **{(state, ClassicSync): {state} for state in (_E, _P, _S)},
+    (_EMPTY, ClassicJoin): {_EMPTY, _PREPARING, _COMPLETING},
+    (_PREPARING, ClassicJoin): {_PREPARING, _COMPLETING},
+    (_COMPLETING, ClassicJoin): {_COMPLETING, _PREPARING},
+    (_STABLE, ClassicJoin): {_STABLE, _PREPARING, _COMPLETING},
+    (_COMPLETING, ClassicSync): {_COMPLETING, _STABLE},
+    **{(state, ClassicSync): {state} for state in (_EMPTY, _PREPARING, _STABLE)},
     **{(state, ClassicHeartbeat): {state} for state in ClassicGroupState},
-    (_E, ClassicLeave): {_E},
-    **{(state, Rebalance): {_E} if state is _E else {_P} for state in ClassicGroupState},
+    (_EMPTY, ClassicLeave): {_EMPTY},
+    (_PREPARING, ClassicLeave): {_PREPARING, _COMPLETING, _EMPTY},
+    (_COMPLETING, ClassicLeave): {_COMPLETING, _PREPARING, _EMPTY},
+    (_STABLE, ClassicLeave): {_STABLE, _PREPARING, _EMPTY},
+    (_EMPTY, ClassicTick): {_EMPTY},
+    (_PREPARING, ClassicTick): {_PREPARING, _COMPLETING, _EMPTY},
+    (_COMPLETING, ClassicTick): {_COMPLETING, _PREPARING, _EMPTY},
+    (_STABLE, ClassicTick): {_STABLE, _PREPARING, _EMPTY},
+    (_EMPTY, Rebalance): {_EMPTY},
+    **{(state, Rebalance): {_PREPARING} for state in (_PREPARING, _COMPLETING, _STABLE)},
 }
 """The transition table: maps (group state, event) to the possible next states. A refused event changes nothing."""

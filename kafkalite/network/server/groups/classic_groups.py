@@ -1,9 +1,9 @@
 """The classic groups that a server serves: each is a state machine (`classic_state_machine`), recorded in the store.
 
-The process that serves a store holds SERVER, so there is only one `ClassicGroups`. It keeps the groups that have
-members, or will have some soon. A group is recorded at its first JoinGroup, and before the responses that depend on it
-are sent. If that fails, all its members must rejoin, and the group is loaded from its last record. After a restart its
-members have a full session timeout to return.
+Only one process serves a store, so there is only one `ClassicGroups`. It keeps the *active* groups, which have members
+or will have some soon. A group is recorded at its first JoinGroup, and before the responses that depend on it are sent.
+If that fails, all its members must rejoin, and the group is loaded from its last record. After a restart its members
+have a full session timeout to return.
 """
 
 from collections.abc import Callable, Iterable
@@ -48,7 +48,7 @@ def new_member_id(client_id: str) -> str:
 
 
 def _size(protocols: Iterable[AssignmentProtocol]) -> int:
-    return sum(len(one.name) + len(one.metadata) for one in protocols)
+    return sum(len(protocol.name) + len(protocol.metadata) for protocol in protocols)
 
 
 def _refuse_share_group(group_id: str, snapshot: Snapshot) -> None:
@@ -72,9 +72,9 @@ class ClassicGroups:
 
     def get(self, group_id: str) -> ClassicGroup:
         """Return the current group, which the caller must not modify. Any thread may call this."""
-        known = self._groups.get(group_id)
-        if known is not None:
-            return known
+        group = self._groups.get(group_id)
+        if group is not None:
+            return group
         record = self._engine.read(lambda snapshot: classic_log.classic_group(snapshot, group_id))
         if record is None:
             return ClassicGroup(group_id, self._initial_delay_ms)
@@ -107,7 +107,10 @@ class ClassicGroups:
 
     def type_of(self, group_id: str) -> admin.GroupType | None:
         """Return the type of any group, or None if it does not exist. Any thread may call this."""
-        return self._engine.read(admin.group_type, group_id) or ("Classic" if group_id in self._groups else None)
+        recorded_type = self._engine.read(admin.group_type, group_id)
+        if recorded_type is None and group_id in self._groups:
+            return "Classic"
+        return recorded_type
 
     def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[ClassicResponse]:
         """Apply a member's request, and return the responses that are due, to this request or to others.
@@ -117,18 +120,25 @@ class ClassicGroups:
         check_group_id(group_id)
         group = self.get(group_id)
         self._admit(group, event, peer)
+
         if isinstance(event, ClassicJoin) and group.state is ClassicGroupState.EMPTY:
-            kind = self.type_of(group_id)
-            if kind == "Share":
+            group_type = self.type_of(group_id)
+            if group_type == "Share":
                 return [JoinResult(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)]
-            is_new = kind == "Consumer" or (kind is None and not event.member_id)
-            if is_new and (code := self._record(group)):
-                return [JoinResult(event.request, code)]
+            is_new = group_type == "Consumer" or (group_type is None and not event.member_id)
+            if is_new:
+                code = self._record(group)
+                if code:
+                    return [JoinResult(event.request, code)]
+
         responses = group.step(event, clock.boot_ms())
-        if group.is_changed and (code := self._record(group)):
-            with self._guard:
-                self.reload(group_id)
-            return [refused(response, code) for response in responses] + group.abandon(code)
+        if group.is_changed:
+            code = self._record(group)
+            if code:
+                with self._guard:
+                    self.reload(group_id)
+                return [refused(response, code) for response in responses] + group.abandon(code)
+
         if group.next_deadline() is None:
             self._groups.pop(group_id, None)
         else:
@@ -138,9 +148,10 @@ class ClassicGroups:
     def _admit(self, group: ClassicGroup, event: Event, peer: Peer | None) -> None:
         """Account for the memory that an event makes the server retain. Assignments count toward the leader."""
         if isinstance(event, ClassicJoin):
-            key = group.group_id, event.member_id or event.new_member_id
-            names = len(event.client_id) + len(event.instance_id or "") + len(event.protocol_type)
-            self._admission.admit(key, peer, names + _size(event.protocols) + self._assigned_bytes(group, key[1]))
+            member_id = event.member_id or event.new_member_id
+            name_bytes = len(event.client_id) + len(event.instance_id or "") + len(event.protocol_type)
+            size = name_bytes + _size(event.protocols) + self._assigned_bytes(group, member_id)
+            self._admission.admit((group.group_id, member_id), peer, size)
         elif isinstance(event, ClassicSync) and event.assignments and event.member_id == group.leader:
             size = _size(group.members[event.member_id].protocols) + sum(map(len, event.assignments.values()))
             self._admission.admit((group.group_id, event.member_id), peer, size)
@@ -149,7 +160,9 @@ class ClassicGroups:
 
     @staticmethod
     def _assigned_bytes(group: ClassicGroup, member_id: str) -> int:
-        return sum(len(one.assignment) for one in group.members.values()) if member_id == group.leader else 0
+        if member_id != group.leader:
+            return 0
+        return sum(len(member.assignment) for member in group.members.values())
 
     def _is_member(self, key: MemberKey) -> bool:
         group_id, member_id = key
@@ -165,15 +178,19 @@ class ClassicGroups:
 
         The events go to `step`, or else straight to their groups.
         """
+        if step is None:
+            step = self.step
         now = clock.boot_ms()
         due = [group_id for group_id, group in self._groups.items() if group.is_due(now)]
         events: list[tuple[str, Event]] = [(group_id, ClassicTick()) for group_id in due]
-        evicted, self._evicted = self._evicted, set()
+        evicted = self._evicted
+        self._evicted = set()
         events += [(group_id, ClassicLeave(None, (LeavingMember(member_id, None),))) for group_id, member_id in evicted]
+
         responses: list[ClassicResponse] = []
-        for one in events:
+        for group_id, event in events:
             with self._guard:
-                responses += (step or self.step)(*one)
+                responses += step(group_id, event)
         return [response for response in responses if response.request is not None]
 
     def commit(
@@ -197,6 +214,7 @@ class ClassicGroups:
             return commit(
                 self._engine, group_id, offsets, ErrorCode.NONE, partial(_refuse_share_group, group_id), write
             )
+
         group = self.get(group_id)
         code = group.commit_code(member_id, generation, instance_id)
         if write is None and not code:

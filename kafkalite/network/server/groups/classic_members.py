@@ -41,13 +41,15 @@ from kafkalite.system import clock
 
 def classic_metadata(session_timeout_ms: int, protocols: Sequence[AssignmentProtocol]) -> ClassicMemberMetadata:
     """Return what a consumer group records of a classic member."""
-    supported = tuple(ClassicProtocol(name=one.name, metadata=one.metadata) for one in protocols)
+    supported = tuple(ClassicProtocol(name=protocol.name, metadata=protocol.metadata) for protocol in protocols)
     return ClassicMemberMetadata(session_timeout_ms=session_timeout_ms, supported_protocols=supported)
 
 
 def protocols_of(client: ClientMember) -> dict[str, bytes]:
     """Return a classic member's subscription for each of its assignors, the preferred one first."""
-    return {} if client.classic is None else {one.name: one.metadata for one in client.classic.supported_protocols}
+    if client.classic is None:
+        return {}
+    return {protocol.name: protocol.metadata for protocol in client.classic.supported_protocols}
 
 
 def assignment_of(client: ClientMember, logs: Partitions) -> bytes:
@@ -57,12 +59,18 @@ def assignment_of(client: ClientMember, logs: Partitions) -> bytes:
     for log_id in sorted(logs & owned.keys()):
         topic, number = owned[log_id]
         partitions.setdefault(topic.name, []).append(number)
-    return ConsumerProtocolAssignment(partitions=partitions).write(next(iter(protocols_of(client).values())))
+    preferred_subscription = next(iter(protocols_of(client).values()))
+    return ConsumerProtocolAssignment(partitions=partitions).write(preferred_subscription)
 
 
 def replace_instance(groups: ConsumerGroups, group_id: str, instance_id: str | None, *, is_classic: bool) -> None:
-    """Make a static member leave for its successor, if one of them uses the classic protocol, which does not leave."""
-    for client in groups.clients(group_id) if instance_id is not None else ():
+    """Make a static member leave for its successor, if either uses the classic protocol.
+
+    With that protocol, a static member sends no request when it stops.
+    """
+    if instance_id is None:
+        return
+    for client in groups.clients(group_id):
         member = client.membership
         if member.settings["group_instance_id"] == instance_id and (is_classic or client.classic is not None):
             groups.remove(group_id, member.member_id, instance_id, is_final=False)
@@ -79,9 +87,11 @@ def handle_request(
         if isinstance(event, ClassicJoin):
             return _join(groups, group_id, event, peer)
         if isinstance(event, ClassicLeave):
-            return LeaveResult(event.request, tuple(_leave(groups, group_id, one) for one in event.members))
+            return LeaveResult(event.request, tuple(_leave(groups, group_id, leaving) for leaving in event.members))
         client = _sender(groups, group_id, event, peer)
-        return _sync(client, event) if isinstance(event, ClassicSync) else _heartbeat(client, event)
+        if isinstance(event, ClassicSync):
+            return _sync(client, event)
+        return _heartbeat(client, event)
     except FencedMemberError as error:
         raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, str(error)) from error
     except KafkaliteError as error:
@@ -98,58 +108,78 @@ _CLASSIC_CODES: Mapping[int, ErrorCode] = {
 
 
 def _join(groups: ConsumerGroups, group_id: str, event: ClassicJoin, peer: Peer | None) -> JoinResult:
-    common = {one.name for one in event.protocols}
+    """Handle a JoinGroup as a full heartbeat of the consumer protocol."""
+    common = {offered.name for offered in event.protocols}
     for other in groups.clients(group_id):
         if other.classic is not None:
             common &= protocols_of(other).keys()
     if event.protocol_type != CONSUMER_TYPE or not common:
         return JoinResult(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+
     member_id = event.member_id or event.new_member_id
     if not event.member_id and event.instance_id is None and event.must_know_id:
         return JoinResult(event.request, ErrorCode.MEMBER_ID_REQUIRED, member_id)
+
     protocol, subscription = event.protocols[0]
     try:
         topics = SubscribedTopics.read(subscription).topics
     except ValueError:
         return JoinResult(event.request, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     check_subscription(topics)
-    epoch, owned = 0, []
+
+    epoch = 0
+    owned = []
     if not event.member_id:
         replace_instance(groups, group_id, event.instance_id, is_classic=True)
     elif event.instance_id is not None or groups.has_client(group_id, member_id):
         client = groups.client(group_id, member_id, event.instance_id, peer)
-        epoch, owned = client.assigned_epoch, _owned_at_join(client, subscription)
+        epoch = client.assigned_epoch
+        owned = _owned_at_join(client, subscription)
+
     request = ConsumerGroupHeartbeatRequest(
-        group_id=group_id, member_id=member_id, member_epoch=epoch, instance_id=event.instance_id,
-        rebalance_timeout_ms=max(event.rebalance_timeout_ms, 0), subscribed_topic_names=topics, topic_partitions=owned,
-    )  # fmt: skip
+        group_id=group_id,
+        member_id=member_id,
+        member_epoch=epoch,
+        instance_id=event.instance_id,
+        rebalance_timeout_ms=max(event.rebalance_timeout_ms, 0),
+        subscribed_topic_names=topics,
+        topic_partitions=owned,
+    )
     classic = classic_metadata(event.session_timeout_ms, event.protocols)
     generation = groups.heartbeat(request, event.client_id, event.client_host, None, peer, classic).epoch
     client = groups.client(group_id, member_id, None, peer)
-    client.sent_epoch, client.rejoin_by_ms = generation, clock.boot_ms() + event.rebalance_timeout_ms
+    client.sent_epoch = generation
+    client.rejoin_by_ms = clock.boot_ms() + event.rebalance_timeout_ms
     return JoinResult(event.request, ErrorCode.NONE, member_id, generation, CONSUMER_TYPE, protocol)
 
 
 def _owned_at_join(client: ClientMember, subscription: bytes) -> list[TopicPartitions]:
     """Return the partitions that a member joins with, by topic id."""
-    ids = {topic.name: topic.topic_id for _, (topic, _) in sorted(client.membership.owned.items())}
+    topic_ids = {topic.name: topic.topic_id for _, (topic, _) in sorted(client.membership.owned.items())}
     owned = owned_partitions(subscription)
-    return [TopicPartitions(topic_id=ids[name], partitions=numbers) for name, numbers in owned.items() if name in ids]
+    return [
+        TopicPartitions(topic_id=topic_ids[name], partitions=numbers)
+        for name, numbers in owned.items()
+        if name in topic_ids
+    ]
 
 
 def _sender(
     groups: ConsumerGroups, group_id: str, event: ClassicSync | ClassicHeartbeat, peer: Peer | None
 ) -> ClientMember:
     """Return the member that sent a request, and record in `must_sync` whether its last assignment is out of date."""
-    client, now = groups.client(group_id, event.member_id, event.instance_id, peer), clock.boot_ms()
+    client = groups.client(group_id, event.member_id, event.instance_id, peer)
+    now = clock.boot_ms()
     member = client.membership
     if client.classic is None:
         raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, f"{event.member_id} does not use the classic protocol")
     if not client.may_be_at(event.generation):
         raise RefusalError(ErrorCode.ILLEGAL_GENERATION, f"the generation is {client.assigned_epoch}: join again")
+
     if client.rejoin_by_ms is not None and client.rejoin_by_ms < now:
         groups.remove(group_id, event.member_id, None)
         raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, f"{event.member_id} did not join within its rebalance timeout")
+
     client.heartbeat_ms = now
     if not client.must_sync and member.has_changed():
         assigned, _ = member.sync()
@@ -182,5 +212,5 @@ def _leave(groups: ConsumerGroups, group_id: str, leaving: LeavingMember) -> Err
     try:
         groups.remove(group_id, *leaving)
     except RefusalError as error:
-        return _CLASSIC_CODES.get(error.kafka_code) or ErrorCode(error.kafka_code)
+        return ErrorCode(_CLASSIC_CODES.get(error.kafka_code, error.kafka_code))
     return ErrorCode.NONE

@@ -1,8 +1,9 @@
 """The classic group: the JoinGroup and SyncGroup protocol, as a pure state machine (KIP-62, KIP-345, KIP-394).
 
-The group collects its members and numbers each rebalance: its *generation*. One member, the leader, computes
-the assignments. This module does not read the protocol type, metadata and assignments: Kafka Connect and schema
-registries assign things other than partitions.
+The group collects its members and numbers each rebalance: its *generation*. One member, the leader, computes the
+assignments. A *static* member has an instance id, with which it keeps its assignment across a restart. This module
+does not read the protocol type, metadata and assignments: Kafka Connect and schema registries assign things other than
+partitions.
 
     state                  the group                                       left by
     Empty                  has no members                                  a member that joins
@@ -24,7 +25,7 @@ Where this departs from Kafka, and why:
 - Kafka never answers a request that the same member has sent again. Here it is answered, so no member waits forever.
 """
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final
 
@@ -71,13 +72,15 @@ class ClassicGroupMember:
     """When the member is removed, unless it sends a request or is awaiting a response."""
     assignment: bytes = b""
     is_new: bool = False
+    """Whether its first JoinGroup has yet to be answered."""
     owes_sync: bool = False
+    """Whether it has joined the current generation, and has not sent its SyncGroup yet."""
     join: Hashable | None = None
     sync: Hashable | None = None
 
     def metadata(self, protocol: str | None) -> bytes:
         """Return the member's metadata for a protocol."""
-        return next((one.metadata for one in self.protocols if one.name == protocol), b"")
+        return next((offered.metadata for offered in self.protocols if offered.name == protocol), b"")
 
     @property
     def is_waiting(self) -> bool:
@@ -106,22 +109,32 @@ class ClassicGroup:
         self._delay_left_ms: int | None = None
         """For a group that was empty: how much longer it may wait for further members."""
         self._has_grown = False
+        """Whether a member was added during the current initial delay."""
         self._responses: list[ClassicResponse] = []
 
     @classmethod
     def load(cls, record: GroupMetadata, now_ms: int, initial_delay_ms: int = 0) -> "ClassicGroup":
         """Load a recorded group; its members get a full session timeout. Without a leader they have to rebalance."""
         group = cls(record.group_id, initial_delay_ms)
-        group.generation, group.protocol_type = record.generation, record.protocol_type
-        group.protocol, group.leader = record.protocol, record.leader
+        group.generation = record.generation
+        group.protocol_type = record.protocol_type
+        group.protocol = record.protocol
+        group.leader = record.leader
         group.members = {
-            one.member_id: ClassicGroupMember(
-                one.member_id, one.group_instance_id, one.client_id, one.client_host,
-                (AssignmentProtocol(record.protocol or "", one.subscription),), one.session_timeout_ms,
-                one.rebalance_timeout_ms, now_ms + one.session_timeout_ms, one.assignment,
+            member.member_id: ClassicGroupMember(
+                member.member_id,
+                member.group_instance_id,
+                member.client_id,
+                member.client_host,
+                (AssignmentProtocol(record.protocol or "", member.subscription),),
+                member.session_timeout_ms,
+                member.rebalance_timeout_ms,
+                now_ms + member.session_timeout_ms,
+                member.assignment,
             )
-            for one in record.members
-        }  # fmt: skip
+            for member in record.members
+        }
+
         group.state = ClassicGroupState.STABLE if group.members else ClassicGroupState.EMPTY
         if group.members and group.leader is None:
             group.leader = next(iter(group.members))
@@ -139,24 +152,26 @@ class ClassicGroup:
             current_state_timestamp_ms=now_ms,
             members=tuple(
                 ClassicMember(
-                    member_id=one.member_id,
-                    group_instance_id=one.instance_id,
-                    client_id=one.client_id,
-                    client_host=one.client_host,
-                    rebalance_timeout_ms=one.rebalance_timeout_ms,
-                    session_timeout_ms=one.session_timeout_ms,
-                    subscription=one.metadata(self.protocol),
-                    assignment=one.assignment,
+                    member_id=member.member_id,
+                    group_instance_id=member.instance_id,
+                    client_id=member.client_id,
+                    client_host=member.client_host,
+                    rebalance_timeout_ms=member.rebalance_timeout_ms,
+                    session_timeout_ms=member.session_timeout_ms,
+                    subscription=member.metadata(self.protocol),
+                    assignment=member.assignment,
                 )
-                for one in self.members.values()
+                for member in self.members.values()
             ),
         )
 
     def next_deadline(self) -> int | None:
         """Return when the next `ClassicTick` is due, in ms, or None if there is no deadline."""
-        deadlines = [one.deadline_ms for one in self.members.values() if not one.is_waiting]
+        deadlines = [member.deadline_ms for member in self.members.values() if not member.is_waiting]
         deadlines += self.pending.values()
-        return min(deadlines + ([] if self._deadline_ms is None else [self._deadline_ms]), default=None)
+        if self._deadline_ms is not None:
+            deadlines.append(self._deadline_ms)
+        return min(deadlines, default=None)
 
     def is_due(self, now_ms: int) -> bool:
         """Return whether a deadline has passed."""
@@ -170,21 +185,26 @@ class ClassicGroup:
         before = self.state
         self.HANDLERS[type(event)](self, event, now_ms)
         assert self.state in TRANSITIONS[before, type(event)], f"{before}: {event} led to {self.state}"
-        responses, self._responses = self._responses, []
-        return responses
+        return self._take_responses()
 
     def commit_code(self, member_id: str, generation: int, instance_id: str | None = None) -> ErrorCode:
         """Return the error code for a member's commit. ("", -1) is a consumer with manually assigned partitions."""
         if generation < 0 and not self.members:
             return ErrorCode.NONE
         code = self._refusal(member_id, instance_id, generation)
-        return ErrorCode.REBALANCE_IN_PROGRESS if not code and self.state is ClassicGroupState.COMPLETING else code
+        if not code and self.state is ClassicGroupState.COMPLETING:
+            return ErrorCode.REBALANCE_IN_PROGRESS
+        return code
 
     def abandon(self, code: ErrorCode) -> list[ClassicResponse]:
         """Fail all waiting requests, because the group is being discarded or reloaded."""
         for member in self.members.values():
             self._fail_waiting(member, code)
-        responses, self._responses = self._responses, []
+        return self._take_responses()
+
+    def _take_responses(self) -> list[ClassicResponse]:
+        responses = self._responses
+        self._responses = []
         return responses
 
     def _join(self, event: ClassicJoin, now_ms: int) -> None:
@@ -206,6 +226,7 @@ class ClassicGroup:
             self._add(event, event.new_member_id, now_ms)
 
     def _join_refusal(self, event: ClassicJoin) -> ErrorCode:
+        """Return the error code for a JoinGroup, or `NONE` if the member may join."""
         is_pending = event.member_id in self.pending and event.instance_id is None
         if event.member_id and not is_pending:
             code = self._refusal(event.member_id, event.instance_id)
@@ -213,21 +234,30 @@ class ClassicGroup:
                 return code
         elif not is_pending and len(self.members) + len(self.pending) >= MAX_MEMBERS:
             return ErrorCode.GROUP_MAX_SIZE_REACHED
-        is_of_type = event.protocol_type == self.protocol_type or not self.members
+
+        has_same_type = event.protocol_type == self.protocol_type or not self.members
         common = self._common()
-        has_common = common is None or any(one.name in common for one in event.protocols)
-        if not (event.protocol_type and event.protocols and is_of_type and has_common):
+        has_common = common is None or any(protocol.name in common for protocol in event.protocols)
+        if not (event.protocol_type and event.protocols and has_same_type and has_common):
             return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
         return ErrorCode.NONE
 
     def _add(self, event: ClassicJoin, member_id: str, now_ms: int) -> None:
         if not self.members:
-            self.protocol_type, self.leader = event.protocol_type, member_id
+            self.protocol_type = event.protocol_type
+            self.leader = member_id
         self.members[member_id] = ClassicGroupMember(
-            member_id, event.instance_id, event.client_id, event.client_host, event.protocols,
-            event.session_timeout_ms, event.rebalance_timeout_ms, now_ms + NEW_MEMBER_TIMEOUT_MS, is_new=True,
+            member_id,
+            event.instance_id,
+            event.client_id,
+            event.client_host,
+            event.protocols,
+            event.session_timeout_ms,
+            event.rebalance_timeout_ms,
+            now_ms + NEW_MEMBER_TIMEOUT_MS,
+            is_new=True,
             join=event.request,
-        )  # fmt: skip
+        )
         self._has_grown = True
         self._start_rebalance(now_ms)
 
@@ -243,78 +273,95 @@ class ClassicGroup:
     def _update(self, member: ClassicGroupMember, event: ClassicJoin, now_ms: int) -> None:
         if member.join is not None:
             self._responses.append(JoinResult(member.join, ErrorCode.REBALANCE_IN_PROGRESS, member.member_id))
-        member.join, member.protocols = event.request, event.protocols
-        member.session_timeout_ms, member.rebalance_timeout_ms = event.session_timeout_ms, event.rebalance_timeout_ms
+        member.join = event.request
+        member.protocols = event.protocols
+        member.session_timeout_ms = event.session_timeout_ms
+        member.rebalance_timeout_ms = event.rebalance_timeout_ms
         member.deadline_ms = now_ms + (NEW_MEMBER_TIMEOUT_MS if member.is_new else member.session_timeout_ms)
 
-    def _replace(self, former: ClassicGroupMember, event: ClassicJoin, now_ms: int) -> None:
+    def _replace(self, member: ClassicGroupMember, event: ClassicJoin, now_ms: int) -> None:
         """Replace a restarted static member. Its previous member id is fenced from now on."""
-        self._fail_waiting(former, ErrorCode.FENCED_INSTANCE_ID)
-        leader, is_leader = self.leader, self.leader == former.member_id
-        former.member_id = event.new_member_id
-        self.members = {one.member_id: one for one in self.members.values()}
+        self._fail_waiting(member, ErrorCode.FENCED_INSTANCE_ID)
+        previous_leader = self.leader
+        is_leader = previous_leader == member.member_id
+        member.member_id = event.new_member_id
+        self.members = {other.member_id: other for other in self.members.values()}
         if is_leader:
             self.leader = event.new_member_id
+
         # In a cooperative rebalance, a revoked partition gets its new owner only when the old one rejoins. Apache Kafka
         # forgets that if the old one restarts instead, and leaves the partition unread.
         owes_rejoin = self.protocol_type == "consumer" and has_to_revoke(
-            former.metadata(self.protocol), former.assignment
+            member.metadata(self.protocol), member.assignment
         )
-        self._update(former, event, now_ms)
+        self._update(member, event, now_ms)
         if self.state is not ClassicGroupState.STABLE or self._vote() != self.protocol or owes_rejoin:
             self._start_rebalance(now_ms)
             return
+
         self.is_changed = True
-        former.join = None
-        result = self._generation(former, event.request)
+        member.join = None
+        result = self._generation(member, event.request)
         if event.can_skip_assignment:
             self._responses.append(replace(result, skips_assignment=is_leader))
         else:  # a returning leader would compute a new assignment
-            self._responses.append(replace(result, leader=leader or "", members=()))
+            self._responses.append(replace(result, leader=previous_leader or "", members=()))
 
     def _sync(self, event: ClassicSync, now_ms: int) -> None:
-        code = self._refusal(event.member_id, event.instance_id, event.generation)
-        if not code and (
-            event.protocol_type not in (None, self.protocol_type) or event.protocol not in (None, self.protocol)
-        ):
-            code = ErrorCode.INCONSISTENT_GROUP_PROTOCOL
-        if not code and self.state is ClassicGroupState.PREPARING:
-            code = ErrorCode.REBALANCE_IN_PROGRESS
+        code = self._sync_refusal(event)
         if code:
             self._responses.append(SyncResult(event.request, code))
             return
+
         member = self.members[event.member_id]
         if member.sync is not None:
             self._responses.append(SyncResult(member.sync, ErrorCode.REBALANCE_IN_PROGRESS))
-        member.sync, member.owes_sync = event.request, False
+        member.sync = event.request
+        member.owes_sync = False
+
         if self.state is ClassicGroupState.COMPLETING and event.member_id == self.leader:
-            for one in self.members.values():
-                one.assignment = event.assignments.get(one.member_id, b"")
-                if one.sync is not None:
-                    one.deadline_ms = now_ms + one.session_timeout_ms
-            self.state, self.is_changed = ClassicGroupState.STABLE, True
+            for assignee in self.members.values():
+                assignee.assignment = event.assignments.get(assignee.member_id, b"")
+                if assignee.sync is not None:
+                    assignee.deadline_ms = now_ms + assignee.session_timeout_ms
+            self.state = ClassicGroupState.STABLE
+            self.is_changed = True
         if self.state is ClassicGroupState.STABLE:
             self._send_assignments()
+
+    def _sync_refusal(self, event: ClassicSync) -> ErrorCode:
+        """Return the error code for a SyncGroup, or `NONE` if the member may wait for its assignment."""
+        code = self._refusal(event.member_id, event.instance_id, event.generation)
+        if code:
+            return code
+        if event.protocol_type not in (None, self.protocol_type) or event.protocol not in (None, self.protocol):
+            return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+        if self.state is ClassicGroupState.PREPARING:
+            return ErrorCode.REBALANCE_IN_PROGRESS
+        return ErrorCode.NONE
 
     def _heartbeat(self, event: ClassicHeartbeat, now_ms: int) -> None:
         code = self._refusal(event.member_id, event.instance_id, event.generation)
         if not code:
             member = self.members[event.member_id]
             member.deadline_ms = now_ms + member.session_timeout_ms
-            code = ErrorCode.REBALANCE_IN_PROGRESS if self.state is ClassicGroupState.PREPARING else code
+            if self.state is ClassicGroupState.PREPARING:
+                code = ErrorCode.REBALANCE_IN_PROGRESS
         self._responses.append(HeartbeatResult(event.request, code))
 
     def _leave(self, event: ClassicLeave, now_ms: int) -> None:
-        count = len(self.members)
-        codes = tuple(self._leave_one(one) for one in event.members)
+        count_before = len(self.members)
+        codes = tuple(self._leave_one(leaving) for leaving in event.members)
         self._responses.append(LeaveResult(event.request, codes))
-        self._handle_departure(len(self.members) < count, now_ms)
+        self._handle_departure(len(self.members) < count_before, now_ms)
 
     def _leave_one(self, leaving: LeavingMember) -> ErrorCode:
         if self.pending.pop(leaving.member_id, None) is not None:
             return ErrorCode.NONE
         static = self._static(leaving.instance_id)
-        member_id = static.member_id if static is not None and not leaving.member_id else leaving.member_id
+        member_id = leaving.member_id
+        if not member_id and static is not None:
+            member_id = static.member_id
         code = self._refusal(member_id, leaving.instance_id)
         if not code:
             self._remove(self.members[member_id])
@@ -322,13 +369,15 @@ class ClassicGroup:
 
     def _tick(self, _: ClassicTick, now_ms: int) -> None:
         self.pending = {member_id: end_ms for member_id, end_ms in self.pending.items() if end_ms > now_ms}
-        lost = [one for one in self.members.values() if one.deadline_ms <= now_ms and not one.is_waiting]
+
+        lost = [member for member in self.members.values() if member.deadline_ms <= now_ms and not member.is_waiting]
         if self._is_expired(now_ms) and self.state is not ClassicGroupState.PREPARING:
-            lost += [one for one in self.members.values() if one.owes_sync and one not in lost]
+            lost += [member for member in self.members.values() if member.owes_sync and member not in lost]
             self._deadline_ms = None
         for member in lost:
             self._remove(member)
         self._handle_departure(bool(lost), now_ms)
+
         if self._is_expired(now_ms) and self.state is ClassicGroupState.PREPARING:
             self._end_wait(now_ms)
 
@@ -356,14 +405,16 @@ class ClassicGroup:
             self._wait_for_members(now_ms)
             delay_ms = min(self._initial_delay_ms, self._max_rebalance_ms)
             if delay_ms:
-                self._deadline_ms, self._delay_left_ms = now_ms + delay_ms, self._max_rebalance_ms - delay_ms
+                self._deadline_ms = now_ms + delay_ms
+                self._delay_left_ms = self._max_rebalance_ms - delay_ms
                 self._has_grown = False
         elif self.state is not ClassicGroupState.PREPARING:
             for member in self.members.values():
                 member.owes_sync = False
                 if member.sync is not None:
                     self._responses.append(SyncResult(member.sync, ErrorCode.REBALANCE_IN_PROGRESS))
-                    member.sync, member.deadline_ms = None, now_ms + member.session_timeout_ms
+                    member.sync = None
+                    member.deadline_ms = now_ms + member.session_timeout_ms
             self._wait_for_members(now_ms)
         self._continue_if_complete(now_ms)
 
@@ -374,10 +425,11 @@ class ClassicGroup:
             self._start_rebalance(now_ms)
 
     def _wait_for_members(self, now_ms: int) -> None:
-        self.state, self._deadline_ms = ClassicGroupState.PREPARING, now_ms + self._max_rebalance_ms
+        self.state = ClassicGroupState.PREPARING
+        self._deadline_ms = now_ms + self._max_rebalance_ms
 
     def _continue_if_complete(self, now_ms: int) -> None:
-        is_complete = not self.pending and all(one.join is not None for one in self.members.values())
+        is_complete = not self.pending and all(member.join is not None for member in self.members.values())
         if is_complete and self._delay_left_ms is None:
             self._begin_generation(now_ms)
 
@@ -385,7 +437,8 @@ class ClassicGroup:
         """End the wait for members. A group that was empty waits again as long as members arrive."""
         if self._delay_left_ms and self._has_grown:
             delay_ms = min(self._initial_delay_ms, self._delay_left_ms)
-            self._deadline_ms, self._delay_left_ms = now_ms + delay_ms, self._delay_left_ms - delay_ms
+            self._deadline_ms = now_ms + delay_ms
+            self._delay_left_ms -= delay_ms
             self._has_grown = False
         else:
             self._begin_generation(now_ms)
@@ -393,24 +446,32 @@ class ClassicGroup:
     def _begin_generation(self, now_ms: int) -> None:
         """Begin a generation with the members that have joined; static members that are away stay members."""
         self._delay_left_ms = None
-        for member in [one for one in self.members.values() if one.join is None and one.instance_id is None]:
+        absent = [member for member in self.members.values() if member.join is None and member.instance_id is None]
+        for member in absent:
             self._remove(member)
-        joined = [one for one in self.members.values() if one.join is not None]
+        joined = [member for member in self.members.values() if member.join is not None]
         if self.members and not joined:
             self._wait_for_members(now_ms)
             return
+
         self.generation += 1
         if not joined:
-            self.state, self.protocol, self._deadline_ms, self.is_changed = ClassicGroupState.EMPTY, None, None, True
+            self.state = ClassicGroupState.EMPTY
+            self.protocol = None
+            self._deadline_ms = None
+            self.is_changed = True
             return
-        if self.leader not in {one.member_id for one in joined}:
+
+        if self.leader not in {member.member_id for member in joined}:
             self.leader = joined[0].member_id
         self.protocol = self._vote()
-        self._wait_for_members(now_ms)
+        self._wait_for_members(now_ms)  # for its deadline, which now applies to the members' SyncGroup
         self.state = ClassicGroupState.COMPLETING
         for member in joined:
             self._responses.append(self._generation(member, member.join))
-            member.join, member.is_new, member.owes_sync = None, False, True
+            member.join = None
+            member.is_new = False
+            member.owes_sync = True
             member.deadline_ms = now_ms + member.session_timeout_ms
 
     def _remove(self, member: ClassicGroupMember) -> None:
@@ -429,12 +490,22 @@ class ClassicGroup:
 
     def _generation(self, member: ClassicGroupMember, request: Hashable) -> JoinResult:
         """Return the current generation, as the response to a join. Only the leader learns the members."""
-        members: Iterable[ClassicGroupMember] = self.members.values() if member.member_id == self.leader else ()
-        described = tuple(JoinedMember(one.member_id, one.instance_id, one.metadata(self.protocol)) for one in members)
+        described: tuple[JoinedMember, ...] = ()
+        if member.member_id == self.leader:
+            described = tuple(
+                JoinedMember(other.member_id, other.instance_id, other.metadata(self.protocol))
+                for other in self.members.values()
+            )
         return JoinResult(
-            request, ErrorCode.NONE, member.member_id, self.generation, self.protocol_type, self.protocol,
-            self.leader or "", described,
-        )  # fmt: skip
+            request,
+            ErrorCode.NONE,
+            member.member_id,
+            self.generation,
+            self.protocol_type,
+            self.protocol,
+            self.leader or "",
+            described,
+        )
 
     def _send_assignments(self) -> None:
         for member in self.members.values():
@@ -443,19 +514,20 @@ class ClassicGroup:
                     SyncResult(member.sync, ErrorCode.NONE, self.protocol_type, self.protocol, member.assignment)
                 )
                 member.sync = None
-        if not any(one.owes_sync for one in self.members.values()):
+        if not any(member.owes_sync for member in self.members.values()):
             self._deadline_ms = None
 
     # Queries
 
     @property
     def _max_rebalance_ms(self) -> int:
-        return max((one.rebalance_timeout_ms for one in self.members.values()), default=0)
+        return max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
 
     def _static(self, instance_id: str | None) -> ClassicGroupMember | None:
+        """Return the static member with this instance id."""
         if instance_id is None:
             return None
-        return next((one for one in self.members.values() if one.instance_id == instance_id), None)
+        return next((member for member in self.members.values() if member.instance_id == instance_id), None)
 
     def _refusal(self, member_id: str, instance_id: str | None, generation: int | None = None) -> ErrorCode:
         """Return the error code for a request whose member, instance or generation is wrong, or `NONE`."""
@@ -468,11 +540,15 @@ class ClassicGroup:
 
     def _common(self) -> set[str] | None:
         """Return the protocols that all members support, or None if there are no members."""
-        supported = [{each.name for each in one.protocols} for one in self.members.values()]
+        supported = [{protocol.name for protocol in member.protocols} for member in self.members.values()]
         return set.intersection(*supported) if supported else None
 
     def _vote(self) -> str | None:
         """Return the common protocol with the most votes, breaking ties by name."""
         common = self._common() or set()
-        votes = [next(each.name for each in one.protocols if each.name in common) for one in self.members.values()]
+        # Each member votes for the first of its protocols that all members support.
+        votes = [
+            next(protocol.name for protocol in member.protocols if protocol.name in common)
+            for member in self.members.values()
+        ]
         return max(sorted(common), key=votes.count, default=None)

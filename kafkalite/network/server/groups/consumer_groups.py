@@ -140,7 +140,8 @@ class ClientMember:
         """Return whether this is its epoch, or an earlier one since which it has owned all these partitions."""
         if epoch >= self.assigned_epoch:
             return epoch == self.assigned_epoch
-        owned, epochs = self.membership.owned, self.assignment_epochs
+        owned = self.membership.owned
+        epochs = self.assignment_epochs
         kept = {(topic.name, number) for log_id, (topic, number) in owned.items() if epochs[log_id] <= epoch}
         return offsets.keys() <= kept
 
@@ -153,19 +154,19 @@ class ClientMember:
     def logs_of(self, listed: Iterable[TopicPartitions]) -> frozenset[int | None]:
         """Return the log ids of these partitions, with None for those that it does not own."""
         logs = {(topic.topic_id, number): log_id for log_id, (topic, number) in self.membership.owned.items()}
-        return frozenset(logs.get((one.topic_id, number)) for one in listed for number in one.partitions)
+        return frozenset(logs.get((topic.topic_id, number)) for topic in listed for number in topic.partitions)
 
-    def retain(self, listed: Iterable[TopicPartitions], begins: Partitions = NONE) -> None:
-        """Release all partitions except these and `begins`."""
-        self.membership.release(frozenset(self.membership.owned) - self.logs_of(listed) - begins)
+    def retain(self, listed: Iterable[TopicPartitions], offered: Partitions = NONE) -> None:
+        """Release all partitions except those that it has listed, and those that it may be about to read."""
+        self.membership.release(frozenset(self.membership.owned) - self.logs_of(listed) - offered)
 
     def assignment(self) -> dict[bytes, list[int]]:
         """Return its last assignment, in Kafka's form."""
-        found: dict[bytes, list[int]] = {}
+        partitions: dict[bytes, list[int]] = {}
         for log_id in sorted(self.assigned & self.membership.owned.keys()):  # not those that were deleted just now
             topic, number = self.membership.owned[log_id]
-            found.setdefault(topic.topic_id, []).append(number)
-        return found
+            partitions.setdefault(topic.topic_id, []).append(number)
+        return partitions
 
 
 class ConsumerGroups:
@@ -188,14 +189,16 @@ class ConsumerGroups:
             lambda snapshot: [load(snapshot, name, files).group for name in groups_with_clients(snapshot)]
         )
         for group in groups:
-            for one in group.members.values():
-                if one.is_client and not one.is_away:
-                    client = self._adopt(group.group_id, one)
-                    client.take(one.owned, 1)  # the epochs are not recorded, and the client may be behind
-                    client.assigned_epoch = one.epoch
-                    if one.patterns:
-                        client.subscription = _recorded_subscription(one)
-        for client in self._clients.values():  # now that no file looks like that of a dead member
+            for member in group.members.values():
+                if member.is_client and not member.is_away:
+                    client = self._adopt(group.group_id, member)
+                    client.take(member.owned, 1)  # the epochs are not recorded, and the client may be behind
+                    client.assigned_epoch = member.epoch
+                    if member.patterns:
+                        client.subscription = _recorded_subscription(member)
+
+        # Heartbeats start only now that all files are locked, so that none looks like that of a dead member.
+        for client in self._clients.values():
             client.membership.needs_refresh = True
             heartbeat_service(self._engine).add(client.membership)
 
@@ -224,7 +227,7 @@ class ConsumerGroups:
         """Return the client that sent a request of the classic protocol. Raises `RefusalError`."""
         client = self._find(group_id, member_id)
         if client is None or instance_id not in (None, client.membership.settings["group_instance_id"]):
-            self._named(group_id, member_id, instance_id)
+            self._named(group_id, member_id, instance_id)  # raises a more specific error, if there is one
             raise RefusalError(ErrorCode.UNKNOWN_MEMBER_ID, f"{member_id} has left group {group_id!r}: join again")
         self._admission.move((group_id, member_id), peer)
         return client
@@ -244,16 +247,24 @@ class ConsumerGroups:
 
         return self._engine.read(members)
 
+    def _recorded_member(self, group_id: str, member_id: str) -> ConsumerGroupMember | None:
+        """Return a member as it is recorded, or None if there is no such member of a consumer group."""
+        members = self._recorded(group_id)
+        return None if members is None else members.get(member_id)
+
     def is_away(self, group_id: str, member_id: str) -> bool:
         """Return whether this is a static member that has left, and keeps its partitions for its successor."""
-        member = (self._recorded(group_id) or {}).get(member_id) if member_id else None
+        if not member_id:
+            return False
+        member = self._recorded_member(group_id, member_id)
         return member is not None and member.is_away
 
     def is_classic(self, group_id: str, member_id: str) -> bool:
         """Return whether this member uses the classic protocol."""
-        if (client := self._clients.get((group_id, member_id))) is not None:
+        client = self._clients.get((group_id, member_id))
+        if client is not None:
             return client.classic is not None
-        member = (self._recorded(group_id) or {}).get(member_id)
+        member = self._recorded_member(group_id, member_id)
         return member is not None and member.classic is not None
 
     def has_client(self, group_id: str, member_id: str) -> bool:
@@ -270,8 +281,11 @@ class ConsumerGroups:
             if client is not None and not member.is_away:
                 member.epoch = client.assigned_epoch
                 member.assigned &= frozenset(client.membership.owned)
-        is_waiting = group.state is GroupState.STABLE and any(one.is_away for one in group.members.values())
-        return str(GroupState.RECONCILING if is_waiting else group.state).capitalize()
+
+        state = group.state
+        if state is GroupState.STABLE and any(member.is_away for member in group.members.values()):
+            state = GroupState.RECONCILING
+        return str(state).capitalize()
 
     def heartbeat(
         self,
@@ -294,41 +308,49 @@ class ConsumerGroups:
                 raise RefusalError(ErrorCode.INVALID_REQUEST, f"the member epoch {request.member_epoch} is not valid")
             if request.member_epoch < 0:
                 self.remove(
-                    request.group_id, request.member_id, request.instance_id,
+                    request.group_id,
+                    request.member_id,
+                    request.instance_id,
                     is_final=request.member_epoch == LEAVE_EPOCH,
-                )  # fmt: skip
+                )
                 return HeartbeatOutcome(request.member_id, request.member_epoch)
+
             if request.member_epoch:
                 client = self._existing(request)
                 self._admission.move((request.group_id, request.member_id), peer)
                 self._subscribe(client, request, access, peer, classic)
             else:
                 client = self._join(request, client_id, client_host, access, peer, classic)
+
             member = client.membership
             timeout_ms = self._timeout_of(request.group_id) if classic is None else classic.session_timeout_ms
             member.settings = {**member.settings, "session_timeout_ms": timeout_ms}
             return self._respond(client, request)
         except FencedMemberError as error:
-            reason = error.__cause__
-            code = CODES[reason.reason] if isinstance(reason, GroupError) else ErrorCode.UNKNOWN_MEMBER_ID
-            if code == ErrorCode.UNKNOWN_MEMBER_ID and (
-                lost := self._clients.get((request.group_id, request.member_id))
-            ):
+            cause = error.__cause__
+            code = CODES[cause.reason] if isinstance(cause, GroupError) else ErrorCode.UNKNOWN_MEMBER_ID
+            lost = self._clients.get((request.group_id, request.member_id))
+            if code == ErrorCode.UNKNOWN_MEMBER_ID and lost is not None:
                 self._forget(lost)
             raise RefusalError(code, str(error)) from error
         except ConfigError as error:  # a classic group with members, or a share group
             raise RefusalError(ErrorCode.GROUP_ID_NOT_FOUND, str(error)) from error
 
     def _existing(self, request: ConsumerGroupHeartbeatRequest) -> ClientMember:
-        group_id, member_id, epoch = request.group_id, request.member_id, request.member_epoch
+        """Return the client that sent a heartbeat with a positive epoch. Raises `RefusalError` if it must rejoin."""
+        group_id = request.group_id
+        member_id = request.member_id
+        epoch = request.member_epoch
         client = self._find(group_id, member_id)
         if client is None or request.instance_id not in (None, client.membership.settings["group_instance_id"]):
             is_away = self._named(group_id, member_id, request.instance_id).is_away
             code = ErrorCode.FENCED_MEMBER_EPOCH if is_away else ErrorCode.UNKNOWN_MEMBER_ID
             raise RefusalError(code, f"{member_id} has left group {group_id!r}: join again")
-        if epoch != client.assigned_epoch and (
-            not client.may_be_at(epoch) or None in client.logs_of(request.topic_partitions or ())
-        ):
+
+        if epoch == client.assigned_epoch:
+            return client
+        # An earlier epoch is accepted only from a client that owns all partitions that it lists.
+        if not client.may_be_at(epoch) or None in client.logs_of(request.topic_partitions or ()):
             raise RefusalError(
                 ErrorCode.FENCED_MEMBER_EPOCH,
                 f"member {member_id} is at epoch {client.assigned_epoch}, not {epoch}: join again",
@@ -342,9 +364,10 @@ class ConsumerGroups:
             raise RefusalError(
                 ErrorCode.GROUP_ID_NOT_FOUND, f"there is no consumer group {group_id!r}: join with epoch 0"
             )
+
         member = members.get(member_id)
         if instance_id is not None:
-            member = next((one for one in members.values() if one.instance_id == instance_id), None)
+            member = next((other for other in members.values() if other.instance_id == instance_id), None)
         if member is None or not member.is_client:
             raise RefusalError(
                 ErrorCode.UNKNOWN_MEMBER_ID, f"{member_id} is not a member of group {group_id!r}: join again"
@@ -378,23 +401,17 @@ class ConsumerGroups:
             raise RefusalError(ErrorCode.INVALID_REQUEST, f"the member id {member_id[:80]!r} is not valid: use a UUID")
         if request.rebalance_timeout_ms < 0:
             raise RefusalError(ErrorCode.INVALID_REQUEST, "a client that joins must send its rebalance timeout")
+
         client = self._find(request.group_id, member_id)
         is_new = client is None
         instance_id = self._instance_id(request, client)
         if client is None:
-            files = self._engine.member_files
-            heartbeat_service(self._engine).remove_dead_members()
-            is_away_elsewhere = files.find(member_id) and member_id not in (self._recorded(request.group_id) or ())
-            if is_away_elsewhere or files.is_alive(member_id):  # the id names its file, in all groups
-                raise RefusalError(
-                    ErrorCode.INVALID_REQUEST, f"{member_id} is a member of another group: use a new UUID"
-                )
-            self._admission.admit((request.group_id, member_id), peer)
-            settings = self._settings(request.group_id, client_id, instance_id, request.rebalance_timeout_ms)
-            client = self._create(request.group_id, member_id, settings, client_host)
-            heartbeat_service(self._engine).add(client.membership)
+            client = self._add_client(request, member_id, instance_id, client_id, client_host, peer)
+
         client.subscription.clear()
-        client.sent_epoch, client.assigned, client.must_sync = 0, NONE, True
+        client.sent_epoch = 0
+        client.assigned = NONE
+        client.must_sync = True
         client.retain(())
         settings_before = client.membership.settings
         client.membership.settings = {**settings_before, "group_instance_id": instance_id}
@@ -407,13 +424,36 @@ class ConsumerGroups:
             raise
         return client
 
+    def _add_client(
+        self,
+        request: ConsumerGroupHeartbeatRequest,
+        member_id: str,
+        instance_id: str | None,
+        client_id: str,
+        client_host: str,
+        peer: Peer | None,
+    ) -> ClientMember:
+        """Start acting for a client that joins. Raises `RefusalError` if its id is taken, or there is no room."""
+        files = self._engine.member_files
+        heartbeat_service(self._engine).remove_dead_members()
+        # The id names the member's file, so it must be unique across all groups.
+        is_away_elsewhere = files.find(member_id) and self._recorded_member(request.group_id, member_id) is None
+        if is_away_elsewhere or files.is_alive(member_id):
+            raise RefusalError(ErrorCode.INVALID_REQUEST, f"{member_id} is a member of another group: use a new UUID")
+
+        self._admission.admit((request.group_id, member_id), peer)
+        settings = self._settings(request.group_id, client_id, instance_id, request.rebalance_timeout_ms)
+        client = self._create(request.group_id, member_id, settings, client_host)
+        heartbeat_service(self._engine).add(client.membership)
+        return client
+
     def _instance_id(self, request: ConsumerGroupHeartbeatRequest, client: ClientMember | None) -> str | None:
         """Return the instance id of a client that joins: a member keeps its own, unless it sends another one.
 
         Raises `RefusalError` for a static member that has not left. It may retry a join until it has used an epoch.
         """
         if request.instance_id is None:
-            member = (self._recorded(request.group_id) or {}).get(request.member_id)
+            member = self._recorded_member(request.group_id, request.member_id)
             return None if member is None else member.instance_id
         if client and client.sent_epoch and client.membership.settings["group_instance_id"] == request.instance_id:
             raise RefusalError(
@@ -440,8 +480,9 @@ class ConsumerGroups:
 
     def _create(self, group_id: str, member_id: str, settings: Mapping[str, Any], host: str) -> ClientMember:
         member = Membership(self._engine, group_id, settings, is_passive=False, member_id=member_id, host=host)
-        member.is_waiting = True  # its polls are not seen here: the session timeout counts
-        client = self._clients[group_id, member_id] = ClientMember(member, clock.boot_ms())
+        member.is_waiting = True  # The server does not see the client's polls, so only the session timeout applies.
+        client = ClientMember(member, clock.boot_ms())
+        self._clients[group_id, member_id] = client
         return client
 
     def _subscribe(
@@ -465,20 +506,13 @@ class ConsumerGroups:
         regex = subscription.get("subscribed_topic_regex")
         match = client.match
         if regex:
-            epoch, version = (
-                (self._engine.positions().catalog, None) if access is None else (access.epoch, access.version)
-            )
-            if (regex, version) != (client.subscription.get("subscribed_topic_regex"), match.access_version):
-                match, subscription["matching"] = _Match(), ()
-            if epoch != match.epoch:
-                since, known = self._engine.read(Snapshot.topics_since, match.since, subscription["matching"])
-                subscription["matching"] = matching(regex, known if access is None else filter(access.allows, known))
-                match = _Match(epoch, since, version)
+            match = self._match_pattern(client, regex, subscription, access)
         else:
             subscription.pop("matching", None)
         if subscription == client.subscription and not (regex and client.must_sync):
             client.match = match
             return
+
         assignor = subscription.get("server_assignor")
         if assignor not in ASSIGNORS:
             raise RefusalError(
@@ -494,47 +528,85 @@ class ConsumerGroups:
             "max_poll_interval_ms": subscription.get("rebalance_timeout_ms", member.settings["max_poll_interval_ms"]),
         }
         member.rack_id = subscription.get("rack_id", member.rack_id)
-        if gained := {*subscription.get("matching", ())} - {*client.subscription.get("matching", ())}:
+
+        gained = set(subscription.get("matching", ())) - set(client.subscription.get("matching", ()))
+        if gained:
             self._share(client, gained, match.epoch)
         member.join(names, (regex,) if regex else ())
-        client.subscription, client.match, client.must_sync = subscription, match, True
+        client.subscription = subscription
+        client.match = match
+        client.must_sync = True
+
+    def _match_pattern(
+        self, client: ClientMember, regex: str, subscription: dict[str, Any], access: TopicAccess | None
+    ) -> _Match:
+        """Bring the key `matching` of a client's new `subscription` up to date. Return when it was matched."""
+        if access is None:
+            epoch = self._engine.positions().catalog
+            access_version = None
+        else:
+            epoch = access.epoch
+            access_version = access.version
+
+        match = client.match
+        if regex != client.subscription.get("subscribed_topic_regex") or access_version != match.access_version:
+            match = _Match()
+            subscription["matching"] = ()
+        if epoch == match.epoch:
+            return match
+
+        since, names = self._engine.read(Snapshot.topics_since, match.since, subscription["matching"])
+        allowed = names if access is None else filter(access.allows, names)
+        subscription["matching"] = matching(regex, allowed)
+        return _Match(epoch, since, access_version)
 
     def _share(self, client: ClientMember, topics: Iterable[str], epoch: int) -> None:
         """Subscribe a client to new topics, together with the others whose patterns match them at this epoch."""
-        member, deadline = client.membership, clock.Deadline(MAX_MATCH_SECONDS)
+        member = client.membership
+        deadline = clock.Deadline(MAX_MATCH_SECONDS)
         added = {member.member_id: topics} if member.epoch else {}
         for other in self.clients(member.group_id):
             regex = other.subscription.get("subscribed_topic_regex")
             if regex and other is not client and other.match.epoch != epoch and not deadline.passed():
                 with contextlib.suppress(RefusalError):  # its own heartbeat gets the error
-                    added[other.membership.member_id], other.must_sync = matching(regex, topics), True
+                    added[other.membership.member_id] = matching(regex, topics)
+                    other.must_sync = True
         if added:
             member.add_topics(added)
 
     def _respond(self, client: ClientMember, request: ConsumerGroupHeartbeatRequest) -> HeartbeatOutcome:
         """Apply the group's changes, and return those that the client has not confirmed."""
-        member, client.heartbeat_ms = client.membership, clock.boot_ms()
+        member = client.membership
+        client.heartbeat_ms = clock.boot_ms()
         client.sent_epoch = request.member_epoch
-        is_full, has_joined, listed = _is_full(request), client.must_sync, request.topic_partitions
+        is_full = _is_full(request)
+        has_joined = client.must_sync
+        listed = request.topic_partitions
         if listed is not None:
             client.retain(listed, NONE if is_full else client.assigned)
+
         assigned = client.assigned
         if listed is not None or client.must_sync or member.has_changed():
             assigned, _ = member.sync()
             client.must_sync = False
             client.take(assigned - member.owned.keys(), member.epoch)
             member.mark_applied()
+
         if listed is not None:
             client.listed = client.logs_of(listed)
         elif len(member.owned) > len(assigned) and assigned == client.assigned == client.listed:
-            assigned = frozenset(member.owned)  # it would never confirm that it lacks the others
+            # The client ignores an assignment that equals its last list, so it would never confirm that it lacks the
+            # other partitions. Offer those first.
+            assigned = frozenset(member.owned)
         if not member.epoch and client.classic is None:
             raise RefusalError(
                 ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "another member is computing the assignment: retry"
             )
+
         is_behind = request.member_epoch == 0 or request.member_epoch < client.assigned_epoch
         is_new = assigned != client.assigned or is_behind or is_full
-        client.assigned_epoch, client.assigned = member.epoch, assigned
+        client.assigned_epoch = member.epoch
+        client.assigned = assigned
         topics = _topics(client.subscription) if is_new or has_joined else ()
         assignment = client.assignment() if is_new or assigned != client.listed else None
         return HeartbeatOutcome(member.member_id, member.epoch, assignment, topics)
@@ -549,6 +621,7 @@ class ConsumerGroups:
             client = self._adopt(group_id, member)
         else:
             return
+
         del self._clients[group_id, member.member_id]
         client.membership.leave(is_final=is_final)
         if not is_final:
@@ -563,7 +636,8 @@ class ConsumerGroups:
 
     def _evict(self, key: MemberKey) -> None:
         """Have the next tick remove a client."""
-        self._clients[key].heartbeat_ms -= self._clients[key].membership.settings["session_timeout_ms"] + 1
+        client = self._clients[key]
+        client.heartbeat_ms -= client.membership.settings["session_timeout_ms"] + 1
 
     def remove_clients(self, group_id: str) -> int:
         """Remove a group's clients, which then rejoin. Return their number."""
@@ -575,24 +649,30 @@ class ConsumerGroups:
 
     def tick(self, *, may_be_late: bool = True) -> None:
         """Remove the clients whose heartbeats timed out, unless this process itself was stopped."""
-        now, awake_ms = clock.boot_ms(), clock.awake_ms()
-        is_late, self._ticked_ms = may_be_late and awake_ms - self._ticked_ms > LATE_MS, awake_ms
+        now = clock.boot_ms()
+        awake_ms = clock.awake_ms()
+        is_late = may_be_late and awake_ms - self._ticked_ms > LATE_MS
+        self._ticked_ms = awake_ms
+
         for key, client in list(self._clients.items()):
-            if (peer := self._admission.peer(key)) is not None and peer.is_ended and peer.is_worker:
-                expired_ms = now - client.membership.settings["session_timeout_ms"]
-                client.heartbeat_ms = min(client.heartbeat_ms, expired_ms + RECONNECT_MS)
+            timeout_ms = client.membership.settings["session_timeout_ms"]
+            peer = self._admission.peer(key)
+            if peer is not None and peer.is_ended and peer.is_worker:
+                client.heartbeat_ms = min(client.heartbeat_ms, now - timeout_ms + RECONNECT_MS)
             if is_late:
                 client.heartbeat_ms = now
-            elif now - client.heartbeat_ms > client.membership.settings["session_timeout_ms"]:
+            elif now - client.heartbeat_ms > timeout_ms:
                 with self._guard:
                     with contextlib.suppress(FencedMemberError):  # another process has removed it
                         client.membership.remove()
                     self._forget(client)
-        for key in [key for key, deadline_ms in self._away.items() if deadline_ms < now]:
-            del self._away[key]
+
+        expired = [key for key, deadline_ms in self._away.items() if deadline_ms < now]
+        for group_id, member_id in expired:
+            del self._away[group_id, member_id]
             with self._guard:
-                if self.is_away(*key):
-                    self.remove(*key, None)
+                if self.is_away(group_id, member_id):
+                    self.remove(group_id, member_id, None)
 
     def close(self) -> None:
         """Unlock the clients' files: other members may remove them now."""
@@ -614,19 +694,21 @@ class ConsumerGroups:
             if epoch != client.assigned_epoch:
                 raise StaleMemberEpochError(f"member {member_id} is at epoch {client.assigned_epoch}, not {epoch}")
         elif (member_id or epoch >= 0) and self._recorded(group_id) is not None:
-            self._named(group_id, member_id, None)
+            self._named(group_id, member_id, None)  # raises if it is not recorded either
             raise StaleMemberEpochError(f"member {member_id} has left group {group_id!r}: join again")
 
     def commit(
         self, group_id: str, offsets: Offsets, member_id: str, epoch: int, _: object = None, write: Write | None = None
     ) -> dict[TopicPartition, ErrorCode]:
         """Like `ClassicGroups.commit`. Producers and classic members expect a different code for a stale epoch."""
-        client, stale = self._clients[group_id, member_id], ErrorCode.STALE_MEMBER_EPOCH
-        code = ErrorCode.NONE if client.may_commit(epoch, offsets) else stale
+        client = self._clients[group_id, member_id]
+        code = ErrorCode.NONE if client.may_commit(epoch, offsets) else ErrorCode.STALE_MEMBER_EPOCH
         codes = commit(self._engine, group_id, offsets, code, partial(self._refuse_foreign, client, offsets), write)
-        if write is None and client.classic is None:
-            return codes
-        return {partition: ErrorCode.ILLEGAL_GENERATION if one is stale else one for partition, one in codes.items()}
+        if write is not None or client.classic is not None:
+            for topic_partition, partition_code in codes.items():
+                if partition_code is ErrorCode.STALE_MEMBER_EPOCH:
+                    codes[topic_partition] = ErrorCode.ILLEGAL_GENERATION
+        return codes
 
     def _refuse_foreign(self, client: ClientMember, offsets: Offsets, snapshot: Snapshot) -> None:
         """Raise `FencedMemberError` unless the client is a member, and no other member owns one of the partitions."""
@@ -634,33 +716,40 @@ class ConsumerGroups:
         owned = member.recorded_partitions(snapshot)
         if owned is None:
             raise FencedMemberError(f"{member.member_id} is no longer a member of group {member.group_id!r}")
-        logs = set()
+
+        log_ids = set()
         for name, number in offsets:
             with contextlib.suppress(LookupError):  # reported with its own code
-                logs.add(self._engine.topic(name).log_id(number))
-        if logs <= owned:
+                log_ids.add(self._engine.topic(name).log_id(number))
+        if log_ids <= owned:
             return
+
         group = load(snapshot, member.group_id, self._engine.member_files).group
-        if others := sorted(filter(None, map(group.owner, logs - owned))):
+        others = sorted(filter(None, map(group.owner, log_ids - owned)))
+        if others:
             raise StaleMemberEpochError(f"{member.member_id} commits offsets of partitions that {others[0]} owns now")
 
 
 def _retained_bytes(names: Sequence[str], classic: ClassicMemberMetadata | None) -> int:
     protocols = () if classic is None else classic.supported_protocols
-    return subscription_bytes(names) + sum(len(one.name) + len(one.metadata) for one in protocols)
+    return subscription_bytes(names) + sum(len(protocol.name) + len(protocol.metadata) for protocol in protocols)
 
 
 def _recorded_subscription(member: ConsumerGroupMember) -> dict[str, Any]:
     """Return the subscription of a member with a pattern, as the previous server recorded it."""
     regex = "|".join(member.patterns)
     try:
-        found = matching(regex, member.topics)
+        matched = matching(regex, member.topics)
     except KafkaliteError:  # the member keeps its topics, and gets the error when it sends the pattern again
         return {}
-    names = sorted({*member.topics} - {*found})
+    names = sorted({*member.topics} - {*matched})
     assignor = next((name for name, ours in ASSIGNORS.items() if ours in member.assignors), None)
-    subscription = {"subscribed_topic_regex": regex, "subscribed_topic_names": tuple(names), "matching": found}
-    return subscription | {"server_assignor": assignor}
+    return {
+        "subscribed_topic_regex": regex,
+        "subscribed_topic_names": tuple(names),
+        "matching": matched,
+        "server_assignor": assignor,
+    }
 
 
 def _is_full(request: ConsumerGroupHeartbeatRequest) -> bool:

@@ -44,12 +44,13 @@ class GroupsByProtocol(NamedTuple):
         """Raise `RefusalError` if a commit does not fit its group's type. `is_old` is a version before KIP-848."""
         check_group_id(group_id, may_be_empty=not is_transactional)
         is_known = self.consumer.has_client(group_id, member_id)
-        kind = "Consumer" if is_known else self.classic.type_of(group_id)
-        if kind == "Share" or (kind is None and epoch >= 0):
-            is_generation = kind is None and (is_old or is_transactional)
-            code = ErrorCode.ILLEGAL_GENERATION if is_generation else ErrorCode.GROUP_ID_NOT_FOUND
+        group_type = "Consumer" if is_known else self.classic.type_of(group_id)
+        if group_type == "Share" or (group_type is None and epoch >= 0):
+            reports_generation = group_type is None and (is_old or is_transactional)
+            code = ErrorCode.ILLEGAL_GENERATION if reports_generation else ErrorCode.GROUP_ID_NOT_FOUND
             raise RefusalError(code, f"there is no consumer group {group_id!r}: join it first")
-        is_away = kind == "Consumer" and not is_known and self.consumer.is_away(group_id, member_id)
+
+        is_away = group_type == "Consumer" and not is_known and self.consumer.is_away(group_id, member_id)
         if is_old and (is_known or is_away) and not self.consumer.is_classic(group_id, member_id):
             raise RefusalError(
                 ErrorCode.UNSUPPORTED_VERSION, "a member with group.protocol=consumer needs version 9 or later"
@@ -60,7 +61,7 @@ class GroupsByProtocol(NamedTuple):
 
 
 class GroupCoordinator:
-    """The groups of a store, for the connections of a loop. The server holds SERVER."""
+    """The groups of a store, for the connections of one event loop."""
 
     def __init__(
         self,
@@ -144,6 +145,7 @@ class GroupCoordinator:
 
 
 def _resolve(done: "Future[list[ClassicResponse]]", future: "asyncio.Future[Any] | None") -> None:
+    """Pass the responses of finished work to their requests, or its error to the `future` that submitted it."""
     error = done.exception()
     if error is None:
         for response in done.result():

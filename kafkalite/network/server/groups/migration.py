@@ -24,6 +24,7 @@ from kafkalite.local.groups import admin, classic_log, events
 from kafkalite.local.groups.events import NONE, ConsumerGroupMember, Partitions
 from kafkalite.local.groups.group_log import LoadedGroup, load
 from kafkalite.local.groups.heartbeat import heartbeat_service
+from kafkalite.local.groups.state_machine import GROUP_ITSELF
 from kafkalite.local.groups.step import StepResult, step
 from kafkalite.log import Outage
 from kafkalite.network.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
@@ -73,7 +74,7 @@ class Migration:
     def resume(self) -> None:
         """Resume the previous server's clients."""
         self._consumer.resume()
-        recorded = [one.group_id for one in self._engine.read(classic_log.classic_groups) if one.members]
+        recorded = [record.group_id for record in self._engine.read(classic_log.classic_groups) if record.members]
         self._abandoned = [group_id for group_id in recorded if not self._classic.is_active(group_id)]
 
     def step(self, group_id: str, event: Event, peer: Peer | None = None) -> list[ClassicResponse]:
@@ -81,17 +82,17 @@ class Migration:
         check_group_id(group_id)
         if not self._engine.read(classic_log.is_superseded, group_id):
             return self._classic.step(group_id, event, peer)
+
         if self._classic.is_active(group_id):
             self._upgrade(self._classic.get(group_id))
         if isinstance(event, ClassicTick | Rebalance):
             return []
         if isinstance(event, ClassicJoin) and not self._has_members(group_id):
             return self._classic.step(group_id, event, peer)
+
         response = handle_request(self._consumer, group_id, event, peer)
-        if (
-            not isinstance(event, ClassicHeartbeat | ClassicSync)
-            or getattr(response, "code", None) is ErrorCode.REBALANCE_IN_PROGRESS
-        ):
+        is_rebalancing = getattr(response, "code", None) is ErrorCode.REBALANCE_IN_PROGRESS
+        if is_rebalancing or not isinstance(event, ClassicHeartbeat | ClassicSync):
             self._try_downgrade(group_id)
         return [response]
 
@@ -115,6 +116,7 @@ class Migration:
                     raise RefusalError(ErrorCode.GROUP_ID_NOT_FOUND, str(error)) from error
                 self._upgrade(group)
             replace_instance(self._consumer, group_id, request.instance_id, is_classic=False)
+
         outcome = self._consumer.heartbeat(request, client_id, client_host, access, peer)
         if request.member_epoch < 0:
             self._try_downgrade(group_id)
@@ -128,14 +130,17 @@ class Migration:
                     self._engine.decide(self._delete_abandoned, waits=False, priority=Priority.FREEING)
                 self._abandoned.pop()
         responses = self._classic.tick(self.step)
-        interrupted, self._interrupted = self._interrupted, []
+        interrupted = self._interrupted
+        self._interrupted = []
         return responses + interrupted
 
     def _delete_abandoned(self, snapshot: Snapshot) -> list[Append]:
+        """Return the deletion of the last abandoned group's classic record, unless the group is classic again."""
         group_id = self._abandoned[-1]
-        deletion = [(GroupMetadata.key_of(group_id=group_id), None)]
-        is_superseded = classic_log.is_superseded(snapshot, group_id)
-        return [Append(OFFSETS_LOG, internal_logs.batch_of(deletion))] if is_superseded else []
+        if not classic_log.is_superseded(snapshot, group_id):
+            return []
+        deletion = GroupMetadata.key_of(group_id=group_id), None
+        return [Append(OFFSETS_LOG, internal_logs.batch_of([deletion]))]
 
     def _has_members(self, group_id: str) -> bool:
         admin.remove_dead(self._engine)
@@ -145,25 +150,29 @@ class Migration:
 
     def _upgrade(self, group: ClassicGroup) -> None:
         """Move a classic group's members into the consumer group. Those for which there is no room must join again."""
-        group_id, now = group.group_id, clock.boot_ms()
+        group_id = group.group_id
+        now = clock.boot_ms()
         clients: dict[str, ClientMember] = {}
         try:
-            for one in group.members.values():
+            for member in group.members.values():
                 with contextlib.suppress(RefusalError, ValueError):
-                    peer = self._classic.peer(group_id, one.member_id)
-                    client = clients[one.member_id] = self._consumer.admit(group_id, _member(group, one), peer)
-                    if not one.is_waiting:
-                        client.heartbeat_ms = min(now, one.deadline_ms - one.session_timeout_ms)
+                    peer = self._classic.peer(group_id, member.member_id)
+                    client = self._consumer.admit(group_id, _member(group, member), peer)
+                    clients[member.member_id] = client
+                    if not member.is_waiting:
+                        client.heartbeat_ms = min(now, member.deadline_ms - member.session_timeout_ms)
             owned = self._record_upgrade(group, [group.members[member_id] for member_id in clients])
         except BaseException:
             self._consumer.discard(clients.values())
             raise
+
         self._interrupted += group.abandon(ErrorCode.REBALANCE_IN_PROGRESS)
         self._classic.reload(group_id)
         self._consumer.discard(client for member_id, client in clients.items() if member_id not in owned)
         for member_id, partitions in owned.items():
             client = clients[member_id]
-            client.sent_epoch, client.assigned_epoch = group.generation, max(group.generation, 1)
+            client.sent_epoch = group.generation
+            client.assigned_epoch = max(group.generation, 1)
             client.take(partitions, client.assigned_epoch)
             client.membership.needs_refresh = True
             heartbeat_service(self._engine).add(client.membership)
@@ -171,7 +180,8 @@ class Migration:
 
     def _record_upgrade(self, group: ClassicGroup, members: Sequence[ClassicGroupMember]) -> dict[str, Partitions]:
         """Replace the classic group's record with those of its members. Return their partitions."""
-        files, page = self._engine.member_files, self._engine.wakeup.page
+        files = self._engine.member_files
+        page = self._engine.wakeup.page
         owned: dict[str, Partitions] = {}
         stepped = StepResult()
 
@@ -193,23 +203,23 @@ class Migration:
     def _try_downgrade(self, group_id: str) -> None:
         """Make a consumer group a classic one, if all its members are classic ones at the same generation."""
         clients = self._consumer.clients(group_id)
-        generations = {epoch for one in clients for epoch in (one.sent_epoch, one.assigned_epoch)}
-        if len(generations) != 1 or any(one.classic is None for one in clients):
+        generations = {epoch for client in clients for epoch in (client.sent_epoch, client.assigned_epoch)}
+        if len(generations) != 1 or any(client.classic is None for client in clients):
             return
-        member_ids = {one.membership.member_id for one in clients}
+        member_ids = {client.membership.member_id for client in clients}
 
         def members(snapshot: Snapshot) -> Mapping[str, ConsumerGroupMember]:
-            found = load(snapshot, group_id, self._engine.member_files).group.members
-            if found.keys() != member_ids:
+            recorded = load(snapshot, group_id, self._engine.member_files).group.members
+            if recorded.keys() != member_ids:
                 raise GroupNotEmptyError(f"group {group_id!r} has other members")
-            return found
+            return recorded
 
         def decide(snapshot: Snapshot) -> list[Append]:
             record = _classic_record(group_id, clients, members(snapshot))
             return [Append(OFFSETS_LOG, internal_logs.batch_of(classic_log.records_of(snapshot, record)))]
 
         with self._guard, contextlib.suppress(GroupNotEmptyError):
-            self._engine.read(members)  # usually it has embedded members, and then WRITE is not needed
+            self._engine.read(members)  # A group usually has embedded members, which this finds without the write lock.
             self._engine.decide(decide, waits=False)
             self._consumer.discard(clients)
             self._classic.reload(group_id)
@@ -219,17 +229,24 @@ def _subscription(group: ClassicGroup, member: ClassicGroupMember) -> bytes:
     return member.metadata(group.protocol) or member.protocols[0].metadata
 
 
-def _member(group: ClassicGroup, one: ClassicGroupMember) -> ConsumerGroupMember:
+def _member(group: ClassicGroup, member: ClassicGroupMember) -> ConsumerGroupMember:
     """Return a classic member as a member of a consumer group. Raises `ValueError` if it is not a consumer."""
     if group.protocol_type != classic_log.CONSUMER_TYPE:
         raise ValueError(f"the protocol type is {group.protocol_type!r}")
-    topics, epoch = SubscribedTopics.read(_subscription(group, one)).topics, max(group.generation, 1)
+    topics = SubscribedTopics.read(_subscription(group, member)).topics
+    epoch = max(group.generation, 1)
     return ConsumerGroupMember(
-        one.member_id, tuple(sorted({*topics})), instance_id=one.instance_id,
-        session_timeout_ms=one.session_timeout_ms, rebalance_timeout_ms=max(one.rebalance_timeout_ms, 0),
-        client_id=one.client_id, client_host=one.client_host, epoch=epoch, previous_epoch=epoch,
-        classic=classic_metadata(one.session_timeout_ms, one.protocols),
-    )  # fmt: skip
+        member.member_id,
+        tuple(sorted({*topics})),
+        instance_id=member.instance_id,
+        session_timeout_ms=member.session_timeout_ms,
+        rebalance_timeout_ms=max(member.rebalance_timeout_ms, 0),
+        client_id=member.client_id,
+        client_host=member.client_host,
+        epoch=epoch,
+        previous_epoch=epoch,
+        classic=classic_metadata(member.session_timeout_ms, member.protocols),
+    )
 
 
 def _add_members(
@@ -240,28 +257,44 @@ def _add_members(
     A member gets its last assignment, and what it last joined with: a cooperative member may still be revoking that.
     A partition has one owner, so an assignment counts before such a claim.
     """
-    group, record = loaded.group, classic.record(0)
-    instances = {one.instance_id for one in group.members.values()} - {None}
-    added = [one for one in added if one.instance_id not in instances]
-    claims: list[tuple[ClassicGroupMember, str, Sequence[int]]] = []
-    claims += [
-        (one, topic, [number]) for one in added for topic, number in classic_log.assigned(record, one.assignment)
-    ]
-    claims += [(one, *claim) for one in added for claim in owned_partitions(_subscription(classic, one)).items()]
-    taken = set(NONE.union(*group.target.values(), *(one.owned for one in group.members.values())))
-    owned: dict[str, set[int]] = {one.member_id: set() for one in added}
-    for one, name, numbers in claims:
-        if (topic := loaded.topics.named(name)) is not None:
-            logs = {topic.log_ids[number] for number in numbers if 0 <= number < topic.partition_count} - taken
-            owned[one.member_id] |= logs
-            taken |= logs
+    group = loaded.group
+    instance_ids = {member.instance_id for member in group.members.values()} - {None}
+    added = [member for member in added if member.instance_id not in instance_ids]
+
+    taken = set(NONE.union(*group.target.values(), *(member.owned for member in group.members.values())))
+    owned: dict[str, set[int]] = {member.member_id: set() for member in added}
+    for member_id, topic_name, numbers in _claims(classic, added):
+        topic = loaded.topics.named(topic_name)
+        if topic is not None:
+            log_ids = {topic.log_ids[number] for number in numbers if 0 <= number < topic.partition_count} - taken
+            owned[member_id] |= log_ids
+            taken |= log_ids
+
     group.target_epoch = max(group.epoch, classic.generation, 1)
-    group.epoch = group.target_epoch + bool(group.members)  # embedded members are waiting for a target
-    for one in added:
-        member = group.members[one.member_id] = _member(classic, one)
-        member.assigned = group.target[one.member_id] = frozenset(owned[one.member_id])
-    group.changed |= {"", *owned}
-    return {member_id: frozenset(logs) for member_id, logs in owned.items()}
+    group.epoch = group.target_epoch
+    if group.members:  # Embedded members are waiting for a target assignment, which a new epoch triggers.
+        group.epoch += 1
+    for classic_member in added:
+        member_id = classic_member.member_id
+        member = _member(classic, classic_member)
+        member.assigned = frozenset(owned[member_id])
+        group.members[member_id] = member
+        group.target[member_id] = member.assigned
+    group.changed |= {GROUP_ITSELF, *owned}
+    return {member_id: frozenset(log_ids) for member_id, log_ids in owned.items()}
+
+
+def _claims(group: ClassicGroup, members: Sequence[ClassicGroupMember]) -> list[tuple[str, str, Sequence[int]]]:
+    """Return member ids with a topic and its partitions: first all assignments, then what the members joined with."""
+    record = group.record(0)
+    claims: list[tuple[str, str, Sequence[int]]] = []
+    for member in members:
+        for topic_name, number in classic_log.assigned(record, member.assignment):
+            claims.append((member.member_id, topic_name, [number]))
+    for member in members:
+        for topic_name, numbers in owned_partitions(_subscription(group, member)).items():
+            claims.append((member.member_id, topic_name, numbers))
+    return claims
 
 
 def _classic_record(
@@ -270,18 +303,29 @@ def _classic_record(
     """Return the record of a classic group with these members. It has no leader, and so has to rebalance."""
     supported = [protocols_of(client) for client in clients]
     protocol = next(name for name in supported[0] if all(name in others for others in supported))
+
     recorded = []
     for client, protocols in zip(clients, supported, strict=True):
-        one = members[client.membership.member_id]
+        member = members[client.membership.member_id]
         recorded.append(
             ClassicMember(
-                member_id=one.member_id, group_instance_id=one.instance_id, client_id=one.client_id,
-                client_host=one.client_host, rebalance_timeout_ms=one.rebalance_timeout_ms,
-                session_timeout_ms=client.membership.settings["session_timeout_ms"], subscription=protocols[protocol],
-                assignment=assignment_of(client, one.owned),
+                member_id=member.member_id,
+                group_instance_id=member.instance_id,
+                client_id=member.client_id,
+                client_host=member.client_host,
+                rebalance_timeout_ms=member.rebalance_timeout_ms,
+                session_timeout_ms=client.membership.settings["session_timeout_ms"],
+                subscription=protocols[protocol],
+                assignment=assignment_of(client, member.owned),
             )
-        )  # fmt: skip
+        )
+
     return GroupMetadata(
-        group_id=group_id, protocol_type=classic_log.CONSUMER_TYPE, generation=clients[0].assigned_epoch,
-        protocol=protocol, leader=None, current_state_timestamp_ms=clock.now_ms(), members=tuple(recorded),
-    )  # fmt: skip
+        group_id=group_id,
+        protocol_type=classic_log.CONSUMER_TYPE,
+        generation=clients[0].assigned_epoch,
+        protocol=protocol,
+        leader=None,
+        current_state_timestamp_ms=clock.now_ms(),
+        members=tuple(recorded),
+    )

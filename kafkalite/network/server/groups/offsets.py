@@ -39,7 +39,7 @@ OFFSET_END: Final = 10
 Offsets = Mapping[TopicPartition, Committed]
 Write = Callable[[Snapshot, Offsets], list[Append]]
 Check = Callable[[Snapshot], None]
-"""Raises `GroupNotEmptyError` or `FencedMemberError` if the sender may not commit; called under WRITE."""
+"""Raises `GroupNotEmptyError` or `FencedMemberError` if the sender may not commit. It runs under the write lock."""
 
 
 def commit(
@@ -49,16 +49,20 @@ def commit(
 
     `write` records them in a transaction. Its producer errors are raised.
     """
-    codes = {key: code or _refusal(engine, key, one) for key, one in offsets.items()}
-    accepted = {topic_partition: one for topic_partition, one in offsets.items() if not codes[topic_partition]}
+    codes: dict[TopicPartition, ErrorCode] = {}
+    accepted: dict[TopicPartition, Committed] = {}
+    for topic_partition, committed in offsets.items():
+        codes[topic_partition] = code or _refusal(engine, topic_partition, committed)
+        if not codes[topic_partition]:
+            accepted[topic_partition] = committed
 
     def decide(snapshot: Snapshot) -> list[Append]:
         check(snapshot)
         records = offset_records(snapshot, group_id, accepted)
         if write is not None:
             return write(snapshot, accepted)
-        minutes = engine.committer.settings["offsets_retention_minutes"]
-        renewal_ms = MAX_RENEWAL_MS if minutes < 0 else min(MAX_RENEWAL_MS, minutes * 60)
+
+        renewal_ms = _renewal_ms(engine)
         records = [_with_stored_time(snapshot, record, renewal_ms) for record in records]
         records = [(key, value) for key, value in records if value != snapshot.state(OFFSETS_LOG, key)]
         return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
@@ -75,6 +79,14 @@ def commit(
     except KafkaliteError:
         codes |= dict.fromkeys(accepted, ErrorCode.COORDINATOR_NOT_AVAILABLE)
     return codes
+
+
+def _renewal_ms(engine: Engine) -> int:
+    """Return the age at which an unchanged offset is written again."""
+    retention_minutes: int = engine.committer.settings["offsets_retention_minutes"]
+    if retention_minutes < 0:
+        return MAX_RENEWAL_MS
+    return min(MAX_RENEWAL_MS, retention_minutes * 60)  # a thousandth of the retention
 
 
 def _with_stored_time(snapshot: Snapshot, record: KeyedRecord, renewal_ms: int) -> KeyedRecord:

@@ -27,7 +27,9 @@ def compiled(pattern: str) -> Any:
     if pattern.lower().count("\\p") > MAX_UNICODE_CLASSES:
         raise _refusal(pattern, f"has more than {MAX_UNICODE_CLASSES} Unicode classes: use fewer")
     options = re2.Options()
-    options.max_mem, options.never_capture, options.log_errors = MAX_PATTERN_MEMORY, True, False
+    options.max_mem = MAX_PATTERN_MEMORY
+    options.never_capture = True
+    options.log_errors = False
     try:
         return re2.compile(pattern, options)
     except re2.error as error:
@@ -37,14 +39,15 @@ def compiled(pattern: str) -> Any:
 
 def matching(pattern: str, names: Iterable[str]) -> list[str]:
     """Return the names that fully match a pattern. Raises `RefusalError`."""
-    regex, found = compiled(pattern), []
-    end = clock.thread_cpu_seconds() + MAX_MATCH_SECONDS
+    regex = compiled(pattern)
+    matched = []
+    deadline = clock.thread_cpu_seconds() + MAX_MATCH_SECONDS
     for name in names:
         if regex.fullmatch(name):
-            found.append(name)
-        if clock.thread_cpu_seconds() > end:
+            matched.append(name)
+        if clock.thread_cpu_seconds() > deadline:
             raise _refusal(pattern, f"takes more than {MAX_MATCH_SECONDS} s to match: use smaller repetition counts")
-    return found
+    return matched
 
 
 def _refusal(pattern: str, problem: str) -> RefusalError:

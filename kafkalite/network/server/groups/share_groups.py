@@ -6,7 +6,7 @@ connection, and then its records are released immediately. A client that is sile
 
 All members are assigned all partitions of their topics, as embedded members do.
 
-A client of kafkalite uses the Share API instead, and is `AttachedMember`. Both kinds count against one limit of
+A client of kafkalite uses the Share API instead, and is an `AttachedMember`. Both kinds count against one limit of
 members.
 """
 
@@ -108,14 +108,16 @@ class ShareGroups:
         member, config, stream = attached
         if stream.on_close is not None:
             raise InvalidRequestError("this connection has already joined a share group: use one for each member")
-        key, topics = (config.group_id, member.member_id), [source.topic for source in config.sources]
-        size = subscription_bytes([one.name for one in topics]) + PARTITION_BYTES * sum(
-            one.partition_count for one in topics
-        )
+
+        key = config.group_id, member.member_id
+        topics = [source.topic for source in config.sources]
+        partition_count = sum(topic.partition_count for topic in topics)
+        size = subscription_bytes([topic.name for topic in topics]) + PARTITION_BYTES * partition_count
         try:
             self._admission.admit(key, stream, size)
         except RefusalError as error:
             raise StoreBusyError(str(error)) from error
+
         self.attached[key] = attached
         try:
             await self._threads.call(member.join)
@@ -126,13 +128,15 @@ class ShareGroups:
 
     def detach(self, key: MemberKey) -> None:
         """Remove a member, and have a thread release its records."""
-        if (attached := self.attached.pop(key, None)) is not None:
+        attached = self.attached.pop(key, None)
+        if attached is not None:
             self._threads.start(attached.member.abandon)
 
     def keep_connected(self, group_id: str, member_ids: Iterable[str]) -> None:
         """Exempt the connections of members from the idle timeout until their current locks expire."""
         for member_id in member_ids:
-            if (attached := self.attached.get((group_id, member_id))) is not None:
+            attached = self.attached.get((group_id, member_id))
+            if attached is not None:
                 attached.stream.keep_open(attached.config.acquire_timeout_ms / 1000)
 
     # Heartbeats
@@ -144,12 +148,14 @@ class ShareGroups:
         check_group_id(group_id)
         if not 0 < len(member_id) <= MAX_MEMBER_ID_LENGTH:
             raise RefusalError(ErrorCode.INVALID_REQUEST, f"the member id {member_id!r} is not valid: use a UUID")
+
         key = group_id, member_id
         session = self._sessions.get(key)
         self._admission.admit(key, peer, subscription_bytes(topics))
         if session is None:
             member = ServedMember(self._engine, self._logs, key, client, self._settings)
             session = self._sessions[key] = ShareSession(member, self._settings["group_share_session_timeout_ms"])
+
         session.last_request_at = clock.elapsed()
         try:
             await self._threads.call(lambda: session.member.enter(topics))
@@ -172,7 +178,9 @@ class ShareGroups:
                 ErrorCode.FENCED_MEMBER_EPOCH,
                 f"member {member_id!r} has epoch {session.member_epoch}, not {epoch}: join again",
             )
-        session.last_request_at, session.sent_epoch = clock.elapsed(), epoch
+
+        session.last_request_at = clock.elapsed()
+        session.sent_epoch = epoch
         self._admission.move((group_id, member_id), peer)
         if topics is not None and list(topics) != list(session.topics):
             self._admission.admit((group_id, member_id), peer, subscription_bytes(topics))
@@ -193,15 +201,16 @@ class ShareGroups:
             for name in session.topics:
                 with contextlib.suppress(UnknownTopicError):  # it may be created later
                     topics.append(find(name))
-            found = {topic.topic_id: topic.partition_count for topic in topics}
-            is_new = session.member_epoch == JOIN or found != session.assignment
+            assignment = {topic.topic_id: topic.partition_count for topic in topics}
+            is_new = session.member_epoch == JOIN or assignment != session.assignment
             if is_new:
-                session.member.raise_epoch([one for one in topics if may_read(one.name)])  # see `groups.finished`
-            return found, is_new, session.member.group_epoch()
+                session.member.raise_epoch([topic for topic in topics if may_read(topic.name)])  # see `groups.finished`
+            return assignment, is_new, session.member.group_epoch()
 
         session.assignment, is_new, epoch = await self._threads.call(assigned)
         if epoch > session.member_epoch:
-            session.previous_epoch, session.member_epoch = session.member_epoch, epoch
+            session.previous_epoch = session.member_epoch
+            session.member_epoch = epoch
         if is_new:
             session.assignment_epoch = session.member_epoch
 
@@ -220,13 +229,17 @@ class ShareGroups:
 
     async def open(self, group_id: str, member_id: str, client: Client, stream: RequestStream) -> ShareSession:
         """Open a share session. If it replaces one on the same connection, it keeps that session's records."""
-        known = self._sessions.get((group_id, member_id))
-        if known is not None and known.stream is not None and known.stream.is_ended:
-            await self.end(known)
-            known = self._sessions.get((group_id, member_id))
-        session = known or await self.join(group_id, member_id, (), client, stream)
+        session = self._sessions.get((group_id, member_id))
+        if session is not None and session.stream is not None and session.stream.is_ended:
+            await self.end(session)
+            session = self._sessions.get((group_id, member_id))
+        if session is None:
+            session = await self.join(group_id, member_id, (), client, stream)
+
         session.last_request_at = clock.elapsed()
-        session.stream, session.partition_ids, session.epoch = stream, {}, OPEN
+        session.stream = stream
+        session.partition_ids = {}
+        session.epoch = OPEN
         session.advance()
         return session
 
@@ -278,7 +291,8 @@ class ShareGroups:
         if key in self.attached:
             self.attached[key].stream.end()
         else:
-            self._sessions[key].last_request_at -= self._sessions[key].timeout_ms / 1000 + 1
+            session = self._sessions[key]
+            session.last_request_at -= session.timeout_ms / 1000 + 1
 
     async def _tick(self) -> None:
         """Release the records of lost clients, and remove silent ones, a few times a second."""

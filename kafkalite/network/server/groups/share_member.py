@@ -5,8 +5,9 @@ share one queue. A member has a file, as each embedded member has: when the serv
 released.
 
 A Kafka client skips the records of a batch that it has not acquired. So batches are sent as they are stored. Control
-records and aborted transactions, which the client would not see, are finished here. Each record of a merged
-batch counts toward the limits as a batch of its own, so that merging does not give a member more work.
+records and aborted transactions, which the client would not see, are finished here. A *merged* batch is a copy of many
+small batches in one, made by the cleaner or by a fetch. Each of its records counts toward the limits as a batch of its
+own, so that merging does not give a member more work.
 """
 
 import functools
@@ -48,7 +49,7 @@ BATCH_BYTES: Final = 72
 PartitionId = tuple[bytes, int]
 """A partition, by the topic's id and its number."""
 Acknowledgements = Mapping[PartitionId, Sequence[Acknowledgement] | KafkaliteError]
-"""Those of a request, or why a partition's are not valid."""
+"""The acknowledgements of a request by partition, or the reason why a partition's are not valid."""
 FindTopic = Callable[[str | None, bytes], TopicState]
 """Finds a topic by id, or raises an error to report to the client; see `Call.topic`."""
 
@@ -156,7 +157,9 @@ class ServedMember:
             if isinstance(error, ConfigError):
                 raise RefusalError(ErrorCode.GROUP_ID_NOT_FOUND, str(error)) from error
             raise
-        self._file, self._has_left, self._watched = file, False, []
+        self._file = file
+        self._has_left = False
+        self._watched = []
 
     def group_epoch(self) -> int:
         """Return the group's current epoch."""
@@ -174,7 +177,8 @@ class ServedMember:
 
     def end(self) -> None:
         """Remove the member. Even if the commit fails, deleting its file releases its records."""
-        file, self._file = self._file, None
+        file = self._file
+        self._file = None
         if file is None:
             return
         try:
@@ -184,7 +188,8 @@ class ServedMember:
 
     def release(self) -> None:
         """Release all records. They count as delivered, because one of them may have crashed the client."""
-        holds, self._holds = list(self._holds), set()
+        holds = list(self._holds)
+        self._holds = set()
         if holds:
             self._commit(ShareStep(leaves=holds))
 
@@ -194,31 +199,32 @@ class ServedMember:
         """Write acknowledgements, and return the errors by partition. Those of a partition succeed or fail together."""
         self._configure()
         keys, errors = self._find(find, acknowledgements)
+        may_renew = self._config["share_renew_acknowledge_enable"]
         valid: dict[SharePartitionKey, Sequence[Acknowledgement]] = {}
         for partition_id, key in keys.items():
-            some = acknowledgements[partition_id]
-            if isinstance(some, KafkaliteError):
-                errors[partition_id] = some
-            elif not self._config["share_renew_acknowledge_enable"] and AcknowledgeType.RENEW in {
-                one.type for one in some
-            }:
+            requested = acknowledgements[partition_id]
+            if isinstance(requested, KafkaliteError):
+                errors[partition_id] = requested
+            elif not may_renew and any(entry.type == AcknowledgeType.RENEW for entry in requested):
                 errors[partition_id] = RefusalError(
                     ErrorCode.INVALID_RECORD_STATE,
                     "this group's locks cannot be renewed: set share.renew.acknowledge.enable",
                 )
-            elif some:
-                valid[key] = some
+            elif requested:
+                valid[key] = requested
+
         step = ShareStep(valid, is_atomic=True)
         try:
             if valid:
                 self._commit(step)
         except KafkaliteError as error:
             return dict.fromkeys(keys, error) | errors
-        for key, one in step.refused:
+
+        for key, refusal in step.refused:
             errors[key.topic.topic_id, key.partition] = RefusalError(
-                ErrorCode.INVALID_REQUEST if one.is_beyond_end else ErrorCode.INVALID_RECORD_STATE,
-                f"this member does not hold offsets {one.first} to {one.last}: acknowledge records once, before their "
-                "locks expire",
+                ErrorCode.INVALID_REQUEST if refusal.is_beyond_end else ErrorCode.INVALID_RECORD_STATE,
+                f"this member does not hold offsets {refusal.first} to {refusal.last}: acknowledge records once, "
+                "before their locks expire",
             )
         return errors
 
@@ -234,26 +240,29 @@ class ServedMember:
         fills_batch: bool = False,
     ) -> Acquisition:
         """Acquire up to `max_records` of the available records, and with `fills_batch` the rest of the last batch."""
-        known, errors = self._find(find, partition_ids)
-        keys = list(known.values())
+        keys_by_id, errors = self._find(find, partition_ids)
+        keys = list(keys_by_id.values())
         self._configure()
         if keys != self._watched or self._has_left:  # a group without members may be reset
             self._state.start(keys)
             self._state.watch(keys)
             self._watched = keys
+
         self._state.next_turn()
         keys = self._engine.read(self._state.active)
         ends = self.ends(keys)
-        survey = self._engine.read(self._state.scan_partitions, keys, ends)
+        scan = self._engine.read(self._state.scan_partitions, keys, ends)
         taken: dict[PartitionId, AcquiredPartition] = {}
-        if survey.candidates and max_records > 0:
-            step = ShareStep(candidates=survey.candidates, max_records=max_records, fills_batch=fills_batch, ends=ends)
+        if scan.candidates and max_records > 0:
+            step = ShareStep(candidates=scan.candidates, max_records=max_records, fills_batch=fills_batch, ends=ends)
             self._commit(step)
             self._holds.update(key for key, _ in step.taken)
             taken = self._read(step, max_bytes)
             if not taken:  # another member was faster, or the records are not available yet
-                survey = self._engine.read(self._state.scan_partitions, keys, ends)
-        candidates, recheck_ms = set(survey.candidates), survey.recheck_ms
+                scan = self._engine.read(self._state.scan_partitions, keys, ends)
+
+        candidates = set(scan.candidates)
+        recheck_ms = scan.recheck_ms
         if candidates:
             recheck_ms = min(recheck_ms or MAX_OFFSET, clock.awake_ms() + PROBE_MS)
         return Acquisition(taken, errors, candidates, recheck_ms)
@@ -262,7 +271,8 @@ class ServedMember:
         """Return the last stable offset of each partition, or with read_uncommitted its high watermark."""
         if not self._reads_committed:
             return self._state.ends(list(keys))
-        engine, transactions = self._engine, self._logs.transactions
+        engine = self._engine
+        transactions = self._logs.transactions
         return retrying(
             engine.read,
             lambda snapshot: {
@@ -276,13 +286,13 @@ class ServedMember:
         """The logs of the last `take`."""
         return self._state.interest
 
-    def has_work(self, found: Acquisition, max_partitions: int) -> bool | None:
+    def has_work(self, acquisition: Acquisition, max_partitions: int) -> bool | None:
         """Return whether `take` would find more than it did, or None if more than `max_partitions` need a lookup."""
-        keys = [key for key in self._engine.read(self._state.active) if key not in found.blocked]
+        keys = [key for key in self._engine.read(self._state.active) if key not in acquisition.blocked]
         if len(keys) > max_partitions:
             return None
         scan = self._engine.read(self._state.scan_partitions, keys, self.ends(keys))
-        is_sooner = scan.recheck_ms is not None and scan.recheck_ms < (found.recheck_ms or MAX_OFFSET) - 1
+        is_sooner = scan.recheck_ms is not None and scan.recheck_ms < (acquisition.recheck_ms or MAX_OFFSET) - 1
         return bool(scan.candidates) or is_sooner
 
     # Helpers
@@ -316,11 +326,11 @@ class ServedMember:
 
     def _read(self, step: ShareStep, max_bytes: int) -> dict[PartitionId, AcquiredPartition]:
         """Read the acquired records. Finish offsets without a record, and give back records beyond `max_bytes`."""
-        found: dict[PartitionId, AcquiredPartition] = {}
+        by_partition: dict[PartitionId, AcquiredPartition] = {}
         undelivered: dict[SharePartitionKey, list[Acknowledgement]] = {}
         size = 0
         for key, acquired in step.taken:
-            taken = found.setdefault((key.topic.topic_id, key.partition), AcquiredPartition())
+            taken = by_partition.setdefault((key.topic.topic_id, key.partition), AcquiredPartition())
             if size >= max_bytes > 0 or (size and is_budget_spent()):
                 acknowledgements = [Acknowledgement(acquired.first, acquired.last, AcknowledgeType.RETURN)]
             else:
@@ -329,44 +339,55 @@ class ServedMember:
                 size += taken.size - before
             if acknowledgements:
                 undelivered.setdefault(key, []).extend(acknowledgements)
+
         if undelivered:
             self._commit(ShareStep(undelivered))
-        return {partition_id: taken for partition_id, taken in found.items() if taken.acquired or taken.error_code}
+        return {
+            partition_id: taken for partition_id, taken in by_partition.items() if taken.acquired or taken.error_code
+        }
 
     def _read_run(
         self, key: SharePartitionKey, run: Acquired, taken: AcquiredPartition, max_bytes: int
-    ) -> list[Acknowledgement]:  # fmt: skip
+    ) -> list[Acknowledgement]:
         """Read the batches of acquired offsets. Return acknowledgements for the offsets that are not delivered."""
-        wanted = FetchRange(key.topic, key.partition, run.first, max_bytes, run.last + 1)
-        [fetched] = self._logs.fetch([wanted], max_bytes, reads_committed=self._reads_committed)
+        fetch_range = FetchRange(key.topic, key.partition, run.first, max_bytes, run.last + 1)
+        [fetched] = self._logs.fetch([fetch_range], max_bytes, reads_committed=self._reads_committed)
+        if isinstance(fetched, CorruptRecordError):
+            taken.error_code = code_of(fetched)
+            return [Acknowledgement(run.first, run.last, AcknowledgeType.RELEASE)]
         if not isinstance(fetched, FetchedPartition):
-            is_damaged = isinstance(fetched, CorruptRecordError)
-            taken.error_code = code_of(fetched) if is_damaged else 0
-            return [
-                Acknowledgement(run.first, run.last, AcknowledgeType.RELEASE if is_damaged else AcknowledgeType.RETURN)
-            ]
+            taken.error_code = 0
+            return [Acknowledgement(run.first, run.last, AcknowledgeType.RETURN)]
+
         acknowledgements: list[Acknowledgement] = []
-        offset, read_to, max_size = run.first, run.first - 1, taken.size + max_bytes
+        offset = run.first  # the first offset that is neither delivered nor skipped
+        read_to = run.first - 1  # the last offset that the batches so far account for
+        max_size = taken.size + max_bytes
         for header, batch in _committed(fetched):
             read_to = min(header.last_offset, run.last)
             if batch is None or header.base_offset > run.last:
                 continue
+
             first = max(offset, header.base_offset)
-            room, is_copy = max_size - taken.size, header.count > 1 and self._is_copy(key, header)
-            if is_copy and len(batch) + BATCH_BYTES * header.count > room:
+            room = max_size - taken.size
+            is_merged = header.count > 1 and self._is_copy(key, header)
+            if is_merged and len(batch) + BATCH_BYTES * header.count > room:
                 read_to = _last_fitting(batch, first, read_to, room)
-            fits = read_to >= first if is_copy else len(batch) <= room
+            fits = read_to >= first if is_merged else len(batch) <= room
             if taken.overlaps(header) or (offset > run.first and not fits):
                 read_to = first - 1
                 break
+
             if first > offset:
                 acknowledgements.append(Acknowledgement(offset, first - 1, AcknowledgeType.SKIP))
             read_to = max(first, read_to)
             taken.add(header, batch, Acquired(first, read_to, run.delivery_count, run.until_ms))
-            taken.size += BATCH_BYTES * (read_to - first) if is_copy else 0
+            if is_merged:
+                taken.size += BATCH_BYTES * (read_to - first)
             offset = read_to + 1
             if read_to < header.last_offset:
                 break
+
         if read_to >= offset:
             acknowledgements.append(Acknowledgement(offset, read_to, AcknowledgeType.SKIP))
         if read_to < run.last:
@@ -374,6 +395,7 @@ class ServedMember:
         return acknowledgements
 
     def _is_copy(self, key: SharePartitionKey, header: Envelope) -> bool:
+        """Return whether a batch of several records is merged. `batch_bounds` then reports each record as a batch."""
         first, last = self._engine.read(Snapshot.batch_bounds, key.log_id, header.last_offset)
         return first == last
 
@@ -390,13 +412,13 @@ def _last_fitting(batch: bytes | memoryview, first: int, last: int, max_bytes: i
 
 def _committed(fetched: FetchedPartition) -> Iterator[tuple[Envelope, bytes | memoryview | None]]:
     """Yield the fetched batches with their headers, with None for a batch that consumers must not see."""
-    begins = {(one.producer_id, one.first_offset) for one in fetched.aborted}
+    aborted_starts = {(aborted.producer_id, aborted.first_offset) for aborted in fetched.aborted}
     aborting: set[int] = set()
     for batch in fetched.batches:
         header = envelope.parse(batch)
         if header.is_control:
             aborting.discard(header.producer_id)
-        elif (header.producer_id, header.base_offset) in begins:
+        elif (header.producer_id, header.base_offset) in aborted_starts:
             aborting.add(header.producer_id)
-        is_seen = not header.is_control and not (header.is_transactional and header.producer_id in aborting)
-        yield header, batch if is_seen else None
+        is_visible = not header.is_control and not (header.is_transactional and header.producer_id in aborting)
+        yield header, batch if is_visible else None
