@@ -70,32 +70,40 @@ class BrokerMetrics:
         samples = list(_health_samples(state))
         if state.store is not None:
             samples += [*_broker_samples(state, partitions), *self._request_samples(state.counters)]
+
         families = {name: Metric(name.removesuffix("_total"), text, kind) for name, (kind, text) in FAMILIES.items()}
         for name, labels, value in samples:
-            families[name if name in families else name.rpartition("_")[0]].add_sample(name, labels, value)
+            # The samples of a summary have the name of their family, with `_count` or `_sum` appended.
+            family_name = name if name in families else name.rpartition("_")[0]
+            families[family_name].add_sample(name, labels, value)
         return list(families.values())
 
     def _request_samples(self, counters: Counters) -> Iterator[_Sample]:
         apis = counters.apis.copy()
         buckets = {key: api.buckets.copy() for key, api in apis.items()}
-        earlier = self._window_start(buckets)
+        window_start = self._window_start(buckets)
         for key, api in sorted(apis.items()):
             labels = {"request": ENDPOINTS[key].api.request.__name__.removesuffix("Request")}
             yield "kafka_network_requestmetrics_requests_total", labels, sum(buckets[key])
             for code, count in dict(api.errors).items():
                 error = {"error": _ERROR_NAMES.get(code, str(code))}
                 yield "kafka_network_requestmetrics_errors_total", labels | error, count
-            before = earlier.get(key) or [0] * len(BOUNDS)
-            ranks = list(accumulate(now - then for now, then in zip(buckets[key], before, strict=True)))
+
+            before = window_start.get(key, [0] * len(BOUNDS))
+            cumulative = list(accumulate(now - then for now, then in zip(buckets[key], before, strict=True)))
+            request_count = cumulative[-1]
             for quantile in QUANTILES:
-                seconds = BOUNDS[bisect_left(ranks, float(quantile) * ranks[-1])] if ranks[-1] else math.nan
+                seconds = math.nan
+                if request_count:
+                    seconds = BOUNDS[bisect_left(cumulative, float(quantile) * request_count)]
                 yield LATENCY, labels | {"quantile": quantile}, seconds * 1000
             yield f"{LATENCY}_count", labels, sum(buckets[key])
             yield f"{LATENCY}_sum", labels, api.seconds * 1000
 
     def _window_start(self, buckets: dict[int, list[int]]) -> dict[int, list[int]]:
         """Record a scrape, and return the buckets at the start of its window."""
-        now, scrapes = clock.monotonic(), self._scrapes
+        now = clock.monotonic()
+        scrapes = self._scrapes
         if now - scrapes[-1][0] >= STEP_SECONDS:
             scrapes.append((now, buckets))
         while now - scrapes[1][0] >= WINDOW_SECONDS:
@@ -110,8 +118,12 @@ def _health_samples(state: BrokerState) -> Iterator[_Sample]:
 
 
 def _broker_samples(state: BrokerState, partitions: Mapping[str, int]) -> Iterator[_Sample]:
-    counters, total = state.counters, sum(partitions.values())
-    led, is_under_replicated = total * state.is_leader, state.in_sync < state.replicas
+    counters = state.counters
+    total = sum(partitions.values())
+    led = total if state.is_leader else 0
+    is_under_replicated = state.in_sync < state.replicas
+    is_under_min_isr = state.in_sync < state.min_in_sync
+
     yield "kafkalite_connections", {}, state.connections
     yield "kafkalite_event_loop_delay_seconds_total", {}, counters.loop_delay_seconds
     yield "kafka_controller_kafkacontroller_offlinepartitionscount", {}, 0 if state.has_leader else total
@@ -119,12 +131,13 @@ def _broker_samples(state: BrokerState, partitions: Mapping[str, int]) -> Iterat
     yield f"{ELECTIONS}_sum", {}, counters.election_seconds * 1000
     yield "kafka_server_replicamanager_partitioncount", {}, total
     yield "kafka_server_replicamanager_leadercount", {}, led
-    yield "kafka_server_replicamanager_underreplicatedpartitions", {}, led * is_under_replicated
-    yield "kafka_server_replicamanager_underminisrpartitioncount", {}, led * (state.in_sync < state.min_in_sync)
+    yield "kafka_server_replicamanager_underreplicatedpartitions", {}, led if is_under_replicated else 0
+    yield "kafka_server_replicamanager_underminisrpartitioncount", {}, led if is_under_min_isr else 0
     yield "kafka_server_replicamanager_isrshrinks_total", {}, counters.isr_shrinks
     yield "kafka_server_replicamanager_isrexpands_total", {}, counters.isr_expands
     if not state.is_leader:
         return
+
     yield "kafka_brokers", {}, state.in_sync
     for topic, count in partitions.items():
         for number in range(count):

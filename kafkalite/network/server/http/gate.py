@@ -29,7 +29,9 @@ def gate_of(store: Store, super_users: str = "") -> Gate | None:
         access = remote_access_of(store)
     except UnsupportedError:
         return None
-    return _LocalGate(engine_of(store), super_users) if access is None else _RemoteGate(access, super_users)
+    if access is None:
+        return _LocalGate(engine_of(store), super_users)
+    return _RemoteGate(access, super_users)
 
 
 class _LocalGate:
@@ -63,11 +65,11 @@ class _RemoteGate:
         return self._had_users
 
     def rules(self) -> Rules:
-        known, rules = self._known
-        policy = self._access.policy(known.epoch)
+        known_policy, rules = self._known
+        policy = self._access.policy(known_policy.epoch)
         if policy.requires_login:
             self._had_users = True
-        if policy.epoch != known.epoch:
+        if policy.epoch != known_policy.epoch:
             rules = Rules(policy.epoch, policy.acls, self._super_users)
             self._known = policy, rules
         return rules

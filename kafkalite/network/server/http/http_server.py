@@ -76,7 +76,8 @@ class HttpServer(ThreadingHTTPServer):
 
     def __init__(self, address: tuple[str, int], handler: "type[Handler]", access: HttpAccess) -> None:
         self.gate = access.gate
-        has_tls, has_users = access.tls is not None, self.gate is not None and self.gate.requires_login()
+        has_tls = access.tls is not None
+        has_users = self.gate is not None and self.gate.requires_login()
         listening = listen(*address, has_tls=has_tls, has_users=has_users, insecure=access.insecure)
         self.host, self.port = listening.getsockname()[:2]
         self.is_private = has_tls or ip_address(self.host).is_loopback
@@ -87,12 +88,17 @@ class HttpServer(ThreadingHTTPServer):
                 f"clients would send their passwords to host={address[0]!r} in plain text: add TLS (tls_cert, "
                 "tls_key), or listen on 127.0.0.1"
             )
+
         super().__init__((self.host, self.port), handler, bind_and_activate=False)
         self.socket.close()
         self.socket = listening
         self._tls = access.tls
         host = WILDCARD_LOOPBACKS.get(self.host, self.host)
-        self.url = f"{'https' if has_tls else 'http'}://{f'[{host}]' if ':' in host else host}:{self.port}"
+        if ":" in host:
+            host = f"[{host}]"
+        scheme = "https" if has_tls else "http"
+        self.url = f"{scheme}://{host}:{self.port}"
+
         self._log = handler.log
         self._lock = threading.Lock()
         self._connections: dict[Any, bool] = {}
@@ -130,11 +136,11 @@ class HttpServer(ThreadingHTTPServer):
     def process_request(self, request: Any, client_address: Any) -> None:
         """Start the connection's thread. At the limit, close another connection for it."""
         with self._lock:
-            has_room = len(self._closing) < CLOSING_CONNECTIONS
-            if len(self._connections) < min(MAX_CONNECTIONS, descriptors().http):
-                has_room = True
-            elif has_room:
+            has_room = len(self._connections) < min(MAX_CONNECTIONS, descriptors().http)
+            if not has_room and len(self._closing) < CLOSING_CONNECTIONS:
+                # `min` returns the first that never had a request accepted, or else the longest idle one.
                 self._disconnect(min(self._connections, key=self._connections.__getitem__))
+                has_room = True
             if has_room:
                 self._connections[request] = False
         if has_room:
@@ -145,7 +151,8 @@ class HttpServer(ThreadingHTTPServer):
     def _disconnect(self, connection: Any) -> None:
         del self._connections[connection]
         self._closing.add(connection)
-        with contextlib.suppress(OSError):  # not the TLS method, which would stop encrypting under the other thread
+        # An `SSLSocket`'s own `shutdown` would stop encrypting while the connection's thread may still be writing.
+        with contextlib.suppress(OSError):
             socket.socket.shutdown(connection, socket.SHUT_RDWR)
 
     def shutdown_request(self, request: Any) -> None:
@@ -167,9 +174,11 @@ class HttpServer(ThreadingHTTPServer):
 
     def is_password(self, gate: Gate, name: str, password: str, connection: Any) -> bool:
         """Return whether a user has this password, or False if the connection is replaced before its turn."""
-        digest, epoch = hmac.digest(self._key, f"{name}:{password}".encode(), "sha256"), gate.rules().epoch
+        digest = hmac.digest(self._key, f"{name}:{password}".encode(), "sha256")
+        epoch = gate.rules().epoch
         if self._passwords.get(digest) == epoch:
             return True
+
         while not self._hashing.acquire(timeout=POLL_SECONDS):
             if connection not in self._connections:
                 return False
@@ -240,8 +249,8 @@ class Handler(BaseHTTPRequestHandler):
         """Return the error message if a client lacks a permission, or else None."""
         if self.gate is None or self.gate.rules().allows(client, operation, kind, name):
             return None
-        what = f"{operation} on {kind} {name!r}"
-        return f"{client.principal} is not authorized for {what}: grant it with `kafkalite acl add`"
+        permission = f"{operation} on {kind} {name!r}"
+        return f"{client.principal} is not authorized for {permission}: grant it with `kafkalite acl add`"
 
     def parse_request(self) -> bool:
         """Read the request's headers, up to `MAX_HEADER_BYTES`."""
@@ -262,6 +271,7 @@ class Handler(BaseHTTPRequestHandler):
             self.log.warning("the users and ACLs cannot be read: %s", error)
             self.close_connection = True  # the body may be unread
             response = self.refusal(HttpError(503, "the users and ACLs cannot be read: see the server's log"))
+
         self.send_response(response.status)
         if response.status == 401:
             self.send_header("WWW-Authenticate", 'Basic realm="kafkalite"')
@@ -278,7 +288,8 @@ class Handler(BaseHTTPRequestHandler):
     def _body(self) -> Iterator[int]:
         """Yield the size of the body. If the request is refused, skip the body, so that the next one can be read."""
         text = self.headers.get("Content-Length", "0")
-        if "Transfer-Encoding" in self.headers or not text.isascii() or not text.isdecimal() or len(text) > 9:
+        is_number = text.isascii() and text.isdecimal() and len(text) <= 9
+        if "Transfer-Encoding" in self.headers or not is_number:
             self.close_connection = True
             raise HttpError(411, f"the request needs a Content-Length of at most {MAX_BODY_BYTES}")
         size = int(text)
@@ -295,7 +306,10 @@ class Handler(BaseHTTPRequestHandler):
         if size > MAX_SKIPPED_BYTES:
             self.close_connection = True
             return
-        while size > 0 and (skipped := self.rfile.read(min(size, MAX_HEADER_BYTES))):
+        while size > 0:
+            skipped = self.rfile.read(min(size, MAX_HEADER_BYTES))
+            if not skipped:
+                break
             size -= len(skipped)
 
     def _user(self) -> str:
@@ -307,14 +321,15 @@ class Handler(BaseHTTPRequestHandler):
             if ip_address(self.server.host).is_loopback and _is_public(host):
                 raise HttpError(403, f"this port needs no password, and does not answer at {host!r}: use 127.0.0.1")
             return ANONYMOUS
+
         if not self.server.is_private:
             raise HttpError(403, "the store has users, and this port has no TLS for passwords: restart it with TLS")
-        kind, _, token = self.headers.get("Authorization", "").partition(" ")
+        scheme, _, token = self.headers.get("Authorization", "").partition(" ")
         try:
             name, _, password = base64.b64decode(token, validate=True).decode().partition(":")
         except ValueError:
             name = password = ""
-        if kind.lower() != "basic" or not self.server.is_password(self.gate, name, password, self.request):
+        if scheme.lower() != "basic" or not self.server.is_password(self.gate, name, password, self.request):
             raise HttpError(401, "the user name or the password is wrong: `kafkalite user list` shows the names")
         return name
 

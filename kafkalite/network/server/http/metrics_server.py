@@ -37,7 +37,8 @@ def serve_metrics(
             f"the logins of {store.location} cannot be checked, so anyone who reaches {address[0]} could read its "
             "metrics: listen on 127.0.0.1"
         )
-    server.registry, server.scraping = registry, threading.Lock()
+    server.registry = registry
+    server.scraping = threading.Lock()
     server.start()
     return server
 
@@ -59,7 +60,8 @@ class MetricsHandler(Handler):
 
     def answer(self, client: ClientIdentity, _body: bytes) -> Response:
         """Return the current metrics, at any path."""
-        if message := self.authorization_error(client, "DESCRIBE", "CLUSTER", CLUSTER):
+        message = self.authorization_error(client, "DESCRIBE", "CLUSTER", CLUSTER)
+        if message is not None:
             raise HttpError(403, message)
         encode, content_type = choose_encoder(self.headers.get("Accept", ""))
         try:

@@ -55,10 +55,11 @@ class MonitoringPort(HttpServer):
 
     def watched(self, store: Store) -> _Watched:
         """Return a store's gate and collector. A replica opens another store after it has received a copy."""
-        found = self._watched
-        if found is None or found.store is not store:
-            found = self._watched = _Watched(store, gate_of(store, self._super_users), self._store_collector(store))
-        return found
+        watched = self._watched
+        if watched is None or watched.store is not store:
+            watched = _Watched(store, gate_of(store, self._super_users), self._store_collector(store))
+            self._watched = watched
+        return watched
 
 
 class _Handler(MetricsHandler):
@@ -71,12 +72,21 @@ class _Handler(MetricsHandler):
             self.close_connection = True  # a body is not read
             if path not in PROBES:
                 raise HttpError(404, "this port serves /healthz, /readyz and /metrics")
+
         self._state = state = self.server.state()
         if path in PROBES:
-            problem = state.failure or (state.not_ready_reason if path == "/readyz" else "")
-            return Response(503 if problem else 200, TEXT, f"{problem or 'ok'}\n".encode())
-        self._watched = None if state.store is None else self.server.watched(state.store)
-        self.gate = None if self._watched is None else self._watched.gate
+            problem = state.failure
+            if not problem and path == "/readyz":
+                problem = state.not_ready_reason
+            if problem:
+                return Response(503, TEXT, f"{problem}\n".encode())
+            return Response(200, TEXT, b"ok\n")
+
+        self._watched: _Watched | None = None
+        self.gate = None
+        if state.store is not None:
+            self._watched = self.server.watched(state.store)
+            self.gate = self._watched.gate
         return super().respond()
 
     def collect(self) -> Iterable[Metric]:
@@ -84,7 +94,7 @@ class _Handler(MetricsHandler):
         if self._watched is None:
             return self.server.broker_metrics.collect(self._state, {})
         families = list(self._watched.collector.collect())
-        topics = next(one.samples for one in families if one.name == "kafka_topic_partitions")
-        partitions = {one.labels["topic"]: int(one.value) for one in topics}
+        topics = next(family.samples for family in families if family.name == "kafka_topic_partitions")
+        partitions = {sample.labels["topic"]: int(sample.value) for sample in topics}
         broker = self.server.broker_metrics.collect(self._state, partitions)
         return [*families, *broker, *self.server.process_metrics.collect()]

@@ -12,7 +12,7 @@ from kafkalite.system import health
 STUCK_SECONDS: Final = 10.0
 """An event loop that is this late fails the liveness probe."""
 STOPPING_SECONDS: Final = 120.0
-"""The same while the server stops, and waits for its threads."""
+"""The limit while the server stops, and waits for its threads."""
 
 
 class Probe:
@@ -33,26 +33,34 @@ class Probe:
 
     def state(self) -> BrokerState:
         """Return the server's state, as the only broker of its store."""
-        if (attached := self._attached) is None:
+        attached = self._attached  # Read it once: another thread may detach the server.
+        if attached is None:
             return BrokerState(self.counters, not_ready_reason="the server is starting")
+
         broker, listener = attached
-        limit = STOPPING_SECONDS if listener.is_closed else STUCK_SECONDS
+        max_delay = STOPPING_SECONDS if listener.is_closed else STUCK_SECONDS
         delay = listener.delay_seconds
-        failure = f"the event loop has been stuck for {delay:.0f} s" if delay > limit else health.failure()
+        failure = f"the event loop has been stuck for {delay:.0f} s" if delay > max_delay else health.failure()
         if listener.is_closed:
             return BrokerState(self.counters, failure=failure, not_ready_reason="the server is stopping")
+
+        if not failure:
+            failure = _store_failure(broker.engine)
         return BrokerState(
-            self.counters, broker.store, failure or _store_failure(broker.engine),
-            connections=listener.connection_count, is_leader=True, has_leader=True,
-        )  # fmt: skip
+            self.counters,
+            broker.store,
+            failure,
+            connections=listener.connection_count,
+            is_leader=True,
+            has_leader=True,
+        )
 
 
 def _store_failure(engine: Engine) -> str:
     """Return why an open store has failed, or an empty string."""
     try:
-        if (
-            engine.can_read_now() and engine.positions().flush_failed
-        ):  # a backup may hold the index, which is no failure
+        # A backup may hold the index, which is not a failure.
+        if engine.can_read_now() and engine.positions().flush_failed:
             return "the store could not be flushed: check the disk and the kernel log"
     except ClosedError:  # the process is stopping, or replacing its replica
         pass
