@@ -4,7 +4,8 @@
     SCRAM-SHA-256, SCRAM-SHA-512  proofs that both sides know the password, which is not sent (RFC 5802)
 
 Both use the same credentials (`storage.access.users`). A connection has one attempt. Neither the responses nor their
-timing reveal whether a user exists.
+timing reveal whether a user exists: an unknown name gets a *decoy*, a credential that no password matches. After
+SaslHandshake 0, the messages are *bare*: they have no request header.
 
 With `connections_max_reauth_ms` a login expires. Clients then log in again, on the same connection (KIP-368).
 Unlike in Kafka, a login also ends when its user is deleted: each request checks that, and so does the listener's sweep.
@@ -53,6 +54,7 @@ class Authentication:
         is_private = stream.transport.get_extra_info("sslcontext") is not None or ip_address(address).is_loopback
         self.mechanisms = [PLAIN, *MECHANISMS] if is_private else [*MECHANISMS]
         """The mechanisms that the client may use. Empty after a failure."""
+
         self._mechanism = ""
         self._is_bare = False
         self._scram: Any = None
@@ -96,7 +98,9 @@ class Authentication:
     def begin(self, mechanism: str, *, is_bare: bool = False) -> bool:
         """Select a mechanism, and whether its messages have no header. Return whether the client may use it."""
         self._mechanism = mechanism if mechanism in self.mechanisms else ""
-        self._scram, self.lifetime_ms, self._is_bare = None, 0, is_bare
+        self._scram = None
+        self.lifetime_ms = 0
+        self._is_bare = is_bare
         return bool(self._mechanism)
 
     @property
@@ -113,10 +117,13 @@ class Authentication:
         try:
             if not self._mechanism:
                 raise ValueError("no mechanism was chosen")
-            return await self._check_password(message) if self._mechanism == PLAIN else self._answer_scram(message)
+            if self._mechanism == PLAIN:
+                return await self._check_password(message)
+            return self._answer_scram(message)
         except (ValueError, AuthenticationError):
             rarely.warning("a client at %s could not log in", self.stream.transport.get_extra_info("peername"))
-            self.mechanisms, self._mechanism = [], ""
+            self.mechanisms = []
+            self._mechanism = ""
             raise AuthenticationError(
                 "the user name or the password is wrong: check sasl.username and sasl.password; on the server, "
                 "`kafkalite user list` shows the names"
@@ -135,6 +142,7 @@ class Authentication:
         return self._succeed(b"")
 
     def _answer_scram(self, message: bytes) -> bytes:
+        """Respond to the first or the final message of a SCRAM exchange. Raises `ValueError` if it is wrong."""
         with Extra("SCRAM authentication", "wire", "scramp"):
             from scramp import ScramException, ScramMechanism  # noqa: PLC0415  (of an extra, and slow to import)
         try:
@@ -154,9 +162,9 @@ class Authentication:
         Kafka allows salts that are too short for `scramp`, so it gets a placeholder, which is replaced afterward.
         """
         self._attempt = self._broker.engine.read(users.login_of, name)
-        found = _credentials(self._broker.engine, name)[self._mechanism]
-        self._salt = found.salt
-        return found._replace(salt=bytes(users.SALT_SIZE))
+        credential = _credentials(self._broker.engine, name)[self._mechanism]
+        self._salt = credential.salt
+        return credential._replace(salt=bytes(users.SALT_SIZE))
 
     def _succeed(self, message: bytes) -> bytes:
         self._broker.engine.read(users.check_login, self._attempt)  # the user may have been deleted during the login
@@ -186,13 +194,18 @@ def _credentials(engine: Engine, name: str) -> dict[str, Credential]:
     key = next(iter(models[0].values())).server_key if models else disk.random_bytes(32)
     seed = hmac.digest(key, b"decoy:" + name.encode(), "sha256")
     model = models[int.from_bytes(seed) % len(models)] if models else {}
+
+    # The decoys are made for a real user too, so that the time does not depend on the name.
     own = users.credentials(engine, name)
-    decoys = {one: _decoy(seed, one, (own or model).get(one)) for one in (*model, *MECHANISMS)}
+    template = own or model
+    decoys = {mechanism: _decoy(seed, mechanism, template.get(mechanism)) for mechanism in (*model, *MECHANISMS)}
     return own | {mechanism: decoy for mechanism, decoy in decoys.items() if mechanism not in own}
 
 
 def _decoy(seed: bytes, mechanism: str, model: Credential | None) -> Credential:
-    salt = hashlib.shake_256(seed + mechanism.encode()).digest(users.SALT_SIZE if model is None else len(model.salt))
+    """Return a credential that no password matches, with the salt's form and the iteration count of `model`."""
+    salt_size = users.SALT_SIZE if model is None else len(model.salt)
+    salt = hashlib.shake_256(seed + mechanism.encode()).digest(salt_size)
     if model is not None and not model.salt.strip(BASE_36):
         salt = bytes(BASE_36[byte % len(BASE_36)] for byte in salt)
     size = hashlib.new(MECHANISMS[mechanism]).digest_size

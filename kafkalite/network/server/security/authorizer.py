@@ -61,7 +61,7 @@ class Rules:
         self.quotas: Quotas = {}
         self.is_open = acls is None
         self.restriction = restriction
-        """The store's restriction when its ACLs were read; see `storage.access.acls`."""
+        """A value that changes with the store's ACLs, as of when they were read; see `storage.access.acls`."""
         self._acls: defaultdict[str, dict[str, list[Acl]]] = defaultdict(dict)
         """By principal and resource name: a store may have very many."""
         self._prefix_lengths: set[int] = set()
@@ -76,22 +76,25 @@ class Rules:
 
     def at(self, epoch: int, quotas: Quotas) -> "Rules":
         """Return the same ACLs at a later epoch."""
-        found = copy(self)
-        found.epoch, found.quotas = epoch, quotas
-        return found
+        rules = copy(self)
+        rules.epoch = epoch
+        rules.quotas = quotas
+        return rules
 
     def allows(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str) -> bool:
         """Return whether a client may perform an operation on a resource."""
-        found = self._cached_allows if len(name) <= MAX_CACHED_NAME_LENGTH else self._allows
-        return found(client, operation, kind, name)
+        if len(name) > MAX_CACHED_NAME_LENGTH:
+            return self._allows(client, operation, kind, name)
+        return self._cached_allows(client, operation, kind, name)
 
     def _allows_some(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType) -> bool:
         """Return whether the client may be allowed this operation on some resource of this type."""
         if self.is_open or client.principal in self._super_users:
             return True
-        found = self._applicable(client, operation, kind)
-        denials = [acl for acl in found if acl.permission == "DENY"]
-        return any(acl.permission == "ALLOW" and not any(_covers(denial, acl) for denial in denials) for acl in found)
+        acls = self._applicable(client, operation, kind)
+        denials = [acl for acl in acls if acl.permission == "DENY"]
+        grants = (acl for acl in acls if acl.permission == "ALLOW")
+        return any(not any(_covers(denial, grant) for denial in denials) for grant in grants)
 
     def _allows(self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, name: str) -> bool:
         if self.is_open or client.principal in self._super_users:
@@ -99,15 +102,18 @@ class Rules:
         if needs_administrator(operation, kind, name) and not self._allows(client, "ALTER", "CLUSTER", CLUSTER):
             return False
         names = {name, ANY, *(name[:length] for length in self._prefix_lengths)}
-        found = self._applicable(client, operation, kind, names)
-        return {acl.permission for acl in found if has_name(acl, name)} == {"ALLOW"}
+        acls = self._applicable(client, operation, kind, names)
+        return {acl.permission for acl in acls if has_name(acl, name)} == {"ALLOW"}
 
     def _applicable(
         self, client: ClientIdentity, operation: AclOperation, kind: ResourceType, names: Iterable[str] = ()
     ) -> list[Acl]:
         """Return the ACLs that apply to this client, operation and resource type: with these names, or with any."""
-        own = [self._acls.get(principal, {}) for principal in (client.principal, EVERYONE)]
-        acls = chain.from_iterable(by_name.get(name, ()) for by_name in own for name in names or by_name)
+        acls: list[Acl] = []
+        for principal in (client.principal, EVERYONE):
+            by_name = self._acls.get(principal, {})
+            for name in names or by_name:
+                acls += by_name.get(name, ())
         return [acl for acl in acls if acl.resource_type == kind and _applies_to(acl, client, operation)]
 
 
@@ -133,11 +139,13 @@ class Authorizer:
         return known
 
     def _reload(self, snapshot: Snapshot, known: Rules) -> Rules:
-        epoch, now = snapshot.positions.catalog, restriction(snapshot)
+        epoch = snapshot.positions.catalog
+        current_restriction = restriction(snapshot)
         if first_credentials(snapshot, 1):
             self.had_users = True
-        if now != known.restriction:
-            known = Rules(epoch, None if now is None else read_acls(snapshot), self._super_users, now)
+        if current_restriction != known.restriction:
+            acls = None if current_restriction is None else read_acls(snapshot)
+            known = Rules(epoch, acls, self._super_users, current_restriction)
         return known.at(epoch, read_quotas(snapshot))
 
     def requires_login(self) -> bool:
@@ -151,16 +159,20 @@ class Authorizer:
     ) -> None:
         """Raise `InvalidRequestError` if the client could not undo a change of the ACLs."""
         rules = self.rules()
-        may_restrict = added if rules.is_open else is_deleted or any(acl.permission == "DENY" for acl in added)
+        if rules.is_open:
+            may_restrict = bool(added)
+        else:
+            may_restrict = is_deleted is not None or any(acl.permission == "DENY" for acl in added)
         if not may_restrict or client.principal in self._super_users:
             return
+
         kept = (acl for acl in self._engine.read(read_acls) if not (is_deleted and is_deleted(acl)))
         after = Rules(-1, (acl for acl in chain(kept, added) if acl.resource_type == "CLUSTER"))
         if not after.allows(client, "ALTER", "CLUSTER", CLUSTER):
-            what = "these would be the first ACLs, and " if rules.is_open else "after this change, "
+            situation = "these would be the first ACLs, and " if rules.is_open else "after this change, "
             raise InvalidRequestError(
-                f"{what}{client.principal} could not change the ACLs again: allow it ALTER on the cluster, make the "
-                f"change as another user or on the file, or start the server with super.users={client.principal}"
+                f"{situation}{client.principal} could not change the ACLs again: allow it ALTER on the cluster, make "
+                f"the change as another user or on the file, or start the server with super.users={client.principal}"
             )
 
 

@@ -15,7 +15,9 @@ from kafkalite.storage.access.quotas import CLIENT_ID, CONSUMER, USER, Entity
 from kafkalite.system import clock
 
 WINDOW_SECONDS: Final = 10
-"""Also the maximum throttle time, which clients tolerate without timing out. Any excess carries over to the next one.
+"""How much of its rate a bucket holds.
+
+This is also the maximum throttle time, which clients tolerate without timing out. Any excess carries over to the next.
 """
 MAX_BUCKETS: Final = 10_000
 """With more buckets, the emptier half is forgotten."""
@@ -49,46 +51,56 @@ class Throttle:
 
     def wait_ms(self, name: str, user: str, client_id: str, size: int) -> int:
         """Count a client's bytes against the quota `name`, and return the throttle time."""
-        found = _applied(self._authorizer.known.quotas, name, user, client_id)
-        if found is None:
+        quota = _applied(self._authorizer.known.quotas, name, user, client_id)
+        if quota is None:
             return 0
-        rate, sharing = found
+
+        rate, bucket_entity = quota
         with self._lock:
             now = clock.boot_ms() / 1000
-            bucket = self._buckets.get((name, sharing))
+            bucket = self._buckets.get((name, bucket_entity))
             if bucket is None:
                 if len(self._buckets) >= MAX_BUCKETS:
                     by_bytes = sorted(self._buckets.items(), key=lambda item: item[1].left(rate, now))
                     self._buckets = dict(by_bytes[MAX_BUCKETS // 2 :])
-                bucket = self._buckets[name, sharing] = LeakyBucket(now)
+                bucket = self._buckets[name, bucket_entity] = LeakyBucket(now)
             return math.ceil(1000 * bucket.add(size, rate, now))
 
     def max_fetch_bytes(self, user: str, client_id: str, limit: int) -> int:
         """Return `limit`, capped at the capacity of the client's fetch bucket."""
-        found = _applied(self._authorizer.known.quotas, CONSUMER, user, client_id)
-        return limit if found is None else min(limit, int(found[0] * WINDOW_SECONDS))
+        quota = _applied(self._authorizer.known.quotas, CONSUMER, user, client_id)
+        if quota is None:
+            return limit
+        rate, _ = quota
+        return min(limit, int(rate * WINDOW_SECONDS))
 
 
 def _applied(
     quotas: Mapping[Entity, Mapping[str, float]], name: str, user: str, client_id: str
 ) -> tuple[float, Entity] | None:
     """Return the rate that applies to a client, and the entity that shares it."""
-    for entity, sharing in _entities(user, client_id) if quotas else ():
+    if not quotas:
+        return None
+    for entity, bucket_entity in _entities(user, client_id):
         rate = quotas.get(entity, {}).get(name)
         if rate is not None:
-            return rate, sharing
+            return rate, bucket_entity
     return None
 
 
 def _entities(user: str, client_id: str) -> Iterator[tuple[Entity, Entity]]:
     """Yield the entities whose quota may apply, in Kafka's order of precedence, each with its bucket's entity.
 
-    All clients without a quota of their own have the same rate, and each has a bucket of its own.
+    The name None stands for the default quota. All clients without a quota of their own have its rate, and each has a
+    bucket of its own.
     """
-    client = (CLIENT_ID, client_id)
-    for name in (user, None):
-        for entity in (client, (USER, name)), ((CLIENT_ID, None), (USER, name)):
-            yield entity, (client, (USER, user))
-        yield ((USER, name),), ((USER, user),)
-    for one in (client, (CLIENT_ID, None)):
-        yield (one,), (client,)
+    this_client = (CLIENT_ID, client_id)
+    default_client = (CLIENT_ID, None)
+    this_user = (USER, user)
+    default_user = (USER, None)
+    for quota_user in (this_user, default_user):
+        yield (this_client, quota_user), (this_client, this_user)
+        yield (default_client, quota_user), (this_client, this_user)
+        yield (quota_user,), (this_user,)
+    yield (this_client,), (this_client,)
+    yield (default_client,), (this_client,)

@@ -98,10 +98,12 @@ def server_context(certificate: StrPath, key: StrPath | None = None) -> ssl.SSLC
     PEM file of its private key, unless that is in the same file. Raises `ConfigError` for files that no client would
     accept, such as an expired certificate, and `OSError` for unreadable files.
     """
-    key = certificate if key is None else key
+    if key is None:
+        key = certificate
     for name, path in (("tls_cert", certificate), ("tls_key", key)):
         refuse_pem(name, path)
-        Path(path).open("rb").close()  # its error names the file; that of ssl does not
+        Path(path).open("rb").close()  # An error from `open` names the file, unlike one from `ssl`.
+
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.minimum_version = max(context.minimum_version, ssl.TLSVersion.TLSv1_2)  # Debian's Python sets none
     try:
@@ -117,6 +119,7 @@ def server_context(certificate: StrPath, key: StrPath | None = None) -> ssl.SSLC
             f"the certificate in {os.fspath(certificate)!r} and the key in {os.fspath(key)!r} cannot be used: {reason}."
             " Use PEM files, which have the lines BEGIN CERTIFICATE and BEGIN PRIVATE KEY"
         ) from None
+
     _check(context, certificate)
     return context
 
@@ -135,9 +138,11 @@ def _check(context: ssl.SSLContext, certificate: StrPath) -> None:
     trusting.check_hostname = False
     trusting.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     trusting.load_verify_locations(certificate)
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     client = trusting.wrap_bio(to_client, to_server)
     server = context.wrap_bio(to_server, to_client, server_side=True)
+
     for side in (client, server, client):
         try:
             side.do_handshake()
