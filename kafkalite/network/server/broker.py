@@ -1,4 +1,8 @@
-"""The broker: the state that all connections to a store share."""
+"""The broker: the state that all connections to a store share.
+
+SERVER is the lock that only one serving process can hold. The index is *busy* while another thread uses it. The event
+loop must not wait for that, so it checks `Broker.can_read` before it reads.
+"""
 
 import asyncio
 import itertools
@@ -53,33 +57,41 @@ class Broker:
     """The other brokers, if the store is replicated."""
 
     def __post_init__(self) -> None:
-        store, settings, cluster = self.store, self.settings, self.cluster
+        store = self.store
+        settings = self.settings
+        cluster = self.cluster
         config.check_server(settings)
         self.group_defaults = config.group_defaults(settings)
         self.config_lock = threading.Lock()
         """Held while a request reads, changes and writes the settings of a topic or a group."""
+
         self.engine = engine_of(store)
         self.threads = Threads(run_limited)
         self._changes = Changes(self.engine, self.engine.positions())
         self.watch = LogWatcher(lambda: self.engine.wakeup, asyncio.get_running_loop(), self._changed_logs)
+
         self.topics = ServedTopics(store)
         self.authorizer = Authorizer(self.engine, settings["super_users"])
         self.throttle = Throttle(self.authorizer)
+
         self.logs = PartitionLogs(self.engine, None if cluster is None else cluster.on_damage)
         self.transactions = self.logs.transactions
         self.produce_queue = BatchQueue(self.logs.append_requests, self.threads, APPENDS)
         self.commit_queue = BatchQueue(Commits(self.engine).apply, self.threads, APPENDS)
+
         is_leading = cluster is None or cluster.is_leading
         self.coordinator = GroupCoordinator(
             self.engine, self.threads, settings, self.transactions, is_leading=is_leading
         )
         self.share_groups = ShareGroups(self.engine, self.threads, self.logs, settings)
+
         self.advertised = _address(settings["advertised_listeners"])
         """The host and port advertised to clients, or None for the address that they connected to."""
         self.request_count = 0
         self.counters = Counters()
         self.faults = Faults()
-        self.engine.unseal()  # If a new era is due, it must begin before clients learn the epoch.
+
+        self.engine.unseal()  # If a new era of the journal is due, it must begin before clients learn the epoch.
         self.leader_epoch = self.engine.positions().era if is_leading else NOT_LEADING
         """The leader epoch of all partitions; see `leader_epoch`."""
         self.cluster_id = store.admin.cluster_id
@@ -110,12 +122,16 @@ class Broker:
         return self.engine.can_read_now()
 
     def _changed_logs(self) -> Collection[int] | None:
-        """Return the logs that have changed since the last call. If the index is busy, the next call does."""
+        """Return the logs that have changed since the last call, or None if any may have.
+
+        If the index is busy, the changes are left for the next call.
+        """
         if not self.can_read():
             return ()
-        try:  # a snapshot also notices scheduled records, and commits whose writer died before it published them
+        try:
+            # A snapshot also notices scheduled records, and commits whose writer died before it published them.
             return self.engine.read(lambda snapshot: self._changes.take(snapshot.positions, MAX_CHECKED_LOGS))
-        except KafkaliteError:  # the waiting requests report it
+        except KafkaliteError:  # The waiting requests read the store again, and report the error.
             return None
 
     async def wait_for_change(
@@ -131,18 +147,21 @@ class Broker:
 
         def check() -> bool:
             is_woken = next(calls) > 0
-            found = has_changed() if self.can_read() else None
-            if found is not None:
-                return found
-            grown = None if is_woken else Changes(self.engine, since).peek(self.engine.positions(), MAX_CHECKED_LOGS)
-            return grown is None or any(log_id & ARMED_MASK in interest.slots for log_id in grown)
+            if self.can_read():
+                is_changed = has_changed()
+                if is_changed is not None:
+                    return is_changed
+            if is_woken:
+                return True
+            changed_log_ids = Changes(self.engine, since).peek(self.engine.positions(), MAX_CHECKED_LOGS)
+            return changed_log_ids is None or any(log_id & ARMED_MASK in interest.slots for log_id in changed_log_ids)
 
         await self.watch.until(interest, check, deadline)
 
     def can_append_now(self) -> bool:
         """Return whether the event loop may try an append itself: it needs no flush, and overtakes no other batch."""
-        is_unflushed = self.cluster is None and self.engine.committer.publishes_at_once
-        return is_unflushed and self.produce_queue.is_idle and self.can_read()
+        needs_no_flush = self.cluster is None and self.engine.committer.publishes_at_once
+        return needs_no_flush and self.produce_queue.is_idle and self.can_read()
 
     async def until_readable(self) -> None:
         """Wait until `can_read` is true."""

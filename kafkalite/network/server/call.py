@@ -48,7 +48,10 @@ class Call(NamedTuple):
     @property
     def address(self) -> tuple[str, int]:
         """Host and port at which this client reaches the server."""
-        return self.broker.advertised or self.stream.transport.get_extra_info("sockname")[:2]
+        if self.broker.advertised is not None:
+            return self.broker.advertised
+        host, port, *_ = self.stream.transport.get_extra_info("sockname")
+        return host, port
 
     @property
     def brokers(self) -> Brokers:
@@ -63,7 +66,8 @@ class Call(NamedTuple):
 
         An isolated follower closes the connection after its response: clients keep asking a broker that responds.
         """
-        brokers, cluster = self.brokers, self.broker.cluster
+        brokers = self.brokers
+        cluster = self.broker.cluster
         if brokers.is_isolated and cluster is not None and not cluster.is_leading:
             self.stream.end()
         return brokers
@@ -84,18 +88,18 @@ class Call(NamedTuple):
         Raises `UnknownTopicError`, `UnknownTopicIdError`, `RefusalError`.
         """
         try:
-            found = self.broker.topics.find(name, topic_id)
+            topic = self.broker.topics.find(name, topic_id)
         except UnknownTopicError:
             if name:
                 self.check("TOPIC", name)
             raise
-        if topic_id != NO_UUID and not self.allows("TOPIC", found.name, epoch=found.epoch):
+        if topic_id != NO_UUID and not self.allows("TOPIC", topic.name, epoch=topic.epoch):
             raise RefusalError(
                 AUTHORIZATION_ERRORS["TOPIC"],
                 f"{self.client.principal} is not authorized for the topic with id {topic_id.hex()}",
             )
-        self.check("TOPIC", found.name, epoch=found.epoch)
-        return found
+        self.check("TOPIC", topic.name, epoch=topic.epoch)
+        return topic
 
     def partition_code(self, topic: str, partition: int) -> int:
         """Return 0 if a partition exists and the client may use it, and otherwise the error code."""
@@ -111,14 +115,18 @@ class Call(NamedTuple):
         """Raise `RefusalError` unless the client is authorized for a resource; see `allows`."""
         if self.injection is not None:
             self.injection.check(kind, name)
-        if not self.allows(kind, name, operation, epoch):
-            what = f"{operation or self.permissions[kind]} on {kind} {repr(name)[:MAX_QUOTED]}"
-            if needs_administrator(operation or self.permissions[kind], kind, name):
-                what += ", which also needs ALTER on CLUSTER"
-            raise RefusalError(
-                AUTHORIZATION_ERRORS[kind],
-                f"{self.client.principal} is not authorized for {what}: grant it with `kafkalite acl add`",
-            )
+        if self.allows(kind, name, operation, epoch):
+            return
+
+        if operation is None:
+            operation = self.permissions[kind]
+        permission = f"{operation} on {kind} {repr(name)[:MAX_QUOTED]}"
+        if needs_administrator(operation, kind, name):
+            permission += ", which also needs ALTER on CLUSTER"
+        raise RefusalError(
+            AUTHORIZATION_ERRORS[kind],
+            f"{self.client.principal} is not authorized for {permission}: grant it with `kafkalite acl add`",
+        )
 
     def allows(
         self, kind: ResourceType, name: str = CLUSTER, operation: AclOperation | None = None, epoch: int | None = None
@@ -152,7 +160,11 @@ class Call(NamedTuple):
 
     def authorized_operations(self, kind: ResourceType, name: str = CLUSTER, epoch: int | None = None) -> int:
         """Return the client's authorized operations on a resource, as Kafka's bit field."""
-        return sum(1 << OPERATIONS[one] for one in OPERATIONS_BY_RESOURCE[kind] if self.allows(kind, name, one, epoch))
+        return sum(
+            1 << OPERATIONS[operation]
+            for operation in OPERATIONS_BY_RESOURCE[kind]
+            if self.allows(kind, name, operation, epoch)
+        )
 
     def charge(self, size: int) -> None:
         """Count bytes that the server writes for the client against its producer quota, even after it has left."""
@@ -176,6 +188,6 @@ class Call(NamedTuple):
         await self.broker.until_readable()
         self.check("GROUP", group_id)
         self.broker.check_is_coordinator()
-        answer = self.broker.coordinator.submit(group_id, event_for, self.stream)
+        response = self.broker.coordinator.submit(group_id, event_for, self.stream)
         with self.stream.cancelable():
-            return await answer
+            return await response

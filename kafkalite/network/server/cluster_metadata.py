@@ -25,7 +25,9 @@ class Brokers(NamedTuple):
     @property
     def online(self) -> Mapping[int, tuple[str, int]]:
         """The brokers advertised to clients. Some requests go to every broker, and would wait for one that is down."""
-        return {number: self.addresses[number] for number in self.in_sync} or self.addresses
+        if not self.in_sync:
+            return self.addresses
+        return {broker_id: self.addresses[broker_id] for broker_id in self.in_sync}
 
     @property
     def offline(self) -> list[int]:

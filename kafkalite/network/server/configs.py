@@ -60,7 +60,9 @@ class DescribedSetting(NamedTuple):
 
     @property
     def _effective(self) -> Synonym:
-        return self.default if self.default and not self.synonyms else self.synonyms[0]
+        if self.default and not self.synonyms:
+            return self.default
+        return self.synonyms[0]
 
 
 def find_setting(scope: Scope, dotted: str) -> Setting | None:
@@ -81,7 +83,9 @@ def check_group(overrides: Mapping[str, Any], changes: Mapping[str, Any], call: 
     """Raise `ConfigError` if changes of a group's settings exceed the server's limits, or contradict each other."""
     server = call.broker.settings
     for name, value in changes.items():
-        minimum, maximum = (f"group_{name.replace('_', f'_{end}_', 1)}" for end in ("min", "max"))
+        # As in Kafka, the lower limit of `share_x` is the server's `group_share_min_x`.
+        minimum = "group_" + name.replace("_", "_min_", 1)
+        maximum = "group_" + name.replace("_", "_max_", 1)
         if value is not None and minimum in server and not server[minimum] <= value <= server[maximum]:
             raise ConfigError(
                 f"{name}={value} is out of range: use {server[minimum]} to {server[maximum]}, or start the server with "
@@ -92,52 +96,59 @@ def check_group(overrides: Mapping[str, Any], changes: Mapping[str, Any], call: 
 
 def describe_topic(overrides: Mapping[str, Any]) -> list[DescribedSetting]:
     """Describe a topic's settings. One that Kafka lacks is listed only if it differs from its default."""
-    found = []
-    for name, row in SETTINGS["topic"].items():
+    described = []
+    for name, setting in SETTINGS["topic"].items():
         if name in config.FORMAT_SETTINGS:
             # Most topics have them, and MirrorMaker copies what is described to Apache Kafka, which would refuse them.
             continue
-        if row.is_extension and overrides.get(name, row.default) == row.default:
+        if setting.is_extension and overrides.get(name, setting.default) == setting.default:
             continue
         synonyms = [_synonym(name, overrides[name], TOPIC_SOURCE)] if name in overrides else []
-        default = _synonym(row.broker_name or name, row.default, DEFAULT_SOURCE)
-        if row.broker_name:
+        default = _synonym(setting.broker_name or name, setting.default, DEFAULT_SOURCE)
+        if setting.broker_name:
             synonyms.append(default)
-        found.append(DescribedSetting(_dotted(name), _type_of(row), row.meaning, synonyms, default))
-    return found
+        described.append(DescribedSetting(_dotted(name), _type_of(setting), setting.meaning, synonyms, default))
+    return described
 
 
 def describe_group(overrides: Mapping[str, Any], call: Call) -> list[DescribedSetting]:
     """Describe a group's settings."""
-    found = []
-    for name, row in SETTINGS["group_config"].items():
+    described = []
+    for name, setting in SETTINGS["group_config"].items():
         synonyms = [_synonym(name, overrides[name], GROUP_SOURCE)] if name in overrides else []
         broker_name = name if name in _UNPREFIXED else f"group_{name}"
-        synonyms += _static(broker_name, call.broker.group_defaults[name], row.default)
-        found.append(DescribedSetting(_dotted(name), _type_of(row), row.meaning, synonyms))
-    return found
+        synonyms += _static(broker_name, call.broker.group_defaults[name], setting.default)
+        described.append(DescribedSetting(_dotted(name), _type_of(setting), setting.meaning, synonyms))
+    return described
 
 
 def describe_broker(number: int, call: Call) -> list[DescribedSetting]:
     """Describe the server's settings, the defaults of topics, and the facts that Kafka's tools read as settings."""
     listener = host_and_port(*call.brokers.addresses[number])
     server = {**call.broker.settings, "advertised_listeners": f"{_security_protocol(call)}://{listener}"}
-    found = [
-        DescribedSetting(_dotted(name), _server_type(row), row.meaning, _static(name, server[name], row.default))
-        for name, row in SETTINGS["server"].items()
+    described = [
+        DescribedSetting(
+            _dotted(name), _server_type(setting), setting.meaning, _static(name, server[name], setting.default)
+        )
+        for name, setting in SETTINGS["server"].items()
         if name != "node_id"
     ]
+
     store = call.broker.engine.settings()
-    for name, kind in _STORE_SETTINGS.items():
-        row = SETTINGS["store"][name]
-        value = min(store[name], INT32_MAX) if kind == INT else store[name]
-        found.append(DescribedSetting(_dotted(name), kind, row.meaning, _static(name, value, row.default)))
-    for _, row in sorted(SETTINGS["topic"].items()):
-        if row.broker_name:
-            default = _synonym(row.broker_name, row.default, DEFAULT_SOURCE)
-            found.append(DescribedSetting(row.broker_name, _type_of(row), row.meaning, [default]))
+    for name, value_type in _STORE_SETTINGS.items():
+        setting = SETTINGS["store"][name]
+        value = min(store[name], INT32_MAX) if value_type == INT else store[name]
+        described.append(
+            DescribedSetting(_dotted(name), value_type, setting.meaning, _static(name, value, setting.default))
+        )
+
+    for _, setting in sorted(SETTINGS["topic"].items()):
+        if setting.broker_name:
+            default = _synonym(setting.broker_name, setting.default, DEFAULT_SOURCE)
+            described.append(DescribedSetting(setting.broker_name, _type_of(setting), setting.meaning, [default]))
+
     replicas = len(call.brokers.addresses)
-    for name, kind, value in (
+    for name, value_type, value in (
         ("broker.id", INT, number),
         ("node.id", INT, number),
         ("default.replication.factor", INT, replicas),
@@ -153,19 +164,26 @@ def describe_broker(number: int, call: Call) -> list[DescribedSetting]:
         ("remote.log.storage.system.enable", BOOLEAN, False),
         ("transaction.two.phase.commit.enable", BOOLEAN, False),
     ):
-        found.append(DescribedSetting(name, kind, None, [_synonym(name, value, BROKER_SOURCE)]))
-    return found
+        described.append(DescribedSetting(name, value_type, None, [_synonym(name, value, BROKER_SOURCE)]))
+    return described
 
 
 def _security_protocol(call: Call) -> str:
     has_tls = call.stream.transport.get_extra_info("ssl_object") is not None
-    return ("SASL_" if call.broker.store.admin.users() else "") + ("SSL" if has_tls else "PLAINTEXT")
+    protocol = "SSL" if has_tls else "PLAINTEXT"
+    if call.broker.store.admin.users():
+        return f"SASL_{protocol}"
+    return protocol
 
 
 def _static(name: str, value: Any, default: Any) -> list[Synonym]:
     """Return the synonyms of a setting that is chosen when the server starts."""
-    chosen = [] if value == default else [_synonym(name, value, BROKER_SOURCE)]
-    return chosen if default is None else [*chosen, _synonym(name, default, DEFAULT_SOURCE)]
+    synonyms = []
+    if value != default:
+        synonyms.append(_synonym(name, value, BROKER_SOURCE))
+    if default is not None:
+        synonyms.append(_synonym(name, default, DEFAULT_SOURCE))
+    return synonyms
 
 
 def _synonym(name: str, value: Any, source: int) -> Synonym:
@@ -176,14 +194,20 @@ def _dotted(name: str) -> str:
     return name.replace("_", ".")
 
 
-def _type_of(row: Setting) -> int:
-    if row.type is int:
-        return INT if row.valid[1] <= INT32_MAX else LONG
-    kinds: Mapping[Any, int] = {bool: BOOLEAN, float: DOUBLE}
-    return LIST if row.is_list else kinds.get(row.type, STRING)
-
-
-def _server_type(row: Setting) -> int:
-    if row.name == "advertised_listeners":
+def _type_of(setting: Setting) -> int:
+    """Return Kafka's number for a setting's type."""
+    if setting.type is int:
+        return INT if setting.valid[1] <= INT32_MAX else LONG
+    if setting.is_list:
         return LIST
-    return INT if row.type is int and row.name.startswith("group_") else _type_of(row)
+    value_types: Mapping[Any, int] = {bool: BOOLEAN, float: DOUBLE}
+    return value_types.get(setting.type, STRING)
+
+
+def _server_type(setting: Setting) -> int:
+    """Like `_type_of`, with the exceptions that Kafka has for a broker's settings."""
+    if setting.name == "advertised_listeners":
+        return LIST
+    if setting.type is int and setting.name.startswith("group_"):
+        return INT
+    return _type_of(setting)

@@ -3,6 +3,9 @@
 As in Kafka, a malformed request or an unknown version closes the connection. ApiVersions is the exception: a client
 sends it first, in its newest version. If that is too new for the server, the response is an error in version 0, with
 the versions that the server supports.
+
+Responses stay *pending* while further pipelined requests are waiting, so that consecutive Produce requests are appended
+together. This code runs for every request, so it makes as few calls as it can.
 """
 
 import asyncio
@@ -38,9 +41,10 @@ MAX_TURN_ITEMS: Final = 64
 
 
 class _Pending(NamedTuple):
-    """A response to send, a function that waits for it, or None if the request has none."""
+    """A request that has been handled, and whose response has not been sent yet."""
 
     response: Any
+    """The response, a function that waits for it, or None if the request has none."""
     endpoint: Endpoint
     version: int
     correlation_id: int
@@ -71,7 +75,10 @@ class ClientConnection:
         try:
             while (request := await self._stream.next()) is not None:
                 self._pending_bytes += len(request)
-                await (self._log_in if self._authentication.awaits_bare_message else self._handle)(request)
+                if self._authentication.awaits_bare_message:
+                    await self._log_in(request)
+                else:
+                    await self._handle(request)
                 if not self._stream.has_next() or self._pending_bytes > MAX_PENDING_BYTES:
                     await self._respond()
                 if self._turn_items > MAX_TURN_ITEMS:
@@ -97,20 +104,31 @@ class ClientConnection:
             self._stream.end()  # not `drop`: a user that has deleted itself still gets that response
 
     async def _handle(self, request: bytes | memoryview) -> None:
+        """Decode a request, run its handler, and add its response to the pending ones."""
         started = clock.monotonic()
-        header, at = decode_header(request)
-        endpoint, version = ENDPOINTS.get(header.api_key), header.api_version
+        header, body_start = decode_header(request)
+        endpoint = ENDPOINTS.get(header.api_key)
+        version = header.api_version
         if endpoint is None:
             raise UnsupportedError(f"it sent a request of API {header.api_key}, which is not served")
-        api, is_known = endpoint.api, endpoint.api.has_version(version)
-        if not is_known and api is not API_VERSIONS:
-            first, last = api.first, api.last
-            raise UnsupportedError(f"it sent {api.request.__name__} {version}, where {first} to {last} are served")
+        api = endpoint.api
+        is_known_version = api.has_version(version)
+        if not is_known_version and api is not API_VERSIONS:
+            raise UnsupportedError(
+                f"it sent {api.request.__name__} {version}, where {api.first} to {api.last} are served"
+            )
+
         await self._check_login(endpoint)
-        message, pool = self._decode(endpoint, request, at, version) if is_known else (ApiVersionsRequest(), READS)
+        if is_known_version:
+            message, pool = self._decode(endpoint, request, body_start, version)
+        else:
+            message = ApiVersionsRequest()
+            pool = READS
         if not endpoint.is_pipelined:
             await self._respond()
-        client_id, faults = header.client_id or "", self._broker.faults
+
+        client_id = header.client_id or ""
+        faults = self._broker.faults
         injection = Injection(faults, api.key) if faults.pending else None
         call = Call(self._broker, self._authentication, version, client_id, endpoint.permissions, pool, injection)
         try:
@@ -121,8 +139,10 @@ class ClientConnection:
             if not self._stream.is_ended:
                 raise
             return  # the client no longer waits: see `RequestStream.cancelable`
+
         self._broker.request_count += 1
-        version = version if is_known else 0
+        if not is_known_version:
+            version = 0
         self._pending.append(
             _Pending(response, endpoint, version, header.correlation_id, client_id, len(request), injection, started)
         )
@@ -139,6 +159,7 @@ class ClientConnection:
             await self._stream.respond([SIZE.pack(len(reply)) + reply])
 
     async def _check_login(self, endpoint: Endpoint) -> None:
+        """Raise `AuthenticationError` if the request needs a login, or if the peer takes too many to log in."""
         if endpoint.needs_login:
             await self._authentication.check(endpoint.api.request.__name__)
         elif not self._stream.is_trusted:
@@ -146,14 +167,16 @@ class ClientConnection:
             if self._login_requests > MAX_LOGIN_REQUESTS:
                 raise AuthenticationError(f"it sent {MAX_LOGIN_REQUESTS} requests without logging in")
 
-    def _decode(self, endpoint: Endpoint, request: bytes | memoryview, at: int, version: int) -> tuple[Any, str]:
+    def _decode(
+        self, endpoint: Endpoint, request: bytes | memoryview, body_start: int, version: int
+    ) -> tuple[Any, str]:
         """Return a request's message and its thread pool. Raises `InvalidRequestError` if it exceeds a limit."""
         api = endpoint.api
         if endpoint.max_bytes is not None and len(request) > endpoint.max_bytes:
             raise InvalidRequestError(
                 f"it sent a {api.request.__name__} of {len(request)} bytes, where {endpoint.max_bytes} are allowed"
             )
-        message, items = api.decode_counting(request, at, version, endpoint.max_items)
+        message, items = api.decode_counting(request, body_start, version, endpoint.max_items)
         if endpoint.merges_repeats:
             without_repeats(message)
         self._turn_items += 1 + items + len(request) // KIB
@@ -163,37 +186,42 @@ class ClientConnection:
         """Send the pending responses, in the order of their requests."""
         self._pending_bytes = 0
         while self._pending:
-            one = self._pending.popleft()
-            response = await one.response() if callable(one.response) else one.response
-            counters = self._broker.counters.apis[one.endpoint.api.key]
-            counters.record(clock.monotonic() - one.started, response, one.version)
-            if one.response is None:
+            pending = self._pending.popleft()
+            response = pending.response
+            if callable(response):
+                response = await response()
+            counters = self._broker.counters.apis[pending.endpoint.api.key]
+            counters.record(clock.monotonic() - pending.started, response, pending.version)
+            if pending.response is None:
                 continue
-            fault = None if one.injection is None else one.injection.response_fault
-            if fault is not None and fault.drops_response:
-                self._stream.drop("a test has dropped a response")
-                continue
-            if fault is not None:
+
+            if pending.injection is not None and pending.injection.response_fault is not None:
+                fault = pending.injection.response_fault
+                if fault.drops_response:
+                    self._stream.drop("a test has dropped a response")
+                    continue
                 await self._pause(fault.delay_seconds * 1000)
-            chunks = [] if response is None else one.encode(response)
-            wait_ms = self._wait_ms(one, chunks)
+
+            chunks = [] if response is None else pending.encode(response)
+            wait_ms = self._wait_ms(pending, chunks)
             if wait_ms and response is not None:
                 response.throttle_time_ms = wait_ms
-                chunks = one.encode(response)
+                chunks = pending.encode(response)
             if chunks:
                 await self._stream.respond(chunks)
             if wait_ms:
                 await self._pause(wait_ms)
 
-    def _wait_ms(self, one: _Pending, chunks: list[Chunk]) -> int:
+    def _wait_ms(self, pending: _Pending, chunks: list[Chunk]) -> int:
         """Return the client's throttle time for the bytes that it sent or will receive, or that were written for it."""
-        quota, owed_ms = one.endpoint.quota, self._stream.owed_ms
+        quota = pending.endpoint.quota
+        owed_ms = self._stream.owed_ms
         self._stream.owed_ms = 0
         if quota is None or not self._broker.authorizer.known.quotas:
             return 0
         user = self._authentication.client.user
-        size = one.request_size if quota == PRODUCER else sum(map(len, chunks))
-        return max(owed_ms, self._broker.throttle.wait_ms(quota, user, one.client_id, size))
+        size = pending.request_size if quota == PRODUCER else sum(map(len, chunks))
+        return max(owed_ms, self._broker.throttle.wait_ms(quota, user, pending.client_id, size))
 
     async def _pause(self, wait_ms: float) -> None:
         """Handle no requests for `wait_ms`, or until the client disconnects or the server stops."""

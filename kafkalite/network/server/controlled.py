@@ -20,7 +20,7 @@ from kafkalite.system import clock
 
 T = TypeVar("T")
 
-API_KEYS: Final = {one.api.request.__name__.removesuffix("Request"): key for key, one in ENDPOINTS.items()}
+API_KEYS: Final = {endpoint.api.request.__name__.removesuffix("Request"): key for key, endpoint in ENDPOINTS.items()}
 TOPIC_APIS: Final = (
     *("Produce", "Fetch", "ListOffsets", "Metadata", "OffsetCommit", "AddPartitionsToTxn", "TxnOffsetCommit"),
     *("ShareFetch", "ShareAcknowledge", "CreateTopics", "DeleteTopics", "CreatePartitions", "DeleteRecords"),
@@ -68,11 +68,14 @@ class ControlledServer:
         self._faults = Faults()
         self._clock_changes = contextlib.ExitStack()
         self._server: Server | None = None
-        self.host, self.port, self.bootstrap = "127.0.0.1", 0, ""
+        self.host = "127.0.0.1"
+        self.port = 0
+        self.bootstrap = ""
         self.start()
 
     def __repr__(self) -> str:
-        return f"<ControlledServer at {self.bootstrap}{', stopped' if self._server is None else ''}>"
+        state = ", stopped" if self._server is None else ""
+        return f"<ControlledServer at {self.bootstrap}{state}>"
 
     def __enter__(self) -> Self:
         return self
@@ -82,9 +85,12 @@ class ControlledServer:
 
     def _attach(self, broker: Broker, listener: SocketListener) -> None:
         broker.faults = self._faults
-        self._broker, self._listener, self._loop = broker, listener, asyncio.get_running_loop()
+        self._broker = broker
+        self._listener = listener
+        self._loop = asyncio.get_running_loop()
 
     def _in_loop(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a coroutine function in the server's event loop, and wait for its result."""
         if self._loop.is_closed():
             raise ClosedError("the server is stopped: call start() first, while the store is open")
         return asyncio.run_coroutine_threadsafe(work(), self._loop).result()
@@ -117,7 +123,8 @@ class ControlledServer:
             ConfigError: An argument is invalid, or the API does not support it.
         """
         code = ErrorCode.__members__.get(error) if isinstance(error, str) else error
-        if not isinstance(code, int) or isinstance(code, bool) or not code or not -1 <= code < 2**15:
+        is_integer = isinstance(code, int) and not isinstance(code, bool)
+        if not (is_integer and code and -1 <= code < 2**15):
             raise ConfigError(
                 f"error={error!r} is not valid: pass a name or code such as 'NOT_LEADER_OR_FOLLOWER' or 6"
             )
@@ -251,7 +258,8 @@ class ControlledServer:
             self._server = Server(
                 self._store, self.host, self.port, self._settings, None, insecure=False, on_start=self._attach
             )
-            self.port, self.bootstrap = self._server.port, self._server.bootstrap
+            self.port = self._server.port
+            self.bootstrap = self._server.bootstrap
 
     def restart(self) -> None:
         """Stop and start. Records, offsets, members and open transactions survive, as on Kafka."""

@@ -36,6 +36,7 @@ class Endpoint:
     max_bytes: int | None = MAX_REQUEST_BYTES
     """None leaves it to `socket_request_max_bytes`."""
     merges_repeats: bool = False
+    """Whether entries that name the same resource are merged before the handler runs (`limits.without_repeats`)."""
     on_error: Callable[[KafkaliteError], int] | None = None
     """Returns the response's error code if the handler raises. Without it, an error closes the connection."""
     quota: str | None = None
@@ -50,19 +51,25 @@ class Endpoint:
 
     def __call__(self, handler: Handler) -> Self:
         """Set the handler. A plain function is blocking, and runs in the request's thread pool."""
-        self.handler, self.is_blocking = handler, not iscoroutinefunction(handler)
+        self.handler = handler
+        self.is_blocking = not iscoroutinefunction(handler)
         return self
 
     async def run(self, request: Any, call: Call) -> Any:
         """Run the handler, and return its response."""
         try:
-            return await (call.run(self.handler, request, call) if self.is_blocking else self.handler(request, call))
+            if self.is_blocking:
+                return await call.run(self.handler, request, call)
+            return await self.handler(request, call)
         except KafkaliteError as error:
             if self.on_error is None:
                 raise
-            message = {"error_message": str(error)} if hasattr(self.api.response, "error_message") else {}
-            return self.api.response(error_code=self.on_error(error), **message)
+            if hasattr(self.api.response, "error_message"):
+                return self.api.response(error_code=self.on_error(error), error_message=str(error))
+            return self.api.response(error_code=self.on_error(error))
 
     def pool_for(self, items: int, size: int) -> str:
         """Return the pool for a request with this many items and bytes."""
-        return LARGE_REQUEST_POOLS.get(self.pool, self.pool) if items > LARGE_ITEMS or size > LARGE_BYTES else self.pool
+        if items > LARGE_ITEMS or size > LARGE_BYTES:
+            return LARGE_REQUEST_POOLS.get(self.pool, self.pool)
+        return self.pool

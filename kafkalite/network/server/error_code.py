@@ -47,8 +47,9 @@ def coordinator_code_of(error: KafkaliteError) -> int:
 
 def fencing_code_of(error: KafkaliteError, *, has_producer_fenced: bool) -> int:
     """Return the code for a transaction's error. Older versions report fencing as INVALID_PRODUCER_EPOCH."""
-    is_old = isinstance(error, ProducerFencedError) and not has_producer_fenced
-    return ErrorCode.INVALID_PRODUCER_EPOCH if is_old else coordinator_code_of(error)
+    if isinstance(error, ProducerFencedError) and not has_producer_fenced:
+        return ErrorCode.INVALID_PRODUCER_EPOCH
+    return coordinator_code_of(error)
 
 
 def abortable(code: int) -> int:

@@ -1,4 +1,4 @@
-"""Helpers for the handlers of kafkalite's own APIs: errors as a `ErrorDetails`, and topics by name and id."""
+"""Helpers for the handlers of kafkalite's own APIs: errors as `ErrorDetails`, and topics by name and id."""
 
 from collections.abc import Callable
 from typing import Final, TypeVar
@@ -31,8 +31,8 @@ async def on_leader(
 ) -> R | ErrorDetails:
     """Run `work` in a thread if this broker is the leader, and return its result or its error.
 
-    It sees all commits that were acknowledged before, unless `verifies_leadership` is false: storing a commit is a
-    proof too.
+    `work` sees all commits that were acknowledged before. Work that commits can pass `verifies_leadership=False`,
+    because only the leader can store a commit.
     """
 
     def verified() -> R:
@@ -49,15 +49,25 @@ async def on_leader(
 
 def failure_of(error: KafkaliteError, call: Call) -> ErrorDetails:
     """Describe an error to a client, without the store's path."""
-    kind = CorruptRecordError if isinstance(error, CorruptRecordError) else type(error)  # not an internal subclass
+    error_class = type(error)
     if isinstance(error, RefusalError):
-        kind = StorePermissionError if error.kafka_code in AUTHORIZATION_ERRORS.values() else ConfigError
+        error_class = StorePermissionError if error.kafka_code in AUTHORIZATION_ERRORS.values() else ConfigError
+    elif isinstance(error, CorruptRecordError):
+        error_class = CorruptRecordError  # Clients do not know its internal subclasses.
+
+    expected = actual = -1
+    if isinstance(error, OffsetConflictError):
+        expected = error.expected
+        actual = error.actual
+
     message = str(error).replace(str(call.broker.engine.place.path), "<store>")[:MAX_MESSAGE_LENGTH]
-    expected, actual = (error.expected, error.actual) if isinstance(error, OffsetConflictError) else (-1, -1)
     return ErrorDetails(
-        error_code=code_of(error), error_class=kind.__name__, expected=expected, actual=actual,
+        error_code=code_of(error),
+        error_class=error_class.__name__,
+        expected=expected,
+        actual=actual,
         error_message=message.encode(errors="replace").decode(),
-    )  # fmt: skip
+    )
 
 
 def authorized_topic(call: Call, name: str, topic_id: bytes, operation: AclOperation | None = None) -> TopicState:

@@ -52,12 +52,15 @@ class Faults:
             self.pending = ()
 
     def take(self, api_key: int, topic: str | None, *, is_error: bool) -> Fault | None:
-        """Count a request against the first fault that matches. Without `topic`, only one for all topics does."""
+        """Count a request against the first fault that matches it, and return that fault.
+
+        If `topic` is None, only a fault for all topics matches.
+        """
         with self._lock:
             for fault in self.pending:
                 if fault.api_key == api_key and fault.topic in (None, topic) and bool(fault.error_code) == is_error:
                     fault.count += 1
-                    self.pending = tuple(one for one in self.pending if one.is_pending)
+                    self.pending = tuple(other for other in self.pending if other.is_pending)
                     return fault
         return None
 
@@ -66,17 +69,22 @@ class Injection:
     """The faults of one request: errors, and at most one delay or lost response."""
 
     def __init__(self, faults: Faults, api_key: int) -> None:
-        self._faults, self._api_key = faults, api_key
+        self._faults = faults
+        self._api_key = api_key
         self._errors: dict[str | None, int] = {}
+        """The error codes that this request has taken, by topic. The key None stands for the whole request."""
         self.response_fault = faults.take(api_key, None, is_error=False)
 
     def check(self, kind: ResourceType, name: str) -> None:
         """Raise `RefusalError` if the request is to fail for this resource."""
         topic = name if kind == "TOPIC" else None
-        self.response_fault = self.response_fault or self._faults.take(self._api_key, topic, is_error=False)
+        if self.response_fault is None:
+            self.response_fault = self._faults.take(self._api_key, topic, is_error=False)
+
         if self._errors.keys().isdisjoint((None, topic)):
             fault = self._faults.take(self._api_key, topic, is_error=True)
             if fault is None:
                 return
             self._errors[fault.topic] = fault.error_code
-        raise RefusalError(self._errors.get(topic) or self._errors[None], "a test has injected this error")
+        error_code = self._errors[topic if topic in self._errors else None]
+        raise RefusalError(error_code, "a test has injected this error")

@@ -27,11 +27,15 @@ async def forward(api: Api, request: Any, call: Call) -> Any:
     cluster = call.broker.cluster
     if cluster is None or cluster.is_leading:
         return None
+
     is_flexible = call.version >= api.flexible
     body = b"".join(encode(request, call.version, is_flexible=is_flexible))
     envelope = ForwardedRequest(api.key, call.version, call.client_id, call.client.principal, call.client.host, body)
     response = await asyncio.to_thread(cluster.forward, envelope)  # a slow leader must not occupy the broker's threads
-    return None if response is None else decode(api.response, response, 0, call.version, is_flexible=is_flexible)[0]
+    if response is None:
+        return None
+    message, _ = decode(api.response, response, 0, call.version, is_flexible=is_flexible)
+    return message
 
 
 async def handle(endpoint: Endpoint, request: Any, call: Call) -> Any:
@@ -49,7 +53,8 @@ async def handle(endpoint: Endpoint, request: Any, call: Call) -> Any:
 
 async def handle_forwarded(broker: Broker, endpoint: Endpoint, envelope: ForwardedRequest) -> bytes:
     """Handle a forwarded request on the leader, and return the response body. `Call.stream` is unavailable."""
-    api, version = endpoint.api, envelope.version
+    api = endpoint.api
+    version = envelope.version
     login = _Login(ClientIdentity(envelope.principal, envelope.host))
     call = Call(broker, cast("Any", login), version, envelope.client_id, endpoint.permissions)
     response = await handle(endpoint, api.decode_request(envelope.body, 0, version), call)

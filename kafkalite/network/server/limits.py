@@ -25,7 +25,7 @@ from kafkalite.system.loop.threads import COMMITS, MAINTENANCE, READS, SCANS
 MAX_REQUEST_ITEMS: Final = 1 << 17
 """Items of a request that lists topics and partitions."""
 MAX_PRODUCE_ITEMS: Final = 1 << 15
-"""Topics and batches of a Produce request. One of the clients' default size, 1 MiB, holds 15,000 batches at most."""
+"""Topics and batches of a Produce request. A request of the clients' default size, 1 MiB, has at most 15,000."""
 MAX_ENTRIES: Final = 10_000
 """Items of a request in which each takes a commit, or describes a whole group."""
 MAX_FILTERS: Final = 1000
@@ -39,13 +39,13 @@ LARGE_BYTES: Final = 2 * MIB
 """A request with more items or bytes than this runs in the pool for large requests."""
 LARGE_REQUEST_POOLS: Final = {READS: SCANS, COMMITS: MAINTENANCE}
 MAX_WRITTEN_ENTRIES: Final = 8_000_000
-"""Records and headers of a request that writes: a base, more for each byte of its batches, and a ceiling."""
+"""The most records and headers that a request may write. Below that, `produce_budget` grows with the request's size."""
 BASE_DECOMPRESSED_BYTES: Final = 64 * MIB
 DECOMPRESSED_PER_BYTE: Final = 100
 MAX_DECOMPRESSED_BYTES: Final = GIB
-"""The same for its decompressed bytes."""
+"""What a request's batches may decompress to: a base, more for each of their bytes, and a ceiling."""
 SMALL_COMMIT_BYTES: Final = 128 * KIB
-"""A smaller Commit request gets only its share of the bases. kafkalite's client then sends the batches uncompressed."""
+"""A smaller Commit request gets only a share of the base budget. kafkalite's client then sends it uncompressed."""
 READ_ENTRIES: Final = 100_000
 READ_BYTES: Final = 32 * MIB
 """A read decodes no further batch after this many records and headers, or decompressed bytes."""
@@ -55,11 +55,10 @@ QUICK_BYTES: Final = 256 * KIB
 
 
 def produce_budget(size: int, share: float = 1) -> Budget:
-    """Return the work allowed for validating a request whose batches have `size` bytes."""
-    return Budget(
-        min(int(share * BASE_ENTRIES) + ENTRIES_PER_BYTE * size, MAX_WRITTEN_ENTRIES),
-        min(int(share * BASE_DECOMPRESSED_BYTES) + DECOMPRESSED_PER_BYTE * size, MAX_DECOMPRESSED_BYTES),
-    )
+    """Return the work allowed for validating batches of `size` bytes, with this `share` of the base budget."""
+    entries = int(share * BASE_ENTRIES) + ENTRIES_PER_BYTE * size
+    decompressed_bytes = int(share * BASE_DECOMPRESSED_BYTES) + DECOMPRESSED_PER_BYTE * size
+    return Budget(min(entries, MAX_WRITTEN_ENTRIES), min(decompressed_bytes, MAX_DECOMPRESSED_BYTES))
 
 
 def commit_budget(size: int) -> Budget:
@@ -81,7 +80,7 @@ _IDENTIFYING_FIELDS: Final = {
 
 def without_repeats(message: Struct) -> None:
     """Make the arrays of a request name each resource once. The first entry gets the arrays of later ones."""
-    for name in _fields(type(message))[1]:
+    for name in _fields(type(message)).arrays:
         items = getattr(message, name)
         if not items:
             continue
@@ -91,32 +90,46 @@ def without_repeats(message: Struct) -> None:
         if len(items) > 1:
             items = _merged(items)
             setattr(message, name, items)
-        if _fields(type(items[0]))[1]:
+        if _fields(type(items[0])).arrays:
             for item in items:
                 without_repeats(item)
 
 
 def _merged(items: Sequence[Struct]) -> list[Struct]:
-    naming, arrays = _fields(type(items[0]))
+    """Return the first entry of each resource, with the arrays of all its entries concatenated."""
+    identifying, arrays = _fields(type(items[0]))
     by_resource: dict[tuple[Any, ...], list[Struct]] = {}
     for item in items:
-        by_resource.setdefault(tuple([getattr(item, name) for name in naming]), []).append(item)
-    for same in by_resource.values():
-        for name in arrays if len(same) > 1 else ():
-            parts = [getattr(item, name) for item in same]
-            setattr(same[0], name, None if None in parts else [one for part in parts for one in part])  # null is "all"
-    return [same[0] for same in by_resource.values()]
+        resource = tuple([getattr(item, name) for name in identifying])
+        by_resource.setdefault(resource, []).append(item)
+
+    for repeats in by_resource.values():
+        if len(repeats) == 1:
+            continue
+        for name in arrays:
+            parts = [getattr(item, name) for item in repeats]
+            if None in parts:  # A null array means "all".
+                setattr(repeats[0], name, None)
+            else:
+                setattr(repeats[0], name, [element for part in parts for element in part])
+    return [repeats[0] for repeats in by_resource.values()]
 
 
-_FIELDS: Final[dict[type[Struct], tuple[list[str], list[str]]]] = {}
+class _FieldNames(NamedTuple):
+    identifying: list[str]
+    arrays: list[str]
 
 
-def _fields(kind: type[Struct]) -> tuple[list[str], list[str]]:
+_FIELDS: Final[dict[type[Struct], _FieldNames]] = {}
+
+
+def _fields(struct: type[Struct]) -> _FieldNames:
     """Return the names of a struct's identifying fields, and of its arrays."""
-    if kind not in _FIELDS:
-        naming = [one.name for one in fields_of(kind) if one.name in _IDENTIFYING_FIELDS]
-        _FIELDS[kind] = naming, [one.name for one in fields_of(kind) if type(one.type) is Array]
-    return _FIELDS[kind]
+    if struct not in _FIELDS:
+        identifying = [field.name for field in fields_of(struct) if field.name in _IDENTIFYING_FIELDS]
+        arrays = [field.name for field in fields_of(struct) if type(field.type) is Array]
+        _FIELDS[struct] = _FieldNames(identifying, arrays)
+    return _FIELDS[struct]
 
 
 STORE_DESCRIPTORS: Final = MAX_MAPS + 64
@@ -139,4 +152,4 @@ def descriptors() -> Descriptors:
     if disk.open_file_limit() == MACOS_OPEN_FILES:
         disk.raise_open_file_limit()
     eighth = max(4, (disk.open_file_limit() - STORE_DESCRIPTORS) // 8)
-    return Descriptors(5 * eighth, 2 * eighth, eighth)
+    return Descriptors(connections=5 * eighth, members=2 * eighth, http=eighth)

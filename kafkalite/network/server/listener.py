@@ -108,22 +108,38 @@ class SocketListener:
             self._loop.remove_reader(self._socket)
             self._loop.call_later(SWEEP_SECONDS, self._listen)
             return
+
         settings = self._broker.settings
-        max_bytes, idle_seconds = settings["socket_request_max_bytes"], settings["connections_max_idle_ms"] / 1000
+        max_bytes = settings["socket_request_max_bytes"]
+        idle_seconds = settings["connections_max_idle_ms"] / 1000
         stream = RequestStream(max_bytes, idle_seconds, self._buffers, self._logged_in)
         stream.is_trusted = not self._requires_login()
-        is_full = len(self._peers) >= self._max_connections + (0 if stream.is_trusted else LOGIN_SLOTS)
-        has_room = not is_full or self._replace_unverified()
-        if not has_room and not (stream.is_trusted and self._replace_idlest(None, peer[0])):
+        if not self._make_room(stream, peer[0]):
             rarely.warning("refused a connection from %s: max_connections=%s", peer, self._max_connections)
             accepted.close()
             return
+
         accepted.setblocking(False)
-        accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio does not, for a socket made elsewhere
+        # asyncio sets this option only for the sockets that it has created.
+        accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._sockets.add(accepted)
         task = self._loop.create_task(self._serve(accepted, stream))
-        self._streams[task], self._peers[stream] = stream, _Accepted(accepted, peer[0])
+        self._streams[task] = stream
+        self._peers[stream] = _Accepted(accepted, peer[0])
         task.add_done_callback(self._forget)
+
+    def _make_room(self, stream: RequestStream, host: str) -> bool:
+        """Return whether a new connection fits, after closing another one if that is necessary and allowed."""
+        limit = self._max_connections
+        if not stream.is_trusted:
+            limit += LOGIN_SLOTS
+        if len(self._peers) < limit:
+            return True
+        if self._replace_unverified():
+            return True
+        if not stream.is_trusted:
+            return False
+        return self._replace_idlest(None, host)
 
     def _forget(self, task: "asyncio.Task[None]") -> None:
         stream = self._streams.pop(task)
@@ -140,7 +156,9 @@ class SocketListener:
 
     def _logged_in(self, stream: RequestStream) -> None:
         """Keep a connection that has logged in, if there is room for it."""
-        if stream not in self._peers or len(self._peers) <= self._max_connections or self._replace_unverified():
+        if stream not in self._peers or len(self._peers) <= self._max_connections:
+            return
+        if self._replace_unverified():
             return
         if not self._replace_idlest(stream.user, self._peers[stream].host):
             rarely.warning("refused a connection from %s: max_connections=%s", stream.user, self._max_connections)
@@ -149,12 +167,16 @@ class SocketListener:
     def _replace_unverified(self) -> bool:
         """Close the oldest unverified connection of the address that has the most. Return whether there was one."""
         unverified = {
-            one: peer.host for one, peer in self._peers.items() if not (one.is_trusted and one.has_sent_request)
+            stream: peer.host
+            for stream, peer in self._peers.items()
+            if not (stream.is_trusted and stream.has_sent_request)
         }
-        if unverified:
-            [(busiest, _)] = Counter(unverified.values()).most_common(1)
-            self._evict(next(one for one, host in unverified.items() if host == busiest))
-        return bool(unverified)
+        if not unverified:
+            return False
+        [(busiest, _)] = Counter(unverified.values()).most_common(1)
+        oldest = next(stream for stream, host in unverified.items() if host == busiest)
+        self._evict(oldest)
+        return True
 
     def _replace_idlest(self, user: str | None, host: str) -> bool:
         """Close a connection of the client that has the most, if it has more than this one; return whether it did."""
@@ -163,7 +185,8 @@ class SocketListener:
         [(busiest, count)] = counts.most_common(1)
         if count <= counts[user, host] + 1:
             return False
-        self._evict(max((one for one, owner in owners.items() if owner == busiest), key=RequestStream.idle_seconds))
+        candidates = [stream for stream, owner in owners.items() if owner == busiest]
+        self._evict(max(candidates, key=RequestStream.idle_seconds))
         return True
 
     def _evict(self, stream: RequestStream) -> None:
@@ -176,13 +199,15 @@ class SocketListener:
 
     async def _serve(self, accepted: socket.socket, stream: RequestStream) -> None:
         context = None if self._tls is None else self._tls()
+        handshake_timeout = None if context is None else TRANSFER_SECONDS
         try:
             await self._loop.connect_accepted_socket(
-                lambda: stream, accepted, ssl=context, ssl_handshake_timeout=TRANSFER_SECONDS if context else None
+                lambda: stream, accepted, ssl=context, ssl_handshake_timeout=handshake_timeout
             )
         except OSError as error:  # including TLS errors
             rarely.info("a client could not connect: %s", str(error))
             return
+
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(stream.transport.abort)
             connection = ClientConnection(stream, self._broker)

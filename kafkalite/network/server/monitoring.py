@@ -39,8 +39,8 @@ class ApiCounters:
             for name in codes:
                 if code := getattr(item, name):
                     self.errors[code] += 1
-            for name, inner in arrays:
-                self._count_errors(getattr(item, name) or (), inner)
+            for name, inner_fields in arrays:
+                self._count_errors(getattr(item, name) or (), inner_fields)
 
 
 _ErrorFields = tuple[tuple[str, ...], tuple[tuple[str, "_ErrorFields"], ...]]
@@ -49,14 +49,14 @@ _ErrorFields = tuple[tuple[str, ...], tuple[tuple[str, "_ErrorFields"], ...]]
 
 @cache
 def _error_fields(struct: Any, version: int) -> _ErrorFields:
-    present = [one for one in fields_of(struct) if version in one.versions]
+    present = [declared for declared in fields_of(struct) if version in declared.versions]
     arrays = (
-        (one.name, _error_fields(cast("Any", one.type.item), version))
-        for one in present
-        if isinstance(one.type, Array) and isinstance(one.type.item, type)
+        (declared.name, _error_fields(cast("Any", declared.type.item), version))
+        for declared in present
+        if isinstance(declared.type, Array) and isinstance(declared.type.item, type)
     )
-    codes = tuple(one.name for one in present if one.name.endswith("error_code"))
-    return codes, tuple((name, inner) for name, inner in arrays if any(inner))
+    codes = tuple(declared.name for declared in present if declared.name.endswith("error_code"))
+    return codes, tuple((name, inner_fields) for name, inner_fields in arrays if any(inner_fields))
 
 
 @dataclass(slots=True)
@@ -73,8 +73,10 @@ class Counters:
 
     def record_in_sync(self, before: Collection[str], after: Collection[str]) -> None:
         """Count a change of the in-sync replicas that this host made."""
-        self.isr_shrinks += any(one not in after for one in before)
-        self.isr_expands += any(one not in before for one in after)
+        if any(replica not in after for replica in before):
+            self.isr_shrinks += 1
+        if any(replica not in before for replica in after):
+            self.isr_expands += 1
 
     def record_election(self, seconds: float) -> None:
         """Count an election that this host won, `seconds` before it accepted appends."""

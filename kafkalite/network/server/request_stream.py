@@ -8,6 +8,8 @@ The cost of a peer is limited. A request has a maximum size, and its memory is a
 responses to read, none of its requests is handled. A peer that is overdue (`is_overdue`) is dropped.
 
 Large requests and responses of all connections share one budget (`Buffers`).
+
+`RequestStream` runs for every request, so it makes as few calls and copies as it can.
 """
 
 import asyncio
@@ -63,7 +65,8 @@ class Buffers:
         """Count a connection that holds more than before. Over the budget, drop the peers that are slowest."""
         self._streams[stream] = None
         free = self.free_bytes()
-        for slow in [one for one in self._streams if one.is_transferring()]:
+        transferring = [other for other in self._streams if other.is_transferring()]
+        for slow in transferring:
             if free >= 0:
                 break
             free += slow.held_bytes()
@@ -79,6 +82,7 @@ class RequestStream(asyncio.BufferedProtocol):
 
     transport: asyncio.Transport
     _under_tls: asyncio.Transport | None
+    """The socket's own transport, if `transport` encrypts."""
 
     def __init__(
         self, max_request_bytes: int, idle_seconds: float, buffers: Buffers, on_login: Callable[["RequestStream"], None]
@@ -91,9 +95,11 @@ class RequestStream(asyncio.BufferedProtocol):
         """Whether a whole request has arrived."""
         self.is_trusted = False
         """Whether the peer may use the server, send large requests and be silent for long."""
+
         self._max_request_bytes = max_request_bytes
         self._idle_seconds = idle_seconds
         self._loop = asyncio.get_running_loop()
+
         self._buffer = bytearray(RECEIVE_BUFFER_BYTES)
         self._filled = 0
         self._needed = 0
@@ -102,6 +108,7 @@ class RequestStream(asyncio.BufferedProtocol):
         self._waiting_bytes = 0
         self._changed: asyncio.Future[None] | None = None
         """The future that the task awaits until a request arrives, or the peer reads."""
+
         self._connected_at = self._waits_since = self._loop.time()
         self._unsent_bytes = 0
         """What `_write_buffer_size` was when the peer's progress was last recorded."""
@@ -109,7 +116,9 @@ class RequestStream(asyncio.BufferedProtocol):
         self._handled_bytes = 0
         """Size of the request that the task is working on."""
         self._is_full = False
+        """Whether the peer has too many bytes of responses to read."""
         self._cancelable_task: asyncio.Task[object] | None = None
+
         self.owed_ms = 0
         """The throttle time that the next response has because of `Call.charge`."""
         self.is_ended = False
@@ -127,7 +136,8 @@ class RequestStream(asyncio.BufferedProtocol):
         """Set up the transport."""
         assert isinstance(transport, asyncio.Transport)
         self.transport = transport
-        self._under_tls = getattr(getattr(transport, "_ssl_protocol", None), "_transport", None)
+        tls_protocol = getattr(transport, "_ssl_protocol", None)
+        self._under_tls = getattr(tls_protocol, "_transport", None)
         transport.set_write_buffer_limits(high=MAX_UNREAD_BYTES)
 
     def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002  (asyncio passes it)
@@ -140,13 +150,19 @@ class RequestStream(asyncio.BufferedProtocol):
         """Take the complete requests out of the buffer."""
         self._record_progress(nbytes, restarts=not self._filled)
         self._filled += nbytes
-        start, self._needed = 0, SIZE.size
+
+        start = 0
+        self._needed = SIZE.size
         while self._filled - start >= SIZE.size:
             (size,) = SIZE.unpack_from(self._buffer, start)
             limit = self._max_request_bytes if self.is_trusted else UNTRUSTED_BYTES
             if not MIN_REQUEST_BYTES <= size <= limit:
-                what = f"it announced a request of {size} bytes, where {MIN_REQUEST_BYTES} to {limit} are allowed"
-                self.drop(UNEXPECTED_TLS if size >> 16 == TLS_HANDSHAKE else what)
+                if size >> 16 == TLS_HANDSHAKE:
+                    self.drop(UNEXPECTED_TLS)
+                else:
+                    self.drop(
+                        f"it announced a request of {size} bytes, where {MIN_REQUEST_BYTES} to {limit} are allowed"
+                    )
                 return
             self._needed = SIZE.size + size
             if self._filled - start < self._needed:
@@ -154,7 +170,9 @@ class RequestStream(asyncio.BufferedProtocol):
             self._add(memoryview(self._buffer)[start + SIZE.size : start + self._needed])
             start += self._needed
             self._needed = SIZE.size
-        if start or self._needed > len(self._buffer) == RECEIVE_BUFFER_BYTES:
+
+        needs_own_buffer = self._needed > len(self._buffer) == RECEIVE_BUFFER_BYTES
+        if start or needs_own_buffer:
             self._begin_request(self._buffer[start : self._filled])
         if self._filled == len(self._buffer) > SMALL_BYTES:  # `get_buffer` will double it
             self._buffers.add(self)
@@ -162,10 +180,11 @@ class RequestStream(asyncio.BufferedProtocol):
     def eof_received(self) -> None:
         """Let the transport close itself, since the peer sends nothing more."""
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002  (as above)
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002  (asyncio passes it)
         """End the stream. Requests that have already arrived can still be read."""
         self._is_lost = True
-        self._buffer, self._filled = bytearray(), 0
+        self._buffer = bytearray()
+        self._filled = 0
         self.end()
 
     def pause_writing(self) -> None:
@@ -188,7 +207,8 @@ class RequestStream(asyncio.BufferedProtocol):
             await self._change()
         request = self._requests.popleft()
         self._handled_bytes = len(request)
-        before, self._waiting_bytes = self._waiting_bytes, self._waiting_bytes - len(request)
+        before = self._waiting_bytes
+        self._waiting_bytes -= len(request)
         if before > READ_AHEAD_BYTES >= self._waiting_bytes:
             self.transport.resume_reading()
         return request
@@ -205,7 +225,8 @@ class RequestStream(asyncio.BufferedProtocol):
         self.transport.writelines(chunks)
         self._unsent_bytes = self._write_buffer_size()
         if self._unsent_bytes > MAX_UNREAD_BYTES:
-            self.transport.set_write_buffer_limits(high=MAX_UNREAD_BYTES)  # `writelines` does not check in 3.12.0 to .8
+            # In Python 3.12.0 to 3.12.8, `writelines` does not check the limit. Setting the limit again does.
+            self.transport.set_write_buffer_limits(high=MAX_UNREAD_BYTES)
             self._buffers.add(self)
         while self._is_full and not self._is_lost:
             await self._change()
@@ -255,16 +276,21 @@ class RequestStream(asyncio.BufferedProtocol):
 
     def log_in(self, user: str) -> None:
         """Record that the peer has authenticated."""
-        self.user, self.is_trusted = user, True
+        self.user = user
+        self.is_trusted = True
         self._on_login(self)
 
     def held_bytes(self) -> int:
         """Return the memory used by its requests and responses. A full buffer counts with its next size."""
-        size = len(self._buffer)
-        receiving = min(self._needed, 2 * size) if self._filled == size else size
-        sending = 0 if self.transport.is_closing() else self._write_buffer_size()
-        working = self._handled_bytes + self._budgeted_bytes
-        return working + (0 if self.is_ended else receiving + self._waiting_bytes) + sending
+        held = self._handled_bytes + self._budgeted_bytes
+        if not self.transport.is_closing():
+            held += self._write_buffer_size()
+        if not self.is_ended:
+            buffer_size = len(self._buffer)
+            if self._filled == buffer_size:
+                buffer_size = min(self._needed, 2 * buffer_size)
+            held += buffer_size + self._waiting_bytes
+        return held
 
     def is_transferring(self) -> bool:
         """Return whether the peer has yet to send the rest of a request, or to read a response."""
@@ -300,25 +326,36 @@ class RequestStream(asyncio.BufferedProtocol):
         if self._is_lost:
             return 0
         size = self.transport.get_write_buffer_size()
-        return size if self._under_tls is None else size + self._under_tls.get_write_buffer_size()
+        if self._under_tls is not None:
+            size += self._under_tls.get_write_buffer_size()
+        return size
 
     def _record_progress(self, size: int = 0, *, restarts: bool) -> None:
         """Give the peer time for the `size` bytes that it has sent, and for those that it has read since the last call.
 
-        It cannot save time for later. The wait `restarts` only without unread responses: requests must not extend it.
+        A fast peer cannot save up time for later. With `restarts`, the wait for the peer begins again, but only if it
+        has no unread responses: otherwise it could keep those in memory by sending requests.
         """
         now = self._loop.time()
-        if before := self._unsent_bytes:
+        unsent_before = self._unsent_bytes
+        if unsent_before:
             self._unsent_bytes = self._write_buffer_size()
-            size += max(0, before - self._unsent_bytes)
-        is_new = restarts and not self._unsent_bytes
-        self._waits_since = now if is_new else min(now, self._waits_since + size / MIN_BYTES_PER_SECOND)
+            size += max(0, unsent_before - self._unsent_bytes)
+
+        if restarts and not self._unsent_bytes:
+            self._waits_since = now
+        else:
+            self._waits_since = min(now, self._waits_since + size / MIN_BYTES_PER_SECOND)
 
     def _add(self, request: memoryview) -> None:
         """Queue a request. One that has a buffer of its own keeps it."""
         self.has_sent_request = True
-        self._requests.append(bytes(request) if len(self._buffer) == RECEIVE_BUFFER_BYTES else request)
-        before, self._waiting_bytes = self._waiting_bytes, self._waiting_bytes + len(request)
+        if len(self._buffer) == RECEIVE_BUFFER_BYTES:
+            self._requests.append(bytes(request))
+        else:
+            self._requests.append(request)
+        before = self._waiting_bytes
+        self._waiting_bytes += len(request)
         if before <= READ_AHEAD_BYTES < self._waiting_bytes:
             self.transport.pause_reading()
         self._wake()
@@ -332,6 +369,7 @@ class RequestStream(asyncio.BufferedProtocol):
             self._buffer = _resized(received, max(RECEIVE_BUFFER_BYTES, min(self._needed, INITIAL_ALLOCATION_BYTES)))
 
     async def _change(self) -> None:
+        """Wait until a request arrives, the peer reads, or the stream ends."""
         self._record_progress(restarts=True)
         self._changed = self._loop.create_future()
         try:

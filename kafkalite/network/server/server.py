@@ -83,13 +83,13 @@ def serve(
         UnsupportedError: The `wire` extra is missing, or the store is a `kafka://` connection.
         KafkaliteError: The store cannot be opened; see `connect`.
     """
-    found = settings_table.resolved("server", settings, config)
+    server_settings = settings_table.resolved("server", settings, config)
     tls = tls_of(tls_cert, tls_key)
     if isinstance(store, Store):
-        return Server(store, host, port, found, tls, insecure=insecure)
+        return Server(store, host, port, server_settings, tls, insecure=insecure)
     opened = connect(store)
     try:
-        return Server(opened, host, port, found, tls, insecure=insecure, closes_store=True)
+        return Server(opened, host, port, server_settings, tls, insecure=insecure, closes_store=True)
     except BaseException:
         opened.close()
         raise
@@ -126,6 +126,7 @@ class Server:
     ) -> None:
         check_writable(store)
         crc32c(b"", b"")  # raises without the extra `wire`: no client could read a record
+
         self._store = store
         self._engine = engine_of(store)
         self._closes_store = closes_store
@@ -133,6 +134,7 @@ class Server:
         self._tls = tls
         self._cluster = cluster
         self._on_start = on_start
+
         listening = listen(host, port, has_tls=tls is not None, has_users=bool(store.admin.users()), insecure=insecure)
         self.host, self.port = listening.getsockname()[:2]
         started: Future[None] = Future()
@@ -146,6 +148,7 @@ class Server:
             self._thread.start()
             started.result()
             on_error.pop_all()
+
         lifecycle.reset_in_child(self._abandon)
         close_with(store, self)
         timer_of(self._engine).on_change()  # a host that has become the leader must set its timer
@@ -153,7 +156,8 @@ class Server:
             cluster.on_start(self._handle_forwarded)
 
     def __repr__(self) -> str:
-        return f"<Server of {self._store!r} at {self.bootstrap}{', closed' if self._is_closed else ''}>"
+        state = ", closed" if self._is_closed else ""
+        return f"<Server of {self._store!r} at {self.bootstrap}{state}>"
 
     @property
     def bootstrap(self) -> str:
@@ -210,11 +214,13 @@ class Server:
             started.set_exception(error)
 
     async def _serve(self, listening: socket.socket, settings: dict[str, Any], started: "Future[None]") -> None:
-        self._loop, self._ending = asyncio.get_running_loop(), asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._ending = asyncio.Event()
         versions = [
-            ApiVersion(api_key=key, min_version=one.api.first, max_version=one.api.last)
-            for key, one in ENDPOINTS.items()
+            ApiVersion(api_key=key, min_version=endpoint.api.first, max_version=endpoint.api.last)
+            for key, endpoint in ENDPOINTS.items()
         ]
+
         self._broker = Broker(self._store, settings, versions, self._cluster)
         try:
             self._listener = SocketListener(listening, self._broker, self._tls)
@@ -234,14 +240,19 @@ class Server:
 
 def listen(host: str, port: int, *, has_tls: bool, has_users: bool, insecure: bool) -> socket.socket:
     """Return a listening socket. A non-loopback address requires users and TLS, unless `insecure` is true."""
-    needs = {"TLS (tls_cert, tls_key)": has_tls, "a user (`kafkalite user add`)": has_users}
-    missing = [] if insecure else [name for name, has in needs.items() if not has]
+    missing = []
+    if not has_tls:
+        missing.append("TLS (tls_cert, tls_key)")
+    if not has_users:
+        missing.append("a user (`kafkalite user add`)")
+
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     descriptors.fill_standard()
     listening = socket.create_server((host, port), family=family)
     address = listening.getsockname()[0]
-    if not missing or ip_address(address).is_loopback:
+    if insecure or not missing or ip_address(address).is_loopback:
         return listening
+
     listening.close()
     raise ConfigError(
         f"other machines reach host={host!r}, and this server lacks {' and '.join(missing)}: add that, listen on "
