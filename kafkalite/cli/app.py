@@ -78,8 +78,8 @@ class LazyGroup(click.RichGroup):
                 raise CommandFailedError(f"kafkalite {name} {NETWORK_IS_MISSING}")
 
             names = self.list_commands(ctx)
-            near = get_close_matches(name, names, n=1)
-            hint = f"did you mean {near[0]!r}?" if near else f"there are: {', '.join(names)}"
+            similar_names = get_close_matches(name, names, n=1)
+            hint = f"did you mean {similar_names[0]!r}?" if similar_names else f"there are: {', '.join(names)}"
             if looks_like_store(name):
                 hint = f"the command comes before the store; {hint}"
             ctx.fail(f"There is no command {without_login(name)!r}; {hint}")
@@ -119,7 +119,7 @@ class RootCommand(LazyGroup):
         """Run the command, and flush its output."""
         try:
             result = super().invoke(ctx)
-            sys.stdout.flush()  # notices a closed pipe before the interpreter exits
+            sys.stdout.flush()  # This detects a closed pipe before the interpreter exits.
         except (KafkaliteError, CommandFailedError) as error:
             show_error(error)
             ctx.exit(FAILED)
@@ -129,8 +129,10 @@ class RootCommand(LazyGroup):
             _close_broken_output()
             if streams.is_broken_pipe(error):
                 ctx.exit(BROKEN_PIPE)
-            is_taken = error.errno == errno.EADDRINUSE
-            show_error(CommandFailedError(f"{error}: choose another port") if is_taken else error)
+            if error.errno == errno.EADDRINUSE:
+                show_error(CommandFailedError(f"{error}: choose another port"))
+            else:
+                show_error(error)
             ctx.exit(FAILED)
         except click.ClickException as error:
             error.message = printable(log_lines.redacted(error.message))  # type: ignore[misc]  # click prints it
@@ -143,17 +145,18 @@ class RootCommand(LazyGroup):
             if isinstance(error, Exit) or not log_lines.write_json(logging.CRITICAL, repr(error), error):
                 raise
             ctx.exit(FAILED)
+
         return result
 
 
 def _close_broken_output() -> None:
     """Close output streams that cannot be written, so that the interpreter's last flush does not fail."""
     for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(OSError):
+        try:
             stream.flush()
-            continue
-        with contextlib.suppress(OSError):
-            stream.close()
+        except OSError:
+            with contextlib.suppress(OSError):
+                stream.close()
 
 
 def fail() -> NoReturn:
@@ -168,7 +171,8 @@ def examples(*commands: str) -> str:
 
 def show_error(error: Exception) -> None:
     """Print an error as one line on standard error, without its line breaks."""
-    line = printable(log_lines.redacted(" ".join(str(error).split()))) or type(error).__name__
+    message = " ".join(str(error).split())
+    line = printable(log_lines.redacted(message)) or type(error).__name__
     if not log_lines.write_json(logging.ERROR, line):
         Console(stderr=True, soft_wrap=True).print(Text.assemble(("kafkalite: ", "bold red"), line))
 

@@ -30,9 +30,11 @@ def last_upload_failed(store: str) -> CommandFailedError:
     return CommandFailedError(f"the backup lacks the last commits of {store}: run this command again")
 
 
-def _seconds(_context: click.Context, _option: click.Parameter, text: str | None) -> float | None:
+def _parse_seconds(_context: click.Context, _option: click.Parameter, text: str | None) -> float | None:
+    if text is None:
+        return None
     try:
-        return None if text is None else duration_ms(text) / 1000
+        return duration_ms(text) / 1000
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 
@@ -43,14 +45,15 @@ def uploader_options(prefix: str = "") -> Callable[[Command], Command]:
     def decorate(command: Command) -> Command:
         @functools.wraps(command)
         def run(**options: Any) -> None:
-            given = {name: options.pop(prefix + name) for name in SETTINGS}
-            command(**options, upload_settings={name: value for name, value in given.items() if value is not None})
+            values = {name: options.pop(prefix + name) for name in SETTINGS}
+            command(**options, upload_settings={name: value for name, value in values.items() if value is not None})
 
-        for name, text in reversed(SETTINGS.items()):
-            kind: dict[str, Any] = {"metavar": "DURATION", "callback": _seconds}
+        for name, help_text in reversed(SETTINGS.items()):
+            flag = f"--{prefix}{name}".replace("_", "-")
             if name.endswith("bytes"):
-                kind = {"metavar": "BYTES", "type": click.IntRange(0)}
-            click.option(f"--{prefix}{name}".replace("_", "-"), help=text, **kind)(run)
+                click.option(flag, metavar="BYTES", type=click.IntRange(0), help=help_text)(run)
+            else:
+                click.option(flag, metavar="DURATION", callback=_parse_seconds, help=help_text)(run)
         return run
 
     return decorate
@@ -65,7 +68,7 @@ def uploader_for(url: str, settings: dict[str, Any]) -> MakeUploader:
 
     if settings.get("retention", MIN_RETENTION) < MIN_RETENTION:
         raise click.UsageError(f"the backup's retention is {settings['retention']:g}s: pass {MIN_RETENTION:g}s or more")
-    Bucket(url)
+    Bucket(url)  # This validates the URL before the command opens the store.
     return functools.partial(Uploader, url=url, **settings)
 
 
@@ -75,8 +78,11 @@ def backup_options(command: Command) -> Command:
     @functools.wraps(command)
     def run(*, backup: str | None, upload_settings: dict[str, Any], **options: Any) -> None:
         if backup is None and upload_settings:
-            raise click.UsageError(f"--backup-{next(iter(upload_settings)).replace('_', '-')} needs --backup URL")
-        command(**options, backup=None if backup is None else uploader_for(backup, upload_settings))
+            first_setting = next(iter(upload_settings)).replace("_", "-")
+            raise click.UsageError(f"--backup-{first_setting} needs --backup URL")
+
+        make_uploader = None if backup is None else uploader_for(backup, upload_settings)
+        command(**options, backup=make_uploader)
 
     text = "Back up the store continuously to this s3://, gs://, az:// or file:// URL; see `kafkalite backup`."
     return click.option("--backup", metavar="URL", help=text)(uploader_options("backup_")(run))

@@ -28,27 +28,41 @@ class StoreCommand(click.RichCommand):
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         """Return the parameters, without the argument `store` if the first argument is something else."""
-        found = super().get_params(ctx)
-        return found if ctx.meta.get(_IS_GIVEN, True) else [each for each in found if each.name != ARGUMENT]
+        parameters = super().get_params(ctx)
+        if ctx.meta.get(_IS_GIVEN, True):
+            return parameters
+        return [parameter for parameter in parameters if parameter.name != ARGUMENT]
 
     def parse_options(self, ctx: click.Context, args: list[str]) -> tuple[dict[str, Any], list[str]]:
         """Return the options on a command line as text, by parameter name, and its other words."""
-        options: list[click.Parameter] = [each for each in self.params if isinstance(each, click.Option)]
-        given, words, _ = click.Command(self.name, params=options).make_parser(ctx).parse_args(list(args))
-        return given, words
+        options: list[click.Parameter] = [parameter for parameter in self.params if isinstance(parameter, click.Option)]
+        parser = click.Command(self.name, params=options).make_parser(ctx)
+        option_values, words, _ = parser.parse_args(list(args))
+        return option_values, words
 
     def _is_store_given(self, ctx: click.Context, args: list[str]) -> bool:
-        given, words = self.parse_options(ctx, args)
-        others = [each.nargs for each in self.params if isinstance(each, click.Argument) and each.name != ARGUMENT]
-        has_fixed_number = all(number > 0 for number in others)
-        has_default = OPTION in (ctx.default_map or {}) or any(
-            each.resolve_envvar_value(ctx) for each in self.params if each.name == OPTION
-        )
-        if has_fixed_number and len(words) > sum(others):
+        option_values, words = self.parse_options(ctx, args)
+        arguments = [parameter for parameter in self.params if isinstance(parameter, click.Argument)]
+        # `nargs` is -1 for an argument that takes any number of words.
+        word_counts = [argument.nargs for argument in arguments if argument.name != ARGUMENT]
+        has_fixed_number = all(count > 0 for count in word_counts)
+        has_default = self._has_default_store(ctx)
+
+        if has_fixed_number and len(words) > sum(word_counts):
             return True
-        if given.get(OPTION) or (has_default and (has_fixed_number or not words)):
+        if option_values.get(OPTION):
             return False
-        return not words or looks_like_store(words[0]) or (not has_default and Path(words[0]).exists())
+        if not words:
+            return not has_default
+        if has_default:
+            return not has_fixed_number and looks_like_store(words[0])
+        return looks_like_store(words[0]) or Path(words[0]).exists()
+
+    def _has_default_store(self, ctx: click.Context) -> bool:
+        """Return whether the configuration file or the environment names a store."""
+        if OPTION in (ctx.default_map or {}):
+            return True
+        return any(parameter.resolve_envvar_value(ctx) for parameter in self.params if parameter.name == OPTION)
 
 
 def looks_like_store(word: str) -> bool:

@@ -17,7 +17,7 @@ from kafkalite.stats import DiskUsage, PartitionStats
 MAX_BATCHES: Final = 300_000
 """Counting this many batches takes about a second."""
 MAX_NAMES: Final = 1000
-"""Above this many topics, all are requested."""
+"""For more topics than this, the statistics of all topics are requested instead of naming each."""
 INDEX_BYTES_PER_BATCH: Final = 90
 """The typical index size per batch, from which their number is estimated."""
 
@@ -31,41 +31,47 @@ class Count(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """Return the record count, and the number of offsets if that count is null."""
-        return {"records": self.records} | ({"offsets": self.offsets} if self.records is None else {})
+        if self.records is None:
+            return {"records": None, "offsets": self.offsets}
+        return {"records": self.records}
 
     def __str__(self) -> str:
-        return output.plural(self.offsets, "offset") if self.records is None else output.plural(self.records, "record")
+        if self.records is None:
+            return output.plural(self.offsets, "offset")
+        return output.plural(self.records, "record")
 
 
 def partitions_of(opened: kafkalite.Store, names: Sequence[str]) -> list[PartitionStats]:
     """Return the partitions of these topics, with record counts where they are affordable."""
     if not names:
         return []
+
     if not is_url(opened.location) and opened.admin.stats().index_bytes > MAX_BATCHES * INDEX_BYTES_PER_BATCH:
-        found = [
+        uncounted = [
             PartitionStats(name, number, *bounds)
             for name in names
             for number, bounds in bounds_of(opened.topic(name, create=False)).items()
         ]
-        if total(found).offsets > MAX_BATCHES:
-            return found
-    wanted = set(names)
-    return [
-        one for one in opened.admin.partition_stats(*(names if len(names) <= MAX_NAMES else ())) if one.topic in wanted
-    ]
+        if total(uncounted).offsets > MAX_BATCHES:
+            return uncounted
+
+    requested = names if len(names) <= MAX_NAMES else ()
+    selected = set(names)
+    return [partition for partition in opened.admin.partition_stats(*requested) if partition.topic in selected]
 
 
 def total(partitions: Iterable[PartitionStats]) -> Count:
     """Add up partitions."""
-    found = list(partitions)
-    counts = [one.records for one in found if one.records is not None]
-    offsets = sum(one.end_offset - one.start_offset for one in found)
-    return Count(len(found), sum(counts) if len(counts) == len(found) else None, offsets)
+    partitions = list(partitions)
+    counts = [partition.records for partition in partitions if partition.records is not None]
+    records = sum(counts) if len(counts) == len(partitions) else None
+    offsets = sum(partition.end_offset - partition.start_offset for partition in partitions)
+    return Count(len(partitions), records, offsets)
 
 
 def by_topic(partitions: Iterable[PartitionStats]) -> dict[str, Count]:
     """Add up the partitions of each topic."""
-    return {name: total(found) for name, found in groupby(partitions, lambda one: one.topic)}
+    return {name: total(group) for name, group in groupby(partitions, lambda partition: partition.topic)}
 
 
 def topics_as_json(topics: dict[str, Count], usage: DiskUsage | None) -> list[dict[str, Any]]:

@@ -23,8 +23,10 @@ def stored_key(topic: kafkalite.Topic[Any, Any], text: str) -> bytes:
 
 def readable(format_name: str, data: bytes | None) -> bytes | None:
     """Return the text of a key or value, or its bytes if it does not have this format."""
+    if data is None:
+        return None
     try:
-        return None if data is None else recorded.to_text(format_name, data)
+        return recorded.to_text(format_name, data)
     except DeserializationError:
         return data
 
@@ -54,7 +56,8 @@ class Decoder:
             items = [*records.keys, *records.values]
         else:
             items = [data for record in records for data in (record.key, record.value)]
-        return min(filter(None, items), default=b"\1")[0] == 0
+        smallest = min(filter(None, items), default=b"\1")
+        return smallest[0] == 0
 
     def decode(self, record: RawRecord) -> dict[str, Any]:
         """Return the JSON of the record's `key` and `value`, for those that have a binary format or a schema."""
@@ -72,7 +75,8 @@ class Decoder:
             try:
                 text = self._schemas.to_json(data, record.topic if part == "key" else None)
             except kafkalite.KafkaliteError as error:
-                if self._schemas.has_schema_id(data):  # otherwise it is probably just binary, such as an integer
+                # Data without a schema id is probably just binary, such as an integer, and needs no warning.
+                if self._schemas.has_schema_id(data):
                     self._warn(record, part, error)
             else:
                 if text is not data:

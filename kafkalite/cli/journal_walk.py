@@ -33,16 +33,18 @@ class JournalDamage(NamedTuple):
     what: str
 
     def __str__(self) -> str:
-        at = f"segment {segment.number_of(self.position)}, byte {segment.byte_of(self.position)}"
-        return f"{at}: {self.what}" + (f" ({self.end - self.position} bytes)" if self.end > self.position else "")
+        text = f"segment {segment.number_of(self.position)}, byte {segment.byte_of(self.position)}: {self.what}"
+        if self.end > self.position:
+            text += f" ({self.end - self.position} bytes)"
+        return text
 
 
 class OpenJournal:
     """The journal of one store, read only."""
 
-    def __init__(self, place: Place, found: Superblock, journal: Journal) -> None:
+    def __init__(self, place: Place, block: Superblock, journal: Journal) -> None:
         self.place = place
-        self.superblock = found
+        self.superblock = block
         self.journal = journal
         self._list_segments()
 
@@ -50,44 +52,53 @@ class OpenJournal:
         extents = self.journal.segments.extents()
         self.headers: list[Header] = []
         for header in [extent.header for extent in extents if extent.header]:
-            while self.headers and header.skips(self.headers[-1].number):  # the cleaner is about to free it
+            # A segment that a later one skips is about to be freed by the cleaner.
+            while self.headers and header.skips(self.headers[-1].number):
                 self.headers.pop()
             self.headers.append(header)
         self._successors = dict(pairwise(self.headers))
+
+        # A segment with a damaged header may have an unknown number. It is then either one that another segment names
+        # as its predecessor, or the newest.
         numbers = {header.number for header in self.headers}
-        missing = {segment.number_of(header.previous.position) for header in self.headers} - numbers - {0}
-        likely = [*sorted(missing), max(numbers, default=0) + 1]
-        self._headless: list[Extent] = [
-            extent._replace(number=number)
-            for extent in extents
-            for number in (likely if extent.number == segment.UNKNOWN else [extent.number])
-            if not extent.header
-        ]
+        predecessors = {segment.number_of(header.previous.position) for header in self.headers}
+        missing = predecessors - numbers - {0}
+        likely_numbers = [*sorted(missing), max(numbers, default=0) + 1]
+
+        self._headless: list[Extent] = []
+        for extent in extents:
+            if not extent.header:
+                candidates = likely_numbers if extent.number == segment.UNKNOWN else [extent.number]
+                self._headless += [extent._replace(number=number) for number in candidates]
+
         self.size = sum(header.size for header in self.headers)
 
-    def walk(self, wanted: Collection[int] = ()) -> Iterator[Frame | JournalDamage]:
+    def walk(self, segments: Collection[int] = ()) -> Iterator[Frame | JournalDamage]:
         """Yield the frames and damage of these segments, or of all, in order. Raises `CorruptRecordError` or
         `StoreVersionError` for a file that cannot be read at all.
         """
-        for number in wanted:
+        for number in segments:
             if number not in {header.number for header in self.headers}:
                 existing = ", ".join(str(header.number) for header in self.headers)
                 raise CorruptRecordError(f"there is no segment {number} with a valid header: there are {existing}")
+
+        # The next header is looked up each time, because `_is_freed` lists the segments again.
         number = 0
-        while header := next((one for one in self.headers if one.number > number), None):
+        while header := next((later for later in self.headers if later.number > number), None):
             number = header.number
-            if wanted and number not in wanted:
+            if segments and number not in segments:
                 continue
             try:
-                for found in self._segment(header, self._successors.get(header)):
-                    if isinstance(found, JournalDamage) and self._is_freed(number):
+                for item in self._segment(header, self._successors.get(header)):
+                    if isinstance(item, JournalDamage) and self._is_freed(number):
                         break
-                    yield found
+                    yield item
             except CorruptRecordError:
                 if not self._is_freed(number):
                     raise
-        if not wanted:
-            self._list_segments()  # a prepared segment may have begun meanwhile
+
+        if not segments:
+            self._list_segments()  # A writer may have started a prepared segment meanwhile.
             yield from self._without_header()
 
     def _is_freed(self, number: int) -> bool:
@@ -95,57 +106,80 @@ class OpenJournal:
         return any(header.skips(number) for header in self.headers)
 
     def _segment(self, header: Header, successor: Header | None) -> Iterator[Frame | JournalDamage]:
-        at, chain = header.start, header.checksum
+        position = header.start
+        chain = header.checksum
         stop = self._end_of(header, successor)
         while True:
-            for found in self.journal.frames(at, chain, stop):
-                yield found
-                at, chain = found.end, found.chain
-            if stop is not None and at >= stop:
+            for frame in self.journal.frames(position, chain, stop):
+                yield frame
+                position = frame.end
+                chain = frame.chain
+            if stop is not None and position >= stop:
                 break
-            beyond = next((each for each in self.journal.search(at) if stop is None or each.position < stop), None)
-            if beyond is None or (beyond.position == at and stop is None):
+
+            # Either the journal ends here, or valid frames follow some damage.
+            next_valid = self._next_valid_frame(position, stop)
+            if next_valid is None or (next_valid.position == position and stop is None):
                 break
-            yield JournalDamage(at, beyond.position, _describe_damage(at, beyond))
-            yield beyond
-            at, chain = beyond.end, beyond.chain
-        yield from self._ending(at, chain, stop, successor)
+            yield JournalDamage(position, next_valid.position, _describe_damage(position, next_valid))
+            yield next_valid
+            position = next_valid.end
+            chain = next_valid.chain
+        yield from self._ending(position, chain, stop, successor)
+
+    def _next_valid_frame(self, position: int, stop: int | None) -> Frame | None:
+        for frame in self.journal.search(position):
+            if stop is None or frame.position < stop:
+                return frame
+        return None
 
     def _end_of(self, header: Header, successor: Header | None) -> int | None:
         """Return where a segment's frames end, if its successor or the superblock says so."""
         if successor is not None:
             is_next = segment.number_of(successor.previous.position) == header.number
             return successor.previous.position if is_next else None
-        sealed = (
-            self.superblock.state is SuperblockState.SEALED and segment.number_of(self.superblock.tail) == header.number
-        )
-        return self.superblock.tail if sealed else None
+        is_sealed = self.superblock.state is SuperblockState.SEALED
+        if is_sealed and segment.number_of(self.superblock.tail) == header.number:
+            return self.superblock.tail
+        return None
 
-    def _ending(self, at: int, chain: int, stop: int | None, successor: Header | None) -> Iterator[JournalDamage]:
+    def _ending(self, position: int, chain: int, stop: int | None, successor: Header | None) -> Iterator[JournalDamage]:
+        """Report a segment whose frames do not end with the position and chained checksum recorded for its end."""
         if stop is None:
             if successor is not None:
-                yield JournalDamage(at, at, f"segment {successor.number} does not follow the end of this one")
+                yield JournalDamage(
+                    position, position, f"segment {successor.number} does not follow the end of this one"
+                )
             return
-        expected = successor.previous.chain if successor is not None else self.superblock.tail_chain
-        witness = f"segment {successor.number}" if successor is not None else "the superblock"
-        if at != stop:
-            yield JournalDamage(at, max(at, stop), f"no frame passes its check up to the end that {witness} names")
+
+        if successor is not None:
+            expected = successor.previous.chain
+            witness = f"segment {successor.number}"
+        else:
+            expected = self.superblock.tail_chain
+            witness = "the superblock"
+        if position != stop:
+            yield JournalDamage(
+                position, max(position, stop), f"no frame passes its check up to the end that {witness} names"
+            )
         elif chain != expected:
-            yield JournalDamage(at, at, f"its chain ends in {chain:016x}, {witness} says {expected:016x}")
+            yield JournalDamage(position, position, f"its chain ends in {chain:016x}, {witness} says {expected:016x}")
 
     def _without_header(self) -> Iterator[JournalDamage]:
         """Report segments that have frames, but a damaged header. A prepared segment has no frames."""
         for extent in self._headless:
             first = next(self.journal.search_headless(extent), None)
             if first is not None:
-                at = segment.position_of(extent.number, 0)
+                position = segment.position_of(extent.number, 0)
                 yield JournalDamage(
-                    at, at + extent.size, f"its header is damaged, frames begin at byte {first.position - at}"
+                    position,
+                    position + extent.size,
+                    f"its header is damaged, frames begin at byte {first.position - position}",
                 )
 
 
-def _describe_damage(at: int, beyond: Frame) -> str:
-    if beyond.position == at:
+def _describe_damage(position: int, next_valid: Frame) -> str:
+    if next_valid.position == position:
         return "the frame here does not follow the previous one"
     return "no frame passes its check up to the next one that does"
 
@@ -158,12 +192,13 @@ def open_journal(store: str) -> Iterator[OpenJournal]:
         if place.path.exists() and not place.is_directory:
             raise NotAStoreError(f"{place.path} is not a regular file: pass a store's path")
         raise StoreNotFoundError(f"there is no store at {place.path}: check the path")
+
     with disk.opened(place.file, write=False) as fd:
-        found = superblock.read(fd, str(place.path))
-    if found is None:
+        block = superblock.read(fd, str(place.path))
+    if block is None:
         raise NotAStoreError(f"{place.path} is a store whose creation was not finished: it is empty")
-    with contextlib.closing(Journal(place.segments(found.store_id), found.store_id)) as journal:
-        yield OpenJournal(place, found, journal)
+    with contextlib.closing(Journal(place.segments(block.store_id), block.store_id)) as journal:
+        yield OpenJournal(place, block, journal)
 
 
 class LogNames:
@@ -174,13 +209,13 @@ class LogNames:
 
         self._owners = Owners()
 
-    def learn(self, found: Frame) -> None:
+    def learn(self, frame: Frame) -> None:
         """Remember the topics in a frame, if it belongs to the catalog."""
-        if found.log_id != catalog.CATALOG_LOG or not found.length:
+        if frame.log_id != catalog.CATALOG_LOG or not frame.length:
             return
-        with contextlib.suppress(CorruptRecordError):  # reported when the frame is printed
-            validation.check_batch(found.log_id, found.batch)
-            for topic in catalog.topics_in(batch.decode(found.batch)[1]):
+        with contextlib.suppress(CorruptRecordError):  # The damage is reported when the frame is printed.
+            validation.check_batch(frame.log_id, frame.batch)
+            for topic in catalog.topics_in(batch.decode(frame.batch)[1]):
                 self._owners.add(topic.name, topic.extents)
 
     def name(self, log_id: int) -> str:
@@ -192,7 +227,9 @@ class LogNames:
 
     def is_of(self, log_id: int, topics: Sequence[str]) -> bool:
         """Return whether a log belongs to one of these topics."""
-        name = INTERNAL_TOPICS[log_id] if log_id < len(INTERNAL_TOPICS) else self._owners.of(log_id)[0]
+        if log_id < len(INTERNAL_TOPICS):
+            return INTERNAL_TOPICS[log_id] in topics
+        name, _ = self._owners.of(log_id)
         return name in topics
 
 

@@ -32,7 +32,6 @@ from kafkalite.config import without_login
 from kafkalite.errors import StoreNotFoundError, UnknownTopicError
 
 MAX_SHOWN_TOPICS: Final = 10
-_HIDDEN: Final = r"\1…"
 _CONNECTION: Final = f"{__name__}.connection"
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -47,15 +46,24 @@ def store_argument(command: F, *, allows_url: bool = False, allows_memory: bool 
     def with_store(*args: Any, store_named: str | None, store: str | None = None, **kwargs: Any) -> Any:
         source = get_current_context().get_parameter_source(OPTION)
         if store and store_named and store != store_named and source is ParameterSource.COMMANDLINE:
-            first, second = (without_login(one) if ":" in one else one for one in (store, store_named))
+            first, second = (
+                without_login(location) if ":" in location else location for location in (store, store_named)
+            )
             raise click.UsageError(f"two stores were specified, {first!r} and --store {second!r}: omit one")
-        return command(*args, store=_given(store or store_named, allows_url, allows_memory), **kwargs)
+        location = _checked_store(store or store_named, allows_url, allows_memory)
+        return command(*args, store=location, **kwargs)
 
     argument = click.argument(ARGUMENT, required=False, type=click.Path())
     option = click.option(
-        "-s", "--store", OPTION, type=click.Path(), metavar="PATH", envvar=ENVIRONMENT, show_envvar=True,
+        "-s",
+        "--store",
+        OPTION,
+        type=click.Path(),
+        metavar="PATH",
+        envvar=ENVIRONMENT,
+        show_envvar=True,
         help="The store, if it is not the first argument.",
-    )  # fmt: skip
+    )
     return argument(option(with_store))  # type: ignore[return-value]
 
 
@@ -67,10 +75,15 @@ def store_or_url_argument(command: F) -> F:
 def command_config_option(command: F) -> F:
     """Add `--command-config`, whose settings `connect` uses for a kafka:// URL."""
     return click.option(
-        "--command-config", type=click.File(), callback=_keep_connection, expose_value=False, metavar="FILE",
-        envvar="KAFKALITE_COMMAND_CONFIG", show_envvar=True,
+        "--command-config",
+        type=click.File(),
+        callback=_keep_connection,
+        expose_value=False,
+        metavar="FILE",
+        envvar="KAFKALITE_COMMAND_CONFIG",
+        show_envvar=True,
         help="The login and other settings for kafka://HOST:PORT, one NAME=VALUE per line.",
-    )(command)  # fmt: skip
+    )(command)
 
 
 def _keep_connection(ctx: click.Context, parameter: click.Parameter, file: TextIO | None) -> None:
@@ -90,14 +103,15 @@ def require_extra(module: str) -> None:
         raise CommandFailedError(str(error)) from error
 
 
-def _given(store: str | None, allows_url: bool, allows_memory: bool) -> str:
+def _checked_store(store: str | None, allows_url: bool, allows_memory: bool) -> str:
     if not store:
         raise click.UsageError(
             f"no store was specified: pass its path as the first argument, such as shop.klite, or set {ENVIRONMENT}"
         )
     if store == ":memory:" and not allows_memory:
         raise click.UsageError("':memory:' is a store inside one process: pass a file, for example in /dev/shm")
-    if is_url(store) and without_login(store) != store:  # before any message can quote it
+    # A URL with a login is refused first, so that no other message can quote the password.
+    if is_url(store) and without_login(store) != store:
         raise click.UsageError(
             f"{without_login(store)!r} is not the address of a cluster: use kafka://HOST:PORT, and put the login in "
             "the file of --command-config"
@@ -123,10 +137,16 @@ partitions_option = functools.partial(
 def start_option(command: F) -> F:
     """Add `start: PositionSpec` from `-o/--offset`. The default is "earliest"."""
     return click.option(
-        "-o", "--offset", "start", type=PositionType(), default="earliest", show_default=True, metavar="WHERE",
+        "-o",
+        "--offset",
+        "start",
+        type=PositionType(),
+        default="earliest",
+        show_default=True,
+        metavar="WHERE",
         help="Where to start: earliest, latest, an offset (42), the last ten (-10), after the first ten (+10), "
         "a time (@2013-01-01T05:00, UTC), or a time before now (@-1h).",
-    )(command)  # fmt: skip
+    )(command)
 
 
 def until_option(command: F) -> F:
@@ -139,9 +159,14 @@ def until_option(command: F) -> F:
 def settings_option(command: F) -> F:
     """Add `settings: dict[str, str]` from repeated `-c/--config NAME=VALUE`, with Kafka's dotted names."""
     return click.option(
-        "-c", "--config", "settings", multiple=True, callback=_pairs, metavar="NAME=VALUE",
+        "-c",
+        "--config",
+        "settings",
+        multiple=True,
+        callback=_parse_settings,
+        metavar="NAME=VALUE",
         help="A setting, by Kafka's dotted name. May be repeated.",
-    )(command)  # fmt: skip
+    )(command)
 
 
 def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) -> dict[str, str] | None:
@@ -153,13 +178,18 @@ def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) ->
             lines = [line.strip() for line in file]
     except UnicodeDecodeError:
         raise click.BadParameter(f"the file is not valid {file.encoding}: convert it") from None
-    found = {}
+
+    settings = {}
     for number, line in enumerate(lines, start=1):
-        if line and not line.startswith("#"):
-            if not (pair := re.fullmatch(r"([\w-]+[._][\w.-]+)\s*=\s*(.*)", line)) or _has_login(*pair.groups()):
-                raise click.BadParameter(f"line {number} is not NAME=VALUE")  # not shown: it may be a password
-            found[pair[1]] = pair[2]
-    return found
+        if not line or line.startswith("#"):
+            continue
+        pair = re.fullmatch(r"([\w-]+[._][\w.-]+)\s*=\s*(.*)", line)
+        if pair is None or _has_login(*pair.groups()):
+            # The line is not shown, because it may contain a password.
+            raise click.BadParameter(f"line {number} is not NAME=VALUE")
+        name, value = pair.groups()
+        settings[name] = value
+    return settings
 
 
 def _has_login(name: str, value: str) -> bool:
@@ -167,14 +197,16 @@ def _has_login(name: str, value: str) -> bool:
     return not name.endswith(("password", "config")) and re.search(r"password\s*=", value) is not None
 
 
-def _pairs(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> dict[str, str]:
-    found = {}
+def _parse_settings(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> dict[str, str]:
+    settings = {}
     for value in values:
         name, separator, text = value.partition("=")
         if not separator or not name:
-            raise click.BadParameter(f"{re.sub(r'(?s)([: ]).+', _HIDDEN, value)!r} is not NAME=VALUE")
-        found[name.strip().replace("_", ".")] = text.strip()
-    return found
+            # Only the first word is shown, because the rest may be a password.
+            shown = re.sub(r"(?s)([: ]).+", r"\1…", value)
+            raise click.BadParameter(f"{shown!r} is not NAME=VALUE")
+        settings[name.strip().replace("_", ".")] = text.strip()
+    return settings
 
 
 def connect(store: str, **options: Any) -> kafkalite.Store:
@@ -202,12 +234,24 @@ def get_topic(opened: kafkalite.Store, name: str) -> kafkalite.Topic[bytes, byte
     try:
         return opened.topic(name, create=False)
     except UnknownTopicError as error:
-        store, names = opened.location, opened.topics()
-        near = get_close_matches(name, names, n=1)
-        hint = f"did you mean {near[0]!r}?" if near else f"there are {', '.join(names[:MAX_SHOWN_TOPICS])}"
-        hint = hint if names else f"it has none; `kafkalite topic create {store} {name}` creates one"
-        hint += " …" if not near and len(names) > MAX_SHOWN_TOPICS else ""
-        raise CommandFailedError(f"there is no topic {name!r} in {store}: {hint}") from error
+        raise CommandFailedError(
+            f"there is no topic {name!r} in {opened.location}: {_topic_hint(opened, name)}"
+        ) from error
+
+
+def _topic_hint(opened: kafkalite.Store, missing_name: str) -> str:
+    names = opened.topics()
+    if not names:
+        return f"it has none; `kafkalite topic create {opened.location} {missing_name}` creates one"
+
+    similar_names = get_close_matches(missing_name, names, n=1)
+    if similar_names:
+        return f"did you mean {similar_names[0]!r}?"
+
+    hint = f"there are {', '.join(names[:MAX_SHOWN_TOPICS])}"
+    if len(names) > MAX_SHOWN_TOPICS:
+        hint += " …"
+    return hint
 
 
 def complete_names(
@@ -215,7 +259,7 @@ def complete_names(
 ) -> list[CompletionItem]:
     """Return names for shell completion, if there is a readable local store."""
     store = store_of(ctx)
-    if not store or is_url(store):  # a key press must not wait for a network
+    if not store or is_url(store):  # A key press must not wait for the network.
         return []
     try:
         with open_store(store) as opened:

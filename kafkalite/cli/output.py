@@ -80,7 +80,8 @@ def table_of(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right:
     table = Table(box=None, pad_edge=False, header_style="bold", padding=(0, 2, 0, 0))
     for column in columns:
         title = Text(printable(column))
-        table.add_column(title, justify="right" if column in right else "left", overflow="fold", no_wrap=column == "ID")
+        justify: Literal["left", "right"] = "right" if column in right else "left"
+        table.add_column(title, justify=justify, overflow="fold", no_wrap=column == "ID")
     for row in rows:
         table.add_row(*(Text(_cell(value)) for value in row))
     return table
@@ -91,7 +92,9 @@ def _cell(value: object) -> str:
         return "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return count(value) if isinstance(value, int) else printable(str(value))
+    if isinstance(value, int):
+        return count(value)
+    return printable(str(value))
 
 
 def _print_plain(columns: Sequence[str], rows: Sequence[Sequence[str]], right: Sequence[str]) -> None:
@@ -109,7 +112,8 @@ def print_fields(pairs: Mapping[str, object]) -> None:
     width = max(map(len, pairs), default=0)
     screen = console()
     for name, value in pairs.items():
-        first, *more = map(_cell, value if isinstance(value, list) and value else [value])
+        items = value if isinstance(value, list) and value else [value]
+        first, *more = map(_cell, items)
         screen.print(Text.assemble((printable(name).ljust(width), "bold"), "  ", first))
         for line in more:
             screen.print(Text(" " * (width + 2) + line))
@@ -129,7 +133,9 @@ def print_json(value: object) -> None:
 
 def printable_json(line: str) -> str:
     """Escape the control characters that JSON allows in strings. The value stays the same."""
-    return line if line.isprintable() else re.sub(UNPRINTABLE, lambda match: f"\\u{ord(match[0]):04x}", line)
+    if line.isprintable():
+        return line
+    return re.sub(UNPRINTABLE, lambda match: f"\\u{ord(match[0]):04x}", line)
 
 
 def print_line(text: str = "") -> None:
@@ -164,9 +170,15 @@ def json_content(key: bytes | None, value: bytes | None) -> dict[str, Any]:
 
 def preview(data: bytes | None, length: int = 60) -> str:
     """Return the beginning of a key or value as one printable line."""
-    text = "" if data is None else data[: 4 * length + 1].decode(errors="replace")
-    shown = "".join(one if one.isprintable() else "\N{REPLACEMENT CHARACTER}" for one in text[:length])
-    return shown + "…" * (len(text) > length)
+    if data is None:
+        return ""
+
+    # A character has up to four bytes. One more byte shows whether the text continues.
+    text = data[: 4 * length + 1].decode(errors="replace")
+    shown = "".join(char if char.isprintable() else "\N{REPLACEMENT CHARACTER}" for char in text[:length])
+    if len(text) > length:
+        shown += "…"
+    return shown
 
 
 def print_message(*lines: str) -> None:
@@ -189,35 +201,39 @@ def progress(what: str, total: int | None = None, unit: Unit = "items") -> Itera
     if not screen.is_terminal:
         yield lambda _: None
         return
+
     bar = Progress(*_columns(total, unit), console=screen, transient=True)
     task = bar.add_task(escape(printable(what)), total=total)
-    completed, due = 0, bar.get_time() + SILENT_SECONDS
+    completed = 0
+    next_update = bar.get_time() + SILENT_SECONDS
 
-    def step(done: int) -> None:
-        nonlocal completed, due
+    def advance(done: int) -> None:
+        nonlocal completed, next_update
         completed += done
-        if (now := bar.get_time()) >= due:  # at most a few times a second
-            due = now + STEP_SECONDS
+        now = bar.get_time()
+        if now >= next_update:
+            next_update = now + STEP_SECONDS
             bar.update(task, completed=completed)
-            bar.start()  # unless it has started
+            bar.start()  # This does nothing once the bar has started.
 
     try:
-        yield step
+        yield advance
     finally:
         bar.stop()
 
 
 def _columns(total: int | None, unit: Unit) -> list[Any]:
-    done: list[Any] = [DownloadColumn(binary_units=True), TransferSpeedColumn()]
-    if unit == "items":
-        done = [MofNCompleteColumn() if total is not None else TextColumn("{task.completed:,.0f}"), _Rate()]
-    return [
-        SpinnerColumn(),
-        TextColumn("{task.description}"),
-        *([BarColumn(bar_width=None)] if total is not None else []),
-        *done,
-        TimeElapsedColumn(),
-    ]
+    columns: list[Any] = [SpinnerColumn(), TextColumn("{task.description}")]
+    if total is not None:
+        columns.append(BarColumn(bar_width=None))
+
+    if unit == "bytes":
+        columns += [DownloadColumn(binary_units=True), TransferSpeedColumn()]
+    elif total is not None:
+        columns += [MofNCompleteColumn(), _Rate()]
+    else:
+        columns += [TextColumn("{task.completed:,.0f}"), _Rate()]
+    return [*columns, TimeElapsedColumn()]
 
 
 class _Rate(ProgressColumn):
@@ -238,19 +254,21 @@ def count(number: int) -> str:
 
 def size(number: float) -> str:
     """Format bytes: 512 B, 1.5 KiB, 12.3 MiB."""
-    value, unit = float(number), 0
-    while abs(value) >= 1023.95 and unit < len(_SIZES) - 1:  # would be printed as 1024.0
-        value, unit = value / 1024, unit + 1
+    value = float(number)
+    unit = 0
+    while abs(value) >= 1023.95 and unit < len(_SIZES) - 1:  # 1023.95 would be printed as 1024.0.
+        value /= 1024
+        unit += 1
     return f"{value:.1f} {_SIZES[unit]}" if unit else f"{number:.0f} B"
 
 
 def format_timestamp(timestamp_ms: int) -> str:
     """Format a timestamp (ms since 1970) in UTC, or as a number outside the years 1 to 9999."""
     try:
-        found = utc_time(timestamp_ms)
+        time = utc_time(timestamp_ms)
     except ValueError:
         return str(timestamp_ms)
-    return found.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def format_duration(seconds: float) -> str:

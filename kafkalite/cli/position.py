@@ -46,19 +46,27 @@ class PositionSpec(NamedTuple):
     ) -> Any:
         """Return the position for `Topic.read`: a time, or an offset for each partition in `bounds`.
 
-        With a key, only its records are counted. If the partitions were chosen, they need not be the key's.
+        With a key, only its records are counted. `is_chosen` says that the user has chosen the partitions, so the key
+        is looked up in those, and not only in the one that it hashes to.
         """
         if self.kind in ("time", "ago"):
             return self.value
         if self.kind == "before_last":
             return _before_last(topic, bounds, self.value, key, is_chosen=is_chosen)
         if self.kind == "after_first":
-            return {number: _after_first(topic, number, *both, self.value, key) for number, both in bounds.items()}
-        if self.kind in ("earliest", "latest"):
-            return {number: start if self.kind == "earliest" else end for number, (start, end) in bounds.items()}
-        if len(bounds) == 1:  # for one partition, a wrong offset is an error
+            return {
+                partition: _after_first(topic, partition, start, end, self.value, key)
+                for partition, (start, end) in bounds.items()
+            }
+        if self.kind == "earliest":
+            return {partition: start for partition, (start, _) in bounds.items()}
+        if self.kind == "latest":
+            return {partition: end for partition, (_, end) in bounds.items()}
+
+        if len(bounds) == 1:
+            # For a single partition, the offset is not clamped, so that a wrong one is an error.
             return dict.fromkeys(bounds, self.value)
-        return {number: min(max(start, self.value), end) for number, (start, end) in bounds.items()}
+        return {partition: min(max(start, self.value), end) for partition, (start, end) in bounds.items()}
 
 
 def key_argument(key: bytes | None) -> bytes | EllipsisType:
@@ -72,10 +80,11 @@ def _before_last(
     """Return where the last `count` records of each partition start. Not every offset has a record."""
     if all(count >= end - start for start, end in bounds.values()):
         return {partition: start for partition, (start, _) in bounds.items()}
+
     offsets = {partition: end for partition, (_, end) in bounds.items()}
     records: Iterable[kafkalite.Record[Any, Any]]
     if key is not None and is_chosen and topic.settings.get("key_index"):
-        records = [one for number in bounds for one in deque(topic.read(number, key=key), count)]
+        records = [record for partition in bounds for record in deque(topic.read(partition, key=key), count)]
     else:
         records = topic.tail(count, key=key_argument(key)) if count else ()
     for record in records:
@@ -105,11 +114,14 @@ def parse(text: str) -> PositionSpec:
         return PositionSpec(text, "latest")
     if word.startswith("@"):
         return _parse_time(text, word[1:])
+
     digits = word.lstrip("+-")
-    if not digits.isdecimal() or not digits.isascii() or len(word) - len(digits) > 1 or int(digits) > MAX_OFFSET:
+    is_number = digits.isdecimal() and digits.isascii()
+    sign_count = len(word) - len(digits)
+    if not is_number or sign_count > 1 or int(digits) > MAX_OFFSET:
         raise ValueError(f"{text!r} is not a position: use earliest, latest, 42, -10, +10, @2013-01-01T05:00 or @-1h")
-    kind: dict[str, Any] = {"-": "before_last", "+": "after_first"}
-    return PositionSpec(text, kind.get(word[0], "offset"), int(digits))
+    kind_by_sign: dict[str, Any] = {"-": "before_last", "+": "after_first"}
+    return PositionSpec(text, kind_by_sign.get(word[0], "offset"), int(digits))
 
 
 def _parse_time(text: str, word: str) -> PositionSpec:
@@ -117,14 +129,14 @@ def _parse_time(text: str, word: str) -> PositionSpec:
         return PositionSpec(text, "ago", timedelta(milliseconds=duration_ms(word[1:])))
     try:
         if word.isdecimal() and len(word) != len("20130101"):
-            stamp = int(word) if len(word) > MS_DIGITS else 1000 * int(word)
-            return PositionSpec(text, "time", datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=stamp))
-        found = datetime.fromisoformat(word)
+            timestamp_ms = int(word) if len(word) > MS_DIGITS else 1000 * int(word)
+            return PositionSpec(text, "time", datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=timestamp_ms))
+        time = datetime.fromisoformat(word)
     except (ValueError, OverflowError):
         raise ValueError(
             f"{text!r} is not a time: use @2013-01-01T05:00 (UTC), @1357016400000 (ms), or @-1h (before now)"
         ) from None
-    return PositionSpec(text, "time", found.replace(tzinfo=found.tzinfo or UTC))
+    return PositionSpec(text, "time", time.replace(tzinfo=time.tzinfo or UTC))
 
 
 def duration_ms(word: str) -> float:
@@ -152,7 +164,8 @@ class PositionType(click.ParamType):  # type: ignore[type-arg]  # generic in som
 
 def bounds_of(topic: kafkalite.Topic[Any, Any]) -> dict[int, tuple[int, int]]:
     """Return the first and end offset of each partition; one that is added concurrently is omitted."""
-    beginnings, ends = topic.beginning_offsets(), topic.end_offsets()
+    beginnings = topic.beginning_offsets()
+    ends = topic.end_offsets()
     return {partition: (first, ends[partition]) for partition, first in beginnings.items()}
 
 
@@ -164,6 +177,7 @@ def offsets_at(
     for number in partitions:
         if number not in known:
             raise CommandFailedError(f"topic {topic.name!r} has no partition {number}: it has {len(known)}")
+
     bounds = {number: known[number] for number in partitions or sorted(known)}
     resolved = position.resolve(topic, bounds)
     offsets = resolved if isinstance(resolved, Mapping) else topic.offsets_for_time(resolved)

@@ -14,14 +14,14 @@ from kafkalite.cli.output import Unit, progress
 def progress_callback(what: str, unit: Unit) -> Iterator[Callable[[int, int], None]]:
     """Yield a `progress` callback that draws the bar with `output.progress`."""
     with contextlib.ExitStack() as stack:
-        step: Callable[[int], None] | None = None
-        reached = 0
+        advance: Callable[[int], None] | None = None
+        reported = 0
 
         def on_progress(done: int, total: int) -> None:
-            nonlocal step, reached
-            if step is None:
-                step = stack.enter_context(progress(what, total, unit))
-            step(done - reached)
-            reached = done
+            nonlocal advance, reported
+            if advance is None:
+                advance = stack.enter_context(progress(what, total, unit))
+            advance(done - reported)
+            reported = done
 
         yield on_progress

@@ -62,27 +62,27 @@ Part = bytes | FormatField
 def parse(text: str) -> list[Part]:
     """Parse a format into literal bytes and fields; raises `FormatError`."""
     parts: list[Part] = []
-    for found in _TOKEN.finditer(text):
-        if found["field"]:
-            parts.append(FormatField(found["field"], found["modifier"]))
+    for token in _TOKEN.finditer(text):
+        if token["field"]:
+            parts.append(FormatField(token["field"], token["modifier"]))
             continue
-        if found["bad"]:
+        if token["bad"]:
             raise FormatError(
-                f"format {text!r}: {text[found.start() :][:4]!r} is not valid; write %% or \\\\ for the character"
+                f"format {text!r}: {text[token.start() :][:4]!r} is not valid; write %% or \\\\ for the character"
             )
-        literal = _literal(found)
+        literal = _literal(token)
         if parts and isinstance(parts[-1], bytes):
             literal = parts.pop() + literal  # type: ignore[operator]
         parts.append(literal)
     return parts
 
 
-def _literal(found: re.Match[str]) -> bytes:
-    if found["hex"]:
-        return bytes.fromhex(found["hex"])
-    if found["slash"]:
-        return _SLASHES[found["slash"]]
-    return (found["escape"] or found["text"]).encode()
+def _literal(token: re.Match[str]) -> bytes:
+    if token["hex"]:
+        return bytes.fromhex(token["hex"])
+    if token["slash"]:
+        return _SLASHES[token["slash"]]
+    return (token["escape"] or token["text"]).encode()
 
 
 # Printing
@@ -90,13 +90,14 @@ def _literal(found: re.Match[str]) -> bytes:
 
 def printer(text: str, nulls: bytes = b"", escapes: bool = False) -> Printer:
     """Return a function that prints records in a format. For a terminal, pass `escapes`. Raises `FormatError`."""
-    steps = [_step(part, nulls, escapes) for part in parse(text)]
-    return lambda record, number: b"".join([step(record, number) for step in steps])
+    printers = [_part_printer(part, nulls, escapes) for part in parse(text)]
+    return lambda record, number: b"".join([print_part(record, number) for print_part in printers])
 
 
-def _step(part: Part, nulls: bytes, escapes: bool) -> Printer:
+def _part_printer(part: Part, nulls: bytes, escapes: bool) -> Printer:
     if isinstance(part, bytes):
         return lambda _, __: part
+
     numbers: dict[str, Callable[[RawRecord, int], int]] = {
         "p": lambda record, _: record.partition,
         "o": lambda record, _: record.offset,
@@ -107,13 +108,15 @@ def _step(part: Part, nulls: bytes, escapes: bool) -> Printer:
         "H": lambda record, _: len(record.headers),
     }
     if part.letter in numbers:
-        take, number_text = numbers[part.letter], _number(part)
-        return lambda record, number: number_text(take(record, number))
+        number_of = numbers[part.letter]
+        number_text = _number(part)
+        return lambda record, number: number_text(number_of(record, number))
     if part.letter == "d":
         time_text = _time(part)
         return lambda record, _: time_text(record.timestamp_ms)
     if part.letter == "h":
         return _headers(part, nulls, escapes)
+
     texts: dict[str, Callable[[RawRecord], bytes | None]] = {
         "t": lambda record: record.topic.encode(),
         "k": lambda record: record.key,
@@ -121,8 +124,10 @@ def _step(part: Part, nulls: bytes, escapes: bool) -> Printer:
     }
     if part.letter not in texts:
         raise FormatError(f"%{part.letter} is not a field: use %t %p %o %d %k %v %h, %T %K %V %H and %i")
-    value, shown = texts[part.letter], _text(part, escapes)
-    return lambda record, _: nulls if (data := value(record)) is None else shown(data)
+    data_of = texts[part.letter]
+    as_text = _text(part, escapes)
+    # This runs for every record, so it is a single expression without further calls.
+    return lambda record, _: nulls if (data := data_of(record)) is None else as_text(data)
 
 
 def _number(part: FormatField) -> Callable[[int], bytes]:
@@ -139,40 +144,45 @@ def _number(part: FormatField) -> Callable[[int], bytes]:
 
 def _time(part: FormatField) -> Callable[[int], bytes]:
     if part.modifier == "iso":
-        return lambda stamp: format_timestamp(stamp).encode()
-    found = _STRFTIME.fullmatch(part.modifier or "")
-    if found:
-        pattern = found[1]
-        return lambda stamp: utc_time(stamp).strftime(pattern).encode()
+        return lambda timestamp_ms: format_timestamp(timestamp_ms).encode()
+    match = _STRFTIME.fullmatch(part.modifier or "")
+    if match:
+        pattern = match[1]
+        return lambda timestamp_ms: utc_time(timestamp_ms).strftime(pattern).encode()
     if part.modifier in _NUMBER_SIZES or part.modifier in (None, "ascii", "hex"):
         return _number(part)
     raise FormatError(f"%d{{{part.modifier}}}: a timestamp can be iso, strftime[%F %T], big8, or ms without a modifier")
 
 
 def _text(part: FormatField, escapes: bool) -> Callable[[bytes], bytes]:
-    shapes: dict[str | None, Callable[[bytes], bytes]] = {
-        None: (lambda data: printable(readable_blob(data)).encode()) if escapes else bytes,
+    encoders: dict[str | None, Callable[[bytes], bytes]] = {
+        None: _escaped if escapes else bytes,
         "hex": lambda data: data.hex().encode(),
         "base64": base64.b64encode,
         "json": lambda data: printable_json(json.dumps(readable_blob(data), ensure_ascii=False)).encode(),
         "int": lambda data: str(int.from_bytes(data, "big", signed=True)).encode(),
     }
-    if part.modifier not in shapes:
+    if part.modifier not in encoders:
         raise FormatError(f"%{part.letter}{{{part.modifier}}}: text can be hex, base64, json, int, or have no modifier")
-    return shapes[part.modifier]
+    return encoders[part.modifier]
+
+
+def _escaped(data: bytes) -> bytes:
+    return printable(readable_blob(data)).encode()
 
 
 def _headers(part: FormatField, nulls: bytes, escapes: bool) -> Printer:
     """Print each header in its own format; by default k=v, with commas between."""
-    inner = parse("%k=%v" if part.modifier is None else part.modifier)
-    if any(isinstance(each, FormatField) and each.letter not in "kv" for each in inner):
+    header_parts = parse("%k=%v" if part.modifier is None else part.modifier)
+    if any(isinstance(item, FormatField) and item.letter not in "kv" for item in header_parts):
         raise FormatError(f"%h{{{part.modifier}}}: a header has %k and %v only")
-    between = b"," if part.modifier is None else b""
-    one = [_step(each, nulls, escapes) for each in inner]
+    separator = b"," if part.modifier is None else b""
+    printers = [_part_printer(item, nulls, escapes) for item in header_parts]
 
     def text(record: RawRecord, number: int) -> bytes:
+        # Each header takes the place of the key and the value, so that the printers of %k and %v apply.
         as_records = [record._replace(key=name.encode(), value=value) for name, value in record.headers]
-        return between.join(b"".join([step(each, number) for step in one]) for each in as_records)
+        return separator.join(b"".join([print_part(pair, number) for print_part in printers]) for pair in as_records)
 
     return text
 
@@ -203,8 +213,10 @@ class LineFormat:
         self.end = b"\n"
         if len(parts) > 1 and isinstance(parts[-1], bytes):
             self.end = parts.pop()  # type: ignore[assignment]
+
         self._fields: list[tuple[str, Callable[[bytes], Any]]] = []
         self._before: list[bytes] = []
+        """For each field, the literal text that precedes it."""
         literal = b""
         for part in parts:
             if isinstance(part, bytes):
@@ -215,6 +227,7 @@ class LineFormat:
             self._before.append(literal)
             self._fields.append((_NAMES.get(part.letter, ""), _decoder(part)))
             literal = b""
+
         names = [name for name, _ in self._fields]
         if not names or len(set(names)) < len(names):
             raise FormatError(f"format {text!r}: use at least one of %v %k %p %t %d %h, each at most once")
@@ -229,8 +242,8 @@ class LineFormat:
             raise FormatError(f"it does not begin with {first.decode('utf-8', 'backslashreplace')!r}")
         rest = line[len(first) :]
         for separator in self._before[1:]:
-            text, found, rest = rest.partition(separator)
-            if not found:
+            text, matched, rest = rest.partition(separator)
+            if not matched:
                 raise FormatError(f"there is no {separator.decode('utf-8', 'backslashreplace')!r} in it")
             yield text
         yield rest
@@ -245,7 +258,9 @@ def _decoder(part: FormatField) -> Callable[[bytes], Any]:
     plain: dict[str, Callable[[bytes], Any]] = {"t": _utf8, "p": _whole_number, "d": _whole_number, "h": _header_list}
     if part.letter in plain and part.modifier is None:
         return plain[part.letter]
-    shown = f"%{part.letter}" + (f"{{{part.modifier}}}" if part.modifier is not None else "")
+    shown = f"%{part.letter}"
+    if part.modifier is not None:
+        shown += f"{{{part.modifier}}}"
     raise FormatError(f"{shown} cannot be read: use %k %v (and {{hex}}, {{base64}}), %t %p %d %h")
 
 
@@ -278,10 +293,11 @@ def _header_list(text: bytes) -> tuple[tuple[str, bytes | None], ...]:
 
 def header(text: str) -> tuple[str, bytes | None]:
     """Parse a header written k=v (or k:v); without a separator its value is null. Raises `FormatError`."""
-    found = re.fullmatch(r"(?s)([^=:]+)(?:[=:](.*))?", text)
-    if not found:
+    match = re.fullmatch(r"(?s)([^=:]+)(?:[=:](.*))?", text)
+    if not match:
         raise FormatError(f"{text!r} is not a header: write name=value")
-    return found[1], None if found[2] is None else found[2].encode()
+    name, value = match.groups()
+    return name, None if value is None else value.encode()
 
 
 # JSON lines
@@ -300,26 +316,29 @@ def read_json(line: bytes) -> Line:
     `…_decoded`, which repeat the bytes in another form.
     """
     try:
-        found = json.loads(line)
+        members = json.loads(line)
     except (ValueError, RecursionError) as error:
         raise FormatError(f"it is not JSON: {error}") from None
-    if not isinstance(found, dict):
+    if not isinstance(members, dict):
         raise FormatError('it is not a JSON object: write {"key": …, "value": …}')
-    if unknown := sorted(set(found) - _MEMBERS):
+    if unknown := sorted(set(members) - _MEMBERS):
         raise FormatError(f"it has the unknown member {unknown[0]!r}: there are {', '.join(sorted(_MEMBERS))}")
+
     for part in ("key", "value"):
-        if f"{part}_decoded" in found and not found.keys() & {part, f"{part}_base64"}:
+        if f"{part}_decoded" in members and not members.keys() & {part, f"{part}_base64"}:
             raise FormatError(f"it has only {part}_decoded, which cannot be encoded: add {part} or {part}_base64")
-    value, key = _json_bytes(found, "value"), _json_bytes(found, "key")
-    timestamp_ms = _json_is(found, "timestamp_ms", int)
-    headers = tuple(_json_header(each) for each in _json_is(found, "headers", list) or ())
+
+    value = _json_bytes(members, "value")
+    key = _json_bytes(members, "key")
+    timestamp_ms = _typed_member(members, "timestamp_ms", int)
+    headers = tuple(_json_header(member) for member in _typed_member(members, "headers", list) or ())
     return Line(value, key, timestamp_ms=timestamp_ms, headers=headers)
 
 
 def _json_bytes(members: dict[str, Any], name: str) -> bytes | None:
-    coded = members.get(f"{name}_base64")
-    if coded is not None:
-        return unbase64(coded)
+    encoded = members.get(f"{name}_base64")
+    if encoded is not None:
+        return unbase64(encoded)
     value = members.get(name)
     if value is None:
         return None
@@ -331,7 +350,7 @@ def _json_bytes(members: dict[str, Any], name: str) -> bytes | None:
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
 
 
-def _json_is(members: dict[str, Any], name: str, kind: type) -> Any:
+def _typed_member(members: dict[str, Any], name: str, kind: type) -> Any:
     value = members.get(name)
     if value is not None and (not isinstance(value, kind) or isinstance(value, bool)):
         raise FormatError(f"its {name} is {value!r}, not {kind.__name__}")

@@ -32,9 +32,11 @@ FORMAT_VARIABLE: Final = "KAFKALITE_LOG_FORMAT"
 _SCREEN: Final = f"{__name__}.screen"
 
 http_port_option = click.option(
-    "--http-port", type=click.IntRange(0, 65535), metavar="PORT",
+    "--http-port",
+    type=click.IntRange(0, 65535),
+    metavar="PORT",
     help="Also serve /healthz, /readyz and /metrics on this port, with the address and certificate of the Kafka port.",
-)  # fmt: skip
+)
 
 
 class ServiceCommand(StoreCommand):
@@ -42,40 +44,64 @@ class ServiceCommand(StoreCommand):
 
     def __init__(self, *args: Any, log_level: str = "info", section: str = "", **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.section = section or next(one for one in SECTIONS if one.rpartition(".")[2] == self.name)
+        self.section = section or next(name for name in SECTIONS if name.rpartition(".")[2] == self.name)
         variables = f"KAFKALITE_{self.section.replace('.', '_').upper()}_OPTION"
+
         click.option(
-            "--log-level", type=click.Choice(["debug", "info", "warning", "error"], case_sensitive=False),
-            default=log_level, show_default=True, envvar="KAFKALITE_LOG_LEVEL", show_envvar=True, metavar="LEVEL",
+            "--log-level",
+            type=click.Choice(["debug", "info", "warning", "error"], case_sensitive=False),
+            default=log_level,
+            show_default=True,
+            envvar="KAFKALITE_LOG_LEVEL",
+            show_envvar=True,
+            metavar="LEVEL",
             help="The lowest level to log: debug, info, warning or error.",
-        )(self)  # fmt: skip
+        )(self)
         click.option(
-            "--log-format", type=click.Choice(["text", "json"]), default="text", show_default=True,
-            envvar=FORMAT_VARIABLE, show_envvar=True, expose_value=False,
+            "--log-format",
+            type=click.Choice(["text", "json"]),
+            default="text",
+            show_default=True,
+            envvar=FORMAT_VARIABLE,
+            show_envvar=True,
+            expose_value=False,
             help="With json, each line on standard error is a JSON object.",
-        )(self)  # fmt: skip
+        )(self)
         click.option(
-            "--config-file", FILE_OPTION, type=click.Path(), metavar="FILE", envvar=FILE_VARIABLE, show_envvar=True,
+            "--config-file",
+            FILE_OPTION,
+            type=click.Path(),
+            metavar="FILE",
+            envvar=FILE_VARIABLE,
+            show_envvar=True,
             expose_value=False,
             help=f"A TOML file with options in the section `{self.section}`. Variables named {variables} override it.",
-        )(self)  # fmt: skip
+        )(self)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the command line, with defaults from the environment and the file."""
         if ctx.resilient_parsing or not set(ctx.help_option_names).isdisjoint(args):
             return super().parse_args(ctx, args)
-        found = Configuration(self.section, self.params)
-        given: dict[str, Any] = {}
+
+        configuration = Configuration(self.section, self.params)
+        options: dict[str, Any] = {}
         try:
-            given = self.parse_options(ctx, args)[0]
-            if path := given.get(FILE_OPTION) or os.environ.get(FILE_VARIABLE):
-                found.read_file(path)
-            found.read_environment()
-        finally:  # also for an error, which the root command prints
-            if (given.get("log_format") or os.environ.get(FORMAT_VARIABLE) or found.values.get("log_format")) == "json":
+            options, _ = self.parse_options(ctx, args)
+            path = options.get(FILE_OPTION) or os.environ.get(FILE_VARIABLE)
+            if path:
+                configuration.read_file(path)
+            configuration.read_environment()
+        finally:
+            # The log format also applies to an error above, which the root command prints.
+            explicit_format = options.get("log_format") or os.environ.get(FORMAT_VARIABLE)
+            log_format = explicit_format or configuration.values.get("log_format")
+            if log_format == "json":
                 ctx.find_root().with_resource(log_lines.json_stderr())
-        ctx.default_map = found.values
-        return super().parse_args(ctx, [*(f"--config={name}={text}" for name, text in found.settings.items()), *args])
+
+        ctx.default_map = configuration.values
+        # The configured settings come first, so that `-c` on the command line overrides them.
+        setting_args = [f"--config={name}={text}" for name, text in configuration.settings.items()]
+        return super().parse_args(ctx, [*setting_args, *args])
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, print its log, and watch its background services."""
@@ -86,31 +112,38 @@ class ServiceCommand(StoreCommand):
 def live_display() -> contextlib.AbstractContextManager[Live | None]:
     """Return a display that stays below the log's lines. It yields None without a terminal."""
     screen = get_current_context().meta[_SCREEN]
-    return Live(console=screen, transient=True, auto_refresh=False) if screen.is_terminal else contextlib.nullcontext()
+    if not screen.is_terminal:
+        return contextlib.nullcontext()
+    return Live(console=screen, transient=True, auto_refresh=False)
 
 
 @contextlib.contextmanager
 def showing_log(level: str = "INFO") -> Iterator[None]:
     """Print the log and warnings on standard error during the block, unless an outer block already does."""
-    meta, root = get_current_context().meta, logging.root
+    meta = get_current_context().meta
     if _SCREEN in meta:
         yield
         return
+
     screen = Console(stderr=True)
     handler = log_lines.handler()
     if screen.is_terminal and not log_lines.is_json():
         handler = RichHandler(console=screen, show_path=False, log_time_format="%X")
         handler.setFormatter(log_lines.TextFormatter("%(message)s"))
-    before, meta[_SCREEN] = root.level, screen
+
+    root = logging.root
+    previous_level = root.level
+    previous_showwarning = warnings.showwarning
+    meta[_SCREEN] = screen
     root.addHandler(handler)
     root.setLevel(level)
-    shown, warnings.showwarning = warnings.showwarning, lambda message, *_, **__: root.warning("%s", message)
+    warnings.showwarning = lambda message, *_, **__: root.warning("%s", message)
     try:
         yield
     finally:
         end_repeated()
-        warnings.showwarning = shown
-        root.setLevel(before)
+        warnings.showwarning = previous_showwarning
+        root.setLevel(previous_level)
         root.removeHandler(handler)
         del meta[_SCREEN]
 
@@ -135,6 +168,7 @@ def monitoring(
     with Extra("--http-port", "metrics", error=CommandFailedError):
         from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (it needs the extra)
         from kafkalite.network.server.http.monitoring_port import MonitoringPort  # noqa: PLC0415  (as above)
+
     try:
         server = MonitoringPort((host, port), tls, state, StoreCollector, super_users_of(settings))
     except OSError as error:

@@ -21,16 +21,23 @@ NOT_A_NUMBER: Final = r"^\s*(\+|-?0[0-9xX])"
 NOT_A_DOUBLE: Final = NOT_A_NUMBER + r"|^\s*-?[0-9]{16}"
 
 
-def append(topic: kafkalite.Topic[Any, Any], name: str, form: str, key: str | None, timestamp: str | None) -> int:
+def append(
+    topic: kafkalite.Topic[Any, Any], name: str, file_format: str, key: str | None, timestamp: str | None
+) -> int:
     """Append the rows of a file, or of standard input for "-", and return their number."""
     try:
         source = name if Path(name).is_file() else pa.py_buffer(_read_pipe(name))
-        if form == "parquet":
+        if file_format == "parquet":
             file = parquet.ParquetFile(source)
-            schema, total, batches = file.schema_arrow, file.metadata.num_rows, file.iter_batches(BATCH_ROWS)
+            schema = file.schema_arrow
+            total = file.metadata.num_rows
+            batches = file.iter_batches(BATCH_ROWS)
         else:
-            table = _read_csv(source, "\t" if form == "tsv" else ",")
-            schema, total, batches = table.schema, len(table), table.to_batches(BATCH_ROWS)
+            table = _read_csv(source, "\t" if file_format == "tsv" else ",")
+            schema = table.schema
+            total = len(table)
+            batches = table.to_batches(BATCH_ROWS)
+
         with output.progress(name, total) as advance:
 
             def counted() -> Iterator[pa.RecordBatch]:
@@ -42,7 +49,7 @@ def append(topic: kafkalite.Topic[Any, Any], name: str, form: str, key: str | No
             return topic.append_table(rows, key=key, timestamp=timestamp)
     except (pa.ArrowException, OSError, UnicodeError, kafkalite.KafkaliteError) as error:
         stored = " ".join(getattr(error, "__notes__", ["None of its rows were sent."]))
-        raise CommandFailedError(f"{name}, read as {form}: {str(error).rstrip('.')}. {stored}") from error
+        raise CommandFailedError(f"{name}, read as {file_format}: {str(error).rstrip('.')}. {stored}") from error
 
 
 def _read_pipe(name: str) -> bytes:
@@ -68,6 +75,8 @@ def _read_csv(source: Any, delimiter: str) -> pa.Table:
     data = pa.input_stream(source).read()
     if b'"' in data:
         _check_quotes(data, delimiter)
+
+    # The file is parsed twice: with inferred types, and as text for the columns that a type would alter.
     typed = csv.read_csv(pa.py_buffer(data), parse_options=syntax)
     as_text = csv.ConvertOptions(
         column_types=dict.fromkeys(typed.column_names, pa.string()),
@@ -77,10 +86,11 @@ def _read_csv(source: Any, delimiter: str) -> pa.Table:
     )
     texts = csv.read_csv(pa.py_buffer(data), parse_options=syntax, convert_options=as_text)
 
-    def chosen(values: pa.ChunkedArray, text: pa.ChunkedArray) -> pa.ChunkedArray:
+    def lossless_column(values: pa.ChunkedArray, text: pa.ChunkedArray) -> pa.ChunkedArray:
         if values.type in (pa.int64(), pa.float64()):
             pattern = NOT_A_NUMBER if values.type == pa.int64() else NOT_A_DOUBLE
-            return text if compute.any(compute.match_substring_regex(text, pattern)).as_py() else values
+            would_lose_characters = compute.any(compute.match_substring_regex(text, pattern)).as_py()
+            return text if would_lose_characters else values
         return text if values.type in (pa.string(), pa.null()) else values
 
-    return pa.table(list(map(chosen, typed.columns, texts.columns)), names=typed.column_names)
+    return pa.table(list(map(lossless_column, typed.columns, texts.columns)), names=typed.column_names)

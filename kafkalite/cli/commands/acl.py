@@ -47,15 +47,23 @@ def resource_options(command: F) -> F:
         click.option("--transactional-id", "transactional_ids", metavar="ID", multiple=True, help="Like --topic."),
         click.option("-g", "--group", "groups", metavar="GROUP", multiple=True, help="Like --topic."),
         click.option(
-            "-t", "--topic", "topics", metavar="TOPIC", multiple=True,
+            "-t",
+            "--topic",
+            "topics",
+            metavar="TOPIC",
+            multiple=True,
             help="A topic's name; * for all, and orders-* for a prefix. May be repeated.",
         ),
         click.option(
-            "-o", "--operation", "operations", metavar="NAME", multiple=True,
+            "-o",
+            "--operation",
+            "operations",
+            metavar="NAME",
+            multiple=True,
             help="The operation: read, write, create, delete, alter, describe, describe-configs, alter-configs, "
             "idempotent-write. May be repeated.",
         ),
-    ):  # fmt: skip
+    ):
         command = option(command)
     return command
 
@@ -70,28 +78,35 @@ def resource_options(command: F) -> F:
 @store_or_url_argument
 @click.argument("user")
 @resource_options
-def add(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **chosen: Any) -> None:
+def add(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **selection: Any) -> None:
     """Allow or deny operations. USER is a name, or * for everyone. The default for -o is all operations."""
-    resources = _resources(**chosen)
+    resources = _resources(**selection)
     if not resources:
         raise click.UsageError("specify a resource: --topic, --group, --transactional-id, --cluster, or --everything")
+
     permission: Literal["ALLOW", "DENY"] = "DENY" if deny else "ALLOW"
-    wanted = [
+    new_acls = [
         Acl(f"User:{user}", operation, *resource, host or "*", permission)
         for resource in resources
-        for operation in _operations(operations, resource[0], is_chosen=not chosen["everything"])
+        for operation in _operations(operations, resource[0], is_chosen=not selection["everything"])
     ]
+
     with open_store(store, write=True) as opened:
-        is_first, users = _is_restricted(opened) is False, opened.admin.users()
-        known = {one.principal for one in (*opened.admin.acls(), *wanted)}
-        opened.admin.add_acls(*wanted)  # last, because it may revoke this user's own access
-        others = [name for name in users if f"User:{name}" not in known]
-    output.print_message(f"{output.plural(len(wanted), 'ACL')} added")
+        is_first = _is_restricted(opened) is False
+        users = opened.admin.users()
+        principals = {rule.principal for rule in (*opened.admin.acls(), *new_acls)}
+        # This is the last request, because it may revoke this user's own access.
+        opened.admin.add_acls(*new_acls)
+
+    output.print_message(f"{output.plural(len(new_acls), 'ACL')} added")
     if user not in (*users, "*", "ANONYMOUS"):
         output.print_message(f"there is no user {user} yet: `kafkalite user add` adds one")
     if is_first:
-        without = f"; no ACL names {', '.join(others)}" if others and "User:*" not in known else ""
-        output.print_message(f"from now on, users may do only what ACLs allow{without}")
+        message = "from now on, users may do only what ACLs allow"
+        users_without_acl = [name for name in users if f"User:{name}" not in principals]
+        if users_without_acl and "User:*" not in principals:
+            message += f"; no ACL names {', '.join(users_without_acl)}"
+        output.print_message(message)
 
 
 @acl.command("list", epilog=examples("kafkalite acl list shop.klite", "kafkalite acl list shop.klite --json"))
@@ -100,21 +115,23 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
 def list_(store: str, *, as_json: bool) -> None:
     """List what users may do."""
     with open_store(store) as opened:
-        acls, is_limited = opened.admin.acls(), _is_restricted(opened)
+        acls = opened.admin.acls()
+        is_limited = _is_restricted(opened)
+
     if as_json:
-        for one in acls:
-            output.print_json(one._asdict())
+        for rule in acls:
+            output.print_json(rule._asdict())
     elif acls or not output.is_terminal():
         rows = [
             (
-                one.principal.removeprefix("User:"),
-                one.permission.lower(),
-                one.operation.lower().replace("_", "-"),
-                one.resource_type.lower().replace("_", "-"),
-                one.resource_name + ("*" if one.pattern_type == "PREFIXED" else ""),
-                one.host,
+                rule.principal.removeprefix("User:"),
+                rule.permission.lower(),
+                _as_option_value(rule.operation),
+                _as_option_value(rule.resource_type),
+                rule.resource_name + ("*" if rule.pattern_type == "PREFIXED" else ""),
+                rule.host,
             )
-            for one in acls
+            for rule in acls
         ]
         output.print_table(["USER", "PERMISSION", "OPERATION", "RESOURCE", "NAME", "HOST"], rows)
     elif is_limited is None:
@@ -131,26 +148,29 @@ def list_(store: str, *, as_json: bool) -> None:
 @store_or_url_argument
 @click.argument("user")
 @resource_options
-def delete(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **chosen: Any) -> None:
+def delete(store: str, user: str, operations: Sequence[str], host: str | None, *, deny: bool, **selection: Any) -> None:
     """Delete all ACLs of a user, or those that the options select. DENY rules are deleted only with --deny."""
-    resources, wanted = _resources(**chosen), [_operation(name) for name in operations]
+    resources = _resources(**selection)
+    kafka_operations = [_operation(name) for name in operations]
     with open_store(store, write=True) as opened:
-        named = [
-            one
-            for one in opened.admin.acls()
-            if one.principal == f"User:{user}"
-            and (not resources or (one.resource_type, one.resource_name, one.pattern_type) in resources)
-            and (not wanted or one.operation in wanted)
-            and (host is None or one.host == host)
+        matching = [
+            rule
+            for rule in opened.admin.acls()
+            if rule.principal == f"User:{user}"
+            and (not resources or (rule.resource_type, rule.resource_name, rule.pattern_type) in resources)
+            and (not kafka_operations or rule.operation in kafka_operations)
+            and (host is None or rule.host == host)
         ]
-        found = [one for one in named if (one.permission == "DENY") == deny]
-        left = 0 if deny else len(named) - len(found)
-        bans = f"; DENY rules left: {left} (--deny deletes them)" if left else ""
-        if not found:
-            raise CommandFailedError(f"there is no such ACL of {user}: `kafkalite acl list` shows all ACLs{bans}")
-        is_last = len(found) == len(opened.admin.acls()) and _is_restricted(opened)
-        opened.admin.delete_acls(*found)
-    output.print_message(f"{output.plural(len(found), 'ACL')} deleted{bans}")
+
+        to_delete = [rule for rule in matching if (rule.permission == "DENY") == deny]
+        deny_rules_left = 0 if deny else len(matching) - len(to_delete)
+        deny_note = f"; DENY rules left: {deny_rules_left} (--deny deletes them)" if deny_rules_left else ""
+        if not to_delete:
+            raise CommandFailedError(f"there is no such ACL of {user}: `kafkalite acl list` shows all ACLs{deny_note}")
+        is_last = len(to_delete) == len(opened.admin.acls()) and _is_restricted(opened)
+        opened.admin.delete_acls(*to_delete)
+
+    output.print_message(f"{output.plural(len(to_delete), 'ACL')} deleted{deny_note}")
     if is_last:
         output.print_message(f"without any ACL, {NOTHING}")
 
@@ -179,18 +199,23 @@ def _resources(
     """Return the selected resources as (type, name, pattern type)."""
     if everything:
         return [(kind, name, "LITERAL") for kind, name in EVERYTHING]
+
     named: Mapping[ResourceType, Sequence[str]] = {
         "TOPIC": topics,
         "GROUP": groups,
         "TRANSACTIONAL_ID": transactional_ids,
     }
-    found: list[Resource] = [(kind, *_pattern(name)) for kind, names in named.items() for name in names]
-    return [*found, ("CLUSTER", CLUSTER, "LITERAL")] if cluster else found
+    resources: list[Resource] = [(kind, *_pattern(name)) for kind, names in named.items() for name in names]
+    if cluster:
+        resources.append(("CLUSTER", CLUSTER, "LITERAL"))
+    return resources
 
 
 def _pattern(name: str) -> tuple[str, PatternType]:
     """Parse a name: `orders-*` is a prefix, and `*` is Kafka's literal wildcard."""
-    return (name[:-1], "PREFIXED") if name.endswith("*") and name != "*" else (name, "LITERAL")
+    if name.endswith("*") and name != "*":
+        return name[:-1], "PREFIXED"
+    return name, "LITERAL"
 
 
 def _operations(names: Sequence[str], kind: ResourceType, *, is_chosen: bool) -> list[Any]:
@@ -198,14 +223,20 @@ def _operations(names: Sequence[str], kind: ResourceType, *, is_chosen: bool) ->
 
     Others raise `UsageError`, unless the resource comes from --everything and they apply to another type.
     """
-    wanted = [_operation(name) for name in names or ["all"]]
-    known = [one for one in wanted if one in ("ALL", *OPERATIONS_BY_RESOURCE[kind])]
-    somewhere = {"ALL", *chain.from_iterable(OPERATIONS_BY_RESOURCE.values())}
-    if (is_chosen and known != wanted) or not somewhere.issuperset(wanted):
-        what, choices = (text.lower().replace("_", "-") for text in (kind, ", ".join(OPERATIONS_BY_RESOURCE[kind])))
-        unknown = ", ".join(name for name in names if _operation(name) not in known)
+    requested = [_operation(name) for name in names or ["all"]]
+    applicable = [operation for operation in requested if operation in ("ALL", *OPERATIONS_BY_RESOURCE[kind])]
+    all_operations = {"ALL", *chain.from_iterable(OPERATIONS_BY_RESOURCE.values())}
+    if (is_chosen and applicable != requested) or not all_operations.issuperset(requested):
+        what = _as_option_value(kind)
+        choices = _as_option_value(", ".join(OPERATIONS_BY_RESOURCE[kind]))
+        unknown = ", ".join(name for name in names if _operation(name) not in applicable)
         raise click.UsageError(f"a {what} has no operation {unknown}: use {choices}")
-    return known
+    return applicable
+
+
+def _as_option_value(kafka_name: str) -> str:
+    """Return a name of Kafka's as the command line spells it: `describe-configs` for DESCRIBE_CONFIGS."""
+    return kafka_name.lower().replace("_", "-")
 
 
 def _operation(name: str) -> Any:

@@ -15,6 +15,7 @@ from kafkalite.cli.options import json_option, open_store, store_argument
 from kafkalite.cli.output import print_fields, print_json, print_message, size
 from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.cli.service import ServiceCommand, showing_log
+from kafkalite.reports import BackupReport
 from kafkalite.system import signals
 
 
@@ -49,21 +50,37 @@ def backup(
         if is_checked:
             raise click.UsageError("--check needs a path: to verify the backup at a URL, run `kafkalite restore`")
         _upload(store, uploader_for(target, upload_settings), follow=follow)
-        if not follow:
-            (print_json if as_json else print_fields)({"uploaded": target})
+        if follow:
+            return
+        if as_json:
+            print_json({"uploaded": target})
+        else:
+            print_fields({"uploaded": target})
         return
-    source_of = get_current_context().get_parameter_source  # a configuration file's settings are for its URL
+
+    # Only the command line counts, because the settings in a configuration file are meant for that file's URL.
+    source_of = get_current_context().get_parameter_source
     if any(source_of(name) is ParameterSource.COMMANDLINE for name in ("follow", *upload_settings)):
         raise click.UsageError("--follow and its settings need a URL as TARGET, such as file:///mnt/backups/shop")
+
     with open_store(store) as opened, progress_callback(f"copying {store}", "bytes") as on_progress:
-        made = opened.backup(target, progress=on_progress)
-    records = _checked(target) if is_checked else None
+        report = opened.backup(target, progress=on_progress)
+    records = _check_backup(target) if is_checked else None
+    _print_report(report, records, as_json=as_json)
+
+
+def _print_report(report: BackupReport, checked_records: int | None, *, as_json: bool) -> None:
+    fields: dict[str, object]
     if as_json:
-        fields: dict[str, object] = {"path": str(made.path), "segments": made.segments, "bytes": made.bytes}
-        print_json(fields if records is None else fields | {"checked_records": records})
-        return
-    shown: dict[str, object] = {"backup": made.path, "segments": made.segments, "journal": size(made.bytes)}
-    print_fields(shown if records is None else shown | {"check": f"ok, {records:,} records"})
+        fields = {"path": str(report.path), "segments": report.segments, "bytes": report.bytes}
+        if checked_records is not None:
+            fields["checked_records"] = checked_records
+        print_json(fields)
+    else:
+        fields = {"backup": report.path, "segments": report.segments, "journal": size(report.bytes)}
+        if checked_records is not None:
+            fields["check"] = f"ok, {checked_records:,} records"
+        print_fields(fields)
 
 
 def _upload(store: str, make_uploader: MakeUploader, *, follow: bool) -> None:
@@ -71,13 +88,14 @@ def _upload(store: str, make_uploader: MakeUploader, *, follow: bool) -> None:
     with showing_log(), open_store(store, write=True) as opened:
         uploader = make_uploader(opened)
         if engine_of(opened).is_following:
-            uploader.sync()  # raises an error that says how to back up a replicated store
+            uploader.sync()  # This raises an error that says how to back up a replicated store.
         if not follow:
             try:
                 uploader.sync()
             finally:
-                uploader.release()  # no later upload is expected
+                uploader.release()  # No later upload is expected, so the store need not keep segments for one.
             return
+
         signals.terminate_like_ctrl_c()
         with uploader, contextlib.suppress(KeyboardInterrupt):
             print_message(f"{store} is backed up continuously; press Ctrl-C to stop")
@@ -87,10 +105,10 @@ def _upload(store: str, make_uploader: MakeUploader, *, follow: bool) -> None:
             raise last_upload_failed(store)
 
 
-def _checked(target: str) -> int:
+def _check_backup(target: str) -> int:
     """Check the backup and return the number of its records; raises `CommandFailedError` if it is damaged."""
-    with open_store(target) as made:
-        report = made.check()
+    with open_store(target) as opened:
+        report = opened.check()
     if not report.ok:
         raise CommandFailedError(f"the backup {target} was created, but has the same damage as the store: {report}")
     return report.records

@@ -9,6 +9,7 @@ that measuring does not lower the rate. Without a store, a temporary store in th
 That directory may be in memory, where a flush costs nothing, so the output names it.
 """
 
+import math
 import random
 import tempfile
 from array import array
@@ -57,7 +58,7 @@ class Load(NamedTuple):
 
 
 class Result(NamedTuple):
-    """The measurements. `latencies` are in seconds, unsorted."""
+    """The measurements. `size` is that of a record, and `latencies` are the unsorted seconds that `what` took."""
 
     benchmark: str
     records: int
@@ -68,18 +69,26 @@ class Result(NamedTuple):
 
     def percentile(self, share: float) -> float:
         """Return the latency in ms of a percentile (0 to 100)."""
+        if not self.latencies:
+            return 0.0
         ordered = sorted(self.latencies)
-        return 1000 * ordered[min(len(ordered) - 1, int(len(ordered) * share / 100))] if ordered else 0.0
+        index = min(len(ordered) - 1, int(len(ordered) * share / 100))
+        return 1000 * ordered[index]
 
     def members(self) -> dict[str, Any]:
         """Convert the result to a JSON object."""
         rate = self.records / self.seconds
         return {
-            "benchmark": self.benchmark, "records": self.records, "seconds": self.seconds, "records_per_second": rate,
-            "mb_per_second": rate * self.size / MB, "latency_of": self.what, "avg_latency_ms": self._average(),
+            "benchmark": self.benchmark,
+            "records": self.records,
+            "seconds": self.seconds,
+            "records_per_second": rate,
+            "mb_per_second": rate * self.size / MB,
+            "latency_of": self.what,
+            "avg_latency_ms": self._average(),
             "max_latency_ms": self.percentile(100),
             **{f"p{share:g}_latency_ms": self.percentile(share) for share in PERCENTILES},
-        }  # fmt: skip
+        }
 
     def _average(self) -> float:
         return 1000 * sum(self.latencies) / len(self.latencies) if self.latencies else 0.0
@@ -87,9 +96,9 @@ class Result(NamedTuple):
     def __str__(self) -> str:
         rate = self.records / self.seconds
         parts = ", ".join(f"{self.percentile(share):.2f} ms {share:g}th" for share in PERCENTILES)
-        done = {"produce": "sent", "append": "sent", "consume": "read"}[self.benchmark]
+        verb = {"produce": "sent", "append": "sent", "consume": "read"}[self.benchmark]
         return (
-            f"{self.records} records {done}, {rate:.1f} records/sec ({rate * self.size / MB:.2f} MB/sec), "
+            f"{self.records} records {verb}, {rate:.1f} records/sec ({rate * self.size / MB:.2f} MB/sec), "
             f"{self._average():.2f} ms avg latency, {self.percentile(100):.2f} ms max latency, {parts}."
         )
 
@@ -105,22 +114,49 @@ def bench() -> None:
 def shared_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options of all benchmarks."""
     decorators = [
-        click.option("--num-records", type=click.IntRange(1), default=200_000, show_default=True, metavar="N",
-                     help="The number of records."),
-        click.option("--record-size", type=click.IntRange(1), default=100, show_default=True, metavar="BYTES",
-                     help="The size of each value."),
-        click.option("--partitions", type=click.IntRange(1), default=1, show_default=True, metavar="N",
-                     help="Partitions of the topic, if it is created."),
+        click.option(
+            "--num-records",
+            type=click.IntRange(1),
+            default=200_000,
+            show_default=True,
+            metavar="N",
+            help="The number of records.",
+        ),
+        click.option(
+            "--record-size",
+            type=click.IntRange(1),
+            default=100,
+            show_default=True,
+            metavar="BYTES",
+            help="The size of each value.",
+        ),
+        click.option(
+            "--partitions",
+            type=click.IntRange(1),
+            default=1,
+            show_default=True,
+            metavar="N",
+            help="Partitions of the topic, if it is created.",
+        ),
         click.argument("store", required=False, type=click.Path()),
-        click.option("-s", "--store", "store_named", type=click.Path(), metavar="PATH",
-                     help="Use this store, and keep the written records in it. The default is a temporary store. "
-                          f"{ENVIRONMENT} is ignored."),
+        click.option(
+            "-s",
+            "--store",
+            "store_named",
+            type=click.Path(),
+            metavar="PATH",
+            help="Use this store, and keep the written records in it. The default is a temporary store. "
+            f"{ENVIRONMENT} is ignored.",
+        ),
         click.option("--topic", default="bench", show_default=True, metavar="TOPIC", help="The topic."),
-        click.option("--durability", type=click.Choice(["commit", "interval", "none"]),
-                     help="The store's durability. The default for a new store is commit."),
+        click.option(
+            "--durability",
+            type=click.Choice(["commit", "interval", "none"]),
+            help="The store's durability. The default for a new store is commit.",
+        ),
         command_config_option,
         json_option,
-    ]  # fmt: skip
+    ]
     for decorate in reversed(decorators):
         command = decorate(command)
     return command
@@ -159,15 +195,15 @@ def produce(*, settings: dict[str, str], throughput: float, as_json: bool, **opt
 def _produced(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load, settings: dict[str, str]) -> Result:
     latencies = array("d")
     values = load.values()
-    every = -(-load.num_records // MAX_LATENCIES)
-    with progress_callback("sending", "items") as watch, store.producer(config=settings) as producer:
-        watch(0, load.num_records)  # setting up the bar is not measured
+    sampling_interval = math.ceil(load.num_records / MAX_LATENCIES)
+    with progress_callback("sending", "items") as on_progress, store.producer(config=settings) as producer:
+        on_progress(0, load.num_records)  # This sets up the bar before the measurement starts.
         started = perf_counter()
         for number in range(load.num_records):
             delivery = producer.send(topic, values[number % len(values)])
-            if number % every == 0:
+            if number % sampling_interval == 0:
                 delivery.add_done_callback(_stopwatch(latencies))
-                watch(number, load.num_records)
+                on_progress(number, load.num_records)
             load.pause(number, started)
         producer.flush()
         seconds = perf_counter() - started
@@ -202,15 +238,17 @@ def append(*, batch: int, throughput: float, as_json: bool, **options: Any) -> N
 def _appended(topic: kafkalite.Topic[Any, Any], load: Load, batch: int) -> Result:
     latencies = array("d")
     values = load.values()
-    with progress_callback("appending", "items") as watch:
-        watch(0, load.num_records)
+    with progress_callback("appending", "items") as on_progress:
+        on_progress(0, load.num_records)
         started = perf_counter()
         for first in range(0, load.num_records, batch):
-            chosen = [values[n % len(values)] for n in range(first, min(first + batch, load.num_records))]
+            batch_values = [
+                values[number % len(values)] for number in range(first, min(first + batch, load.num_records))
+            ]
             before = perf_counter()
-            topic.append_many(chosen)
+            topic.append_many(batch_values)
             latencies.append(perf_counter() - before)
-            watch(first, load.num_records)
+            on_progress(first, load.num_records)
             load.pause(first + batch, started)
         seconds = perf_counter() - started
     return Result("append", load.num_records, load.record_size, seconds, latencies, "a commit")
@@ -236,12 +274,12 @@ def consume(*, as_json: bool, **options: Any) -> None:
 
 def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) -> None:
     values = load.values()
-    with progress_callback("writing", "items") as watch, store.producer() as producer:
+    with progress_callback("writing", "items") as on_progress, store.producer() as producer:
 
         def watched() -> Iterator[bytes]:
             for number in range(load.num_records):
                 if number % FILL_STEP == 0:
-                    watch(number, load.num_records)
+                    on_progress(number, load.num_records)
                 yield values[number % len(values)]
 
         producer.send_many(topic, watched())
@@ -250,8 +288,8 @@ def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) 
 def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
     latencies = array("d")
     records = size = 0
-    with progress_callback("reading", "items") as watch:
-        watch(0, expected)
+    with progress_callback("reading", "items") as on_progress:
+        on_progress(0, expected)
         started = before = perf_counter()
         for batch in topic.batches():
             records += len(batch)
@@ -259,7 +297,7 @@ def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
             now = perf_counter()
             latencies.append(now - before)
             before = now
-            watch(records, expected)
+            on_progress(records, expected)
         seconds = perf_counter() - started
     return Result("consume", records, round(size / max(1, records)), seconds, latencies, "a batch")
 
@@ -277,8 +315,8 @@ def _store(options: dict[str, Any]) -> Iterator[tuple[kafkalite.Store, kafkalite
             path = Path(temporary) / "bench.klite"
 
         with connect(str(path), durability=options["durability"]) as store:
-            existing = options["topic"] in store.topics()
-            yield store, store.topic(options["topic"], partitions=None if existing else options["partitions"])
+            exists = options["topic"] in store.topics()
+            yield store, store.topic(options["topic"], partitions=None if exists else options["partitions"])
 
 
 def _report(result: Result, store: kafkalite.Store, *, as_json: bool) -> None:

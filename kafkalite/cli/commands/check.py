@@ -52,25 +52,28 @@ def report_as_json(store: str, report: CheckReport) -> dict[str, Any]:
         "topics": report.topics,
         "logs": report.logs,
         "problems": report.problems,
-        "lost": [lost_as_json(one) for one in report.lost],
+        "lost": [lost_as_json(lost) for lost in report.lost],
         "notes": report.notes,
     }
 
 
-def lost_as_json(one: Any) -> dict[str, Any]:
+def lost_as_json(lost: Any) -> dict[str, Any]:
     """Convert a range of lost offsets to a JSON object."""
-    topic = INTERNAL_TOPICS[one.log_id] if one.log_id < len(INTERNAL_TOPICS) else one.topic
+    topic = INTERNAL_TOPICS[lost.log_id] if lost.log_id < len(INTERNAL_TOPICS) else lost.topic
     return {
-        "topic": topic, "partition": one.partition, "log": one.log_id, "first_offset": one.first,
-        "last_offset": one.last,
-    }  # fmt: skip
+        "topic": topic,
+        "partition": lost.partition,
+        "log": lost.log_id,
+        "first_offset": lost.first,
+        "last_offset": lost.last,
+    }
 
 
 def print_lost(heading: str, lost: Any) -> None:
     """Print a table of lost offsets under a heading, if there are any."""
     if lost:
         print_heading(heading)
-        rows = [tuple(str(value) if value is not None else "-" for value in lost_as_json(one).values()) for one in lost]
+        rows = [["-" if value is None else str(value) for value in lost_as_json(offsets).values()] for offsets in lost]
         print_table(LOST_COLUMNS, rows, right=NUMBERS)
 
 

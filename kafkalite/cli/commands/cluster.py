@@ -29,6 +29,13 @@ from kafkalite.system import disk
 RETRY_SECONDS = 0.5
 PEERS = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
 
+
+def _read_secret(_context: click.Context, _option: click.Parameter, path: str | None) -> Secret | str | None:
+    if not path:
+        return path
+    return Secret(path)
+
+
 peers_option = click.option(
     "--peers",
     required=True,
@@ -36,13 +43,18 @@ peers_option = click.option(
     help="All hosts, listed identically on each: a name and an address, with a port unless it is 9092.",
 )
 etcd_option = click.option(
-    "--etcd", multiple=True, metavar="URL",
+    "--etcd",
+    multiple=True,
+    metavar="URL",
     help="A member of an existing etcd cluster. May be repeated. By default, each host runs its own etcd.",
-)  # fmt: skip
+)
 secret_option = click.option(
-    "--secret", type=click.Path(), metavar="FILE", callback=lambda *given: given[2] and Secret(given[2]),
+    "--secret",
+    type=click.Path(),
+    metavar="FILE",
+    callback=_read_secret,
     help="The shared secret, the same file on each host; see `kafkalite cluster secret`.",
-)  # fmt: skip
+)
 
 
 @click.group(
@@ -70,13 +82,16 @@ def cluster() -> None:
 @secret_option
 @etcd_option
 @click.option(
-    "--insecure", is_flag=True,
+    "--insecure",
+    is_flag=True,
     help="Run without users, in a trusted network. With `--etcd`, also without a secret.",
-)  # fmt: skip
+)
 @click.option(
-    "--registry-port", type=click.IntRange(0, 65535), metavar="PORT",
+    "--registry-port",
+    type=click.IntRange(0, 65535),
+    metavar="PORT",
     help="Also serve a schema registry on this port. It is a client of the hosts: --command-config has its login.",
-)  # fmt: skip
+)
 @http_port_option
 @command_config_option
 @backup_options
@@ -109,15 +124,18 @@ def run(
     host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings, make_uploader=backup)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: host.stop())
+
     tls = None if secret is None else secret.for_clients
-    port = monitoring(host.members[name].host, http_port, tls, host.state, settings)
-    get_current_context().with_resource(port)
+    monitoring_port = monitoring(host.members[name].host, http_port, tls, host.state, settings)
+    get_current_context().with_resource(monitoring_port)
     output.print_message(f"host {name} replicates {store}, and serves Kafka clients at {host.members[name].bootstrap}")
     if registry_port is None:
         _run(host)
         return
+
     url = "kafka://" + ",".join(member.bootstrap for member in host.members.values())
-    config, certificate = connection_config(url) or {}, None if secret is None else str(secret.path)
+    config = connection_config(url) or {}
+    certificate = None if secret is None else str(secret.path)
     if certificate is not None:
         protocol = "SASL_SSL" if "sasl.username" in config else "SSL"
         config = {"security.protocol": protocol, "ssl.ca.location": certificate} | config
@@ -126,7 +144,8 @@ def run(
     def start(stack: contextlib.ExitStack) -> None:
         opened = stack.enter_context(kafkalite.connect(url, config=config))
         registry = start_registry(opened, host.members[name].host, registry_port, access, settings)
-        output.print_message(f"the schema registry is at {stack.enter_context(registry).url}")
+        stack.enter_context(registry)
+        output.print_message(f"the schema registry is at {registry.url}")
 
     _run_with_registry(host, start)
 
@@ -163,7 +182,7 @@ def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]
         _run(host)
     finally:
         is_stopping.set()
-        thread.join(RETRY_SECONDS)  # it may be waiting for hosts that never start
+        thread.join(RETRY_SECONDS)  # The thread may be waiting for hosts that never start.
     if errors:
         raise errors[0]
 
@@ -172,9 +191,12 @@ def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]
 @click.argument("file", type=click.Path())
 @peers_option
 @click.option(
-    "--from", "source", type=click.Path(), metavar="FILE",
+    "--from",
+    "source",
+    type=click.Path(),
+    metavar="FILE",
     help="An existing secret to extend to these addresses. Hosts and clients that have it accept the new one.",
-)  # fmt: skip
+)
 def secret(file: str, *, peers: str, source: str | None) -> None:
     """Create the secret that hosts use to authenticate each other and to encrypt their traffic.
 
@@ -219,8 +241,10 @@ def replace(name: str, *, peers: str, secret: Secret | None, etcd: tuple[str, ..
     the new host with these `--peers` and an empty directory.
     """
     members = parse_peers(peers, secret)
+    # The host that is replaced comes last, so that the others are asked first.
     others = sorted(members.values(), key=lambda member: member.name == name)
-    with contextlib.closing(existing_etcd(etcd) if etcd else own_etcd(others)) as client:
+    client = existing_etcd(etcd) if etcd else own_etcd(others)
+    with contextlib.closing(client):
         replace_host(members, name, client, is_own_etcd=not etcd)
     output.print_message(f"host {name} is now at {members[name].bootstrap}: start it there, with an empty directory")
 
@@ -238,6 +262,11 @@ def recover(*, peers: str, secret: Secret | None, etcd: tuple[str, ...], force: 
     The host that has all acknowledged records becomes the leader. The options are those of `kafkalite cluster run`.
     """
     members = parse_peers(peers, secret)
-    with contextlib.closing(existing_etcd(etcd) if etcd else own_etcd(list(members.values()))) as client:
+    client = existing_etcd(etcd) if etcd else own_etcd(list(members.values()))
+    with contextlib.closing(client):
         name = recover_cluster(members, client, force=force)
-    output.print_message(f"{name} has all acknowledged records, and takes over" if not force else f"{name} takes over")
+
+    if force:
+        output.print_message(f"{name} takes over")
+    else:
+        output.print_message(f"{name} has all acknowledged records, and takes over")

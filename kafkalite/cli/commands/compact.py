@@ -28,19 +28,25 @@ def compact(store: str, *, purge: bool, as_json: bool) -> None:
     """
     bytes_before = disk_report.total_bytes(store)
     with open_store(store, write=True) as opened, progress_callback(f"compacting {store}", "items") as on_progress:
-        done = opened.compact(purge=purge, progress=on_progress)
+        report = opened.compact(purge=purge, progress=on_progress)
 
     # The report counts whole segments. Copies, preallocation, and closing the store change the disk space too.
     bytes_after = disk_report.total_bytes(store)
     if bytes_before is not None and bytes_after is not None:
-        done = done._replace(freed_bytes=max(0, bytes_before - bytes_after))
+        report = report._replace(freed_bytes=max(0, bytes_before - bytes_after))
 
     if as_json:
-        print_json(done._asdict())
+        print_json(report._asdict())
     else:
-        found = {"expired": f"{done.expired:,} records", "superseded": f"{done.superseded:,} records"}
-        print_fields(found | {"merged": f"{done.merged:,} batches", "freed": size(done.freed_bytes)})
-        for problem in done.problems:
+        print_fields(
+            {
+                "expired": f"{report.expired:,} records",
+                "superseded": f"{report.superseded:,} records",
+                "merged": f"{report.merged:,} batches",
+                "freed": size(report.freed_bytes),
+            }
+        )
+        for problem in report.problems:
             print_message(problem)
-    if done.problems:
+    if report.problems:
         fail()

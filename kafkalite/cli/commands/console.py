@@ -26,9 +26,13 @@ from kafkalite.system import signals
 )
 @store_or_url_argument
 @click.option(
-    "-p", "--port", type=click.IntRange(0, 65535), default=0, show_default=True,
+    "-p",
+    "--port",
+    type=click.IntRange(0, 65535),
+    default=0,
+    show_default=True,
     help="The port to listen on; 0 picks a free one.",
-)  # fmt: skip
+)
 @click.option("--write", is_flag=True, help="Let the page change topics, offsets, records and queries.")
 @click.option("--no-browser", is_flag=True, help="Print the URL without opening a browser.")
 def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
@@ -45,8 +49,8 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
         output.print_message(f"{store} is shown at {address}", "Press Ctrl-C to stop")
         if not no_browser:
             with suppress(OSError):  # Without a temporary directory, the user opens the printed address.
-                private = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-console-"))
-                _open(address, Path(private))
+                private_directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-console-"))
+                _open(address, Path(private_directory))
 
     signals.terminate_like_ctrl_c()
     with open_store(store, write=write) as opened, ExitStack() as stack:
@@ -57,7 +61,7 @@ def console(store: str, *, port: int, write: bool, no_browser: bool) -> None:
             output.print_message("stopped")
 
 
-def _open(address: str, private: Path) -> None:
+def _open(address: str, private_directory: Path) -> None:
     """Open a graphical browser, if there is one. A text browser would take over the terminal.
 
     Every user can read the browser's arguments, so it gets a page in a private directory that redirects to the address.
@@ -67,7 +71,7 @@ def _open(address: str, private: Path) -> None:
     except webbrowser.Error:
         return
     if type(browser) is not webbrowser.GenericBrowser:
-        page = private / "console.html"
+        page = private_directory / "console.html"
         page.touch(0o600)
         page.write_text(f'<!doctype html><meta http-equiv="refresh" content="0;url={address}">', encoding="ascii")
         browser.open(page.as_uri())

@@ -68,9 +68,10 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
     "records, and only the key's partition unless --partition is given.",
 )
 @click.option(
-    "--latest", is_flag=True,
+    "--latest",
+    is_flag=True,
     help="Print only the last record of each key, or of --key. The topic needs key.index=true.",
-)  # fmt: skip
+)
 @click.option(
     "-f",
     "--format",
@@ -113,17 +114,22 @@ def consume(
 
     In JSON, a key or value that is not UTF-8 becomes key_base64 or value_base64; `produce --json` can read it. One that
     was decoded also appears as key_decoded or value_decoded.
-    """  # fmt: skip
+    """
     if follow and until is not None:
         raise click.UsageError("--follow and --until cannot be combined: omit one")
     if as_json and template != PLAIN:
         raise click.UsageError("--format and --json both set the format: omit one")
     if latest and (follow or until is not None or partitions or start.kind != "earliest"):
         raise click.UsageError("--latest applies to whole topics: omit --follow, --offset, --until and --partition")
-    try:
-        show = as_json_line if as_json else printer(template, b"NULL" if nulls else b"", sys.stdout.isatty())
-    except FormatError as error:
-        raise click.UsageError(str(error)) from error
+
+    show: Printer = as_json_line
+    if not as_json:
+        null_text = b"NULL" if nulls else b""
+        try:
+            show = printer(template, null_text, sys.stdout.isatty())
+        except FormatError as error:
+            raise click.UsageError(str(error)) from error
+
     with open_store(store) as opened, _delivering(store, opened, topics, follow=follow):
         keys = {name: _key_in(opened, name, key, is_raw=is_raw) for name in topics}
         batches: Iterator[Sequence[RawRecord]]
@@ -131,8 +137,10 @@ def consume(
             batches = _latest(opened, keys)
         else:
             scans = list(_scans(opened, keys, partitions, start, until, follow=follow))
-            batches = _all(scans, follow=follow)
-        render = partial(_render, show, None if is_raw else Decoder(opened, topics, template), as_json=as_json)
+            batches = _read_all(scans, follow=follow)
+
+        decoder = None if is_raw else Decoder(opened, topics, template)
+        render = partial(_render, show, decoder, as_json=as_json)
         _print(batches, render, count, flush_each=follow or output.is_terminal())
 
 
@@ -147,8 +155,10 @@ def _delivering(
     store: str, opened: kafkalite.Store, topics: Sequence[str], *, follow: bool
 ) -> AbstractContextManager[object]:
     """Open a local store for writing too, if scheduled records may have to be delivered and the user may do that."""
+    if is_url(store):
+        return nullcontext()
     with suppress(StorePermissionError):
-        if not is_url(store) and (follow or any(any(get_topic(opened, name).scheduled()) for name in topics)):
+        if follow or any(any(get_topic(opened, name).scheduled()) for name in topics):
             return open_store(store, write=True)
     return nullcontext()
 
@@ -165,8 +175,10 @@ def as_json_line(record: kafkalite.Record[Any, Any], _: int, decoded: Mapping[st
     if record.headers:
         members["headers"] = [{"key": name, **output.json_member("value", value)} for name, value in record.headers]
     line = json.dumps(members, ensure_ascii=False).encode()
-    if decoded:  # inserted as text, so that numbers keep all of their digits
-        line = line[:-1] + b"".join(b', "%s_decoded": %s' % (part.encode(), decoded[part]) for part in decoded) + b"}"
+    if decoded:
+        # The decoded JSON is inserted as text, so that numbers keep all of their digits.
+        extra_members = b"".join(b', "%s_decoded": %s' % (part.encode(), decoded[part]) for part in decoded)
+        line = line[:-1] + extra_members + b"}"
     return output.printable_json(line.decode(errors="replace")).encode() + b"\n"
 
 
@@ -205,7 +217,7 @@ def _scans(
     *,
     follow: bool,
 ) -> Iterator[ReadRange]:
-    """Yield the scans in order. With a key, or if a position is a time, each requested partition gets its own scan."""
+    """Yield the ranges to read, in order. With a key or a start time, each requested partition is its own range."""
     for name, key in keys.items():
         topic = get_topic(opened, name)
         known = bounds_of(topic)
@@ -214,14 +226,23 @@ def _scans(
                 raise UnknownPartitionError(
                     f"topic {name!r} has partitions 0 to {topic.partition_count - 1}, but not {number}"
                 )
-        wanted = sorted(set(partitions) or set(known))
-        bounds = {number: known[number] for number in wanted}
-        is_whole = follow and not partitions and start.kind in ("earliest", "latest")
+
+        selected = sorted(set(partitions) or set(known))
+        bounds = {number: known[number] for number in selected}
         resolve = partial(PositionSpec.resolve, topic=topic, bounds=bounds, key=key, is_chosen=bool(partitions))
-        begin = start.kind if is_whole else resolve(start)  # a mapping would exclude partitions added later
-        finish = None if follow else "end" if until is None or until.kind == "latest" else resolve(until)
+
+        # A followed topic starts at a named position, since offsets would exclude the partitions that are added later.
+        follows_whole_topic = follow and not partitions and start.kind in ("earliest", "latest")
+        begin = start.kind if follows_whole_topic else resolve(start)
+        if follow:
+            finish = None
+        elif until is None or until.kind == "latest":
+            finish = "end"
+        else:
+            finish = resolve(until)
+
         if partitions and (key is not None or not isinstance(begin, dict)):
-            yield from (ReadRange(topic, number, begin, finish, key) for number in wanted)
+            yield from (ReadRange(topic, number, begin, finish, key) for number in selected)
         else:
             yield ReadRange(topic, None, begin, finish, key)
 
@@ -230,11 +251,11 @@ def _latest(opened: kafkalite.Store, keys: Mapping[str, bytes | None]) -> Iterat
     """Yield the latest record of each key, or of one key."""
     for name, key in keys.items():
         topic = get_topic(opened, name)
-        found = topic.items() if key is None else filter(None, [topic.get(key)])
-        yield from ([record] for record in found)
+        records = topic.items() if key is None else filter(None, [topic.get(key)])
+        yield from ([record] for record in records)
 
 
-def _all(scans: Sequence[ReadRange], *, follow: bool) -> Iterator[Batch]:
+def _read_all(scans: Sequence[ReadRange], *, follow: bool) -> Iterator[Batch]:
     """Return the batches of each scan in turn. Several scans are followed concurrently, one per thread."""
     if not follow or len(scans) == 1:
         return chain.from_iterable(scan.batches() for scan in scans)
@@ -255,12 +276,12 @@ def _follow(scan: ReadRange, arrived: "Queue[Batch | BaseException]") -> None:
 def _arriving(arrived: "Queue[Batch | BaseException]") -> Iterator[Batch]:
     while True:
         try:
-            found = arrived.get(timeout=WAIT_SECONDS)
+            item = arrived.get(timeout=WAIT_SECONDS)
         except Empty:
             continue
-        if isinstance(found, BaseException):
-            raise found
-        yield found
+        if isinstance(item, BaseException):
+            raise item
+        yield item
 
 
 def _print(
@@ -272,13 +293,17 @@ def _print(
 ) -> None:
     """Write at most `limit` records to standard output. With `flush_each`, flush after each batch."""
     stream = sys.stdout.buffer
-    done = 0
-    for batch in batches if limit != 0 else ():
-        found = batch if limit is None else batch[: limit - done]
-        stream.write(render(found, done))
-        done += len(found)
+    if limit == 0:
+        stream.flush()
+        return
+
+    printed = 0
+    for batch in batches:
+        records = batch if limit is None else batch[: limit - printed]
+        stream.write(render(records, printed))
+        printed += len(records)
         if flush_each:
             stream.flush()
-        if done == limit:
+        if printed == limit:
             break
     stream.flush()

@@ -26,7 +26,7 @@ from kafkalite.console import diagnosis
 from kafkalite.log import printable
 from kafkalite.system import clock
 
-complete_group = partial(complete_names, lambda opened: [one.group_id for one in opened.admin.groups()])
+complete_group = partial(complete_names, lambda opened: [info.group_id for info in opened.admin.groups()])
 
 
 groups_argument = click.argument("names", nargs=-1, required=True, metavar="GROUP...", shell_complete=complete_group)
@@ -46,13 +46,13 @@ def list_(store: str, *, as_json: bool) -> None:
     The state is "Stalled" if records have waited for a minute without progress. `group describe` shows where.
     """
     with open_store(store) as opened:
-        found = opened.admin.groups()
+        groups = opened.admin.groups()
     if as_json:
-        for one in found:
-            fields = {"group": one.group_id, "type": one.type, "state": one.state, "stalled": one.is_stalled}
-            output.print_json(fields | {"members": len(one.members), "lag": one.lag})
-    elif found or not output.is_terminal():
-        rows = [(one.group_id, one.type, diagnosis.status(one), len(one.members), one.lag) for one in found]
+        for info in groups:
+            fields = {"group": info.group_id, "type": info.type, "state": info.state, "stalled": info.is_stalled}
+            output.print_json(fields | {"members": len(info.members), "lag": info.lag})
+    elif groups or not output.is_terminal():
+        rows = [(info.group_id, info.type, diagnosis.status(info), len(info.members), info.lag) for info in groups]
         output.print_table(["GROUP", "TYPE", "STATE", "MEMBERS", "LAG"], rows, right=["MEMBERS", "LAG"])
     else:
         output.print_message("there are no groups")
@@ -78,37 +78,37 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
     a record is being retried. Clients of a server have no PID.
     """
     with open_store(store) as opened:
-        listed = {} if names else {one.group_id: one for one in opened.admin.groups()}
-        for _, found in successes(names or listed, lambda name: listed.get(name) or opened.admin.groups(name)[0]):
+        listed = {} if names else {info.group_id: info for info in opened.admin.groups()}
+        for _, info in successes(names or listed, lambda name: listed.get(name) or opened.admin.groups(name)[0]):
             if as_json:
-                output.print_json(_as_json(found))
+                output.print_json(_as_json(info))
             else:
-                _print(found)
+                _print(info)
 
 
-def _as_json(found: kafkalite.GroupInfo) -> dict[str, Any]:
+def _as_json(info: kafkalite.GroupInfo) -> dict[str, Any]:
     return {
-        "group": found.group_id,
-        "type": found.type,
-        "state": found.state,
-        "stalled": found.is_stalled,
-        "hints": diagnosis.hints(found),
-        "epoch": found.epoch,
-        "assignor": found.assignor,
-        "lag": found.lag,
+        "group": info.group_id,
+        "type": info.type,
+        "state": info.state,
+        "stalled": info.is_stalled,
+        "hints": diagnosis.hints(info),
+        "epoch": info.epoch,
+        "assignor": info.assignor,
+        "lag": info.lag,
         "members": [
             {
-                "member": one.member_id,
-                "client": one.client_id,
-                "host": one.host,
-                "pid": one.pid,
-                "instance": one.instance_id,
-                "epoch": one.epoch,
-                "partitions": [f"{each.topic}-{each.partition}" for each in one.partitions],
+                "member": member.member_id,
+                "client": member.client_id,
+                "host": member.host,
+                "pid": member.pid,
+                "instance": member.instance_id,
+                "epoch": member.epoch,
+                "partitions": [f"{partition.topic}-{partition.partition}" for partition in member.partitions],
             }
-            for one in found.members
+            for member in info.members
         ],
-        "partitions": [partition._asdict() | {"age_seconds": _age(partition)} for partition in found.partitions],
+        "partitions": [partition._asdict() | {"age_seconds": _age(partition)} for partition in info.partitions],
     }
 
 
@@ -177,14 +177,24 @@ def _print_partitions(info: kafkalite.GroupInfo) -> None:
 @store_or_url_argument
 @click.argument("name", metavar="GROUP", shell_complete=complete_group)
 @click.option(
-    "-o", "--offset", "position", type=PositionType(), required=True, metavar="WHERE",
+    "-o",
+    "--offset",
+    "position",
+    type=PositionType(),
+    required=True,
+    metavar="WHERE",
     help="Where the group resumes: earliest, latest, an offset (42), the last ten (-10), a time (@2013-01-01T05:00, "
     "UTC), or a time before now (@-1h).",
-)  # fmt: skip
+)
 @click.option(
-    "-t", "--topic", "topics", multiple=True, metavar="TOPIC", shell_complete=complete_topic,
+    "-t",
+    "--topic",
+    "topics",
+    multiple=True,
+    metavar="TOPIC",
+    shell_complete=complete_topic,
     help="Only this topic; otherwise all topics in which the group has offsets. May be repeated.",
-)  # fmt: skip
+)
 @partitions_option(help="Only this partition. May be repeated.")
 @click.option("--dry-run", is_flag=True, help="Print the changes without applying them.")
 @json_option
@@ -204,13 +214,17 @@ def seek(
     """
     with open_store(store, write=not dry_run) as opened:
         known = _known_offsets(opened, name, must_exist=not topics)
-        found: dict[kafkalite.TopicPartition, int] = {}
-        for topic in topics or sorted({one.topic for one in known}):
+        new_offsets: dict[kafkalite.TopicPartition, int] = {}
+        for topic in topics or sorted({partition.topic for partition in known}):
             offsets = offsets_at(get_topic(opened, topic), position, partitions)
-            found |= {kafkalite.TopicPartition(topic, number): offset for number, offset in offsets.items()}
+            new_offsets |= {kafkalite.TopicPartition(topic, number): offset for number, offset in offsets.items()}
         if not dry_run:
-            opened.admin.alter_offsets(name, found)
-    rows = [(one.topic, str(one.partition), known.get(one), offset) for one, offset in sorted(found.items())]
+            opened.admin.alter_offsets(name, new_offsets)
+
+    rows = [
+        (partition.topic, str(partition.partition), known.get(partition), offset)
+        for partition, offset in sorted(new_offsets.items())
+    ]
     if as_json:
         for topic, partition, before, offset in rows:
             output.print_json({"topic": topic, "partition": int(partition), "before": before, "offset": offset})
@@ -228,7 +242,10 @@ def _known_offsets(
         if must_exist:
             raise
         return {}
-    return {kafkalite.TopicPartition(one.topic, one.partition): one.committed for one in info.partitions}
+    return {
+        kafkalite.TopicPartition(partition.topic, partition.partition): partition.committed
+        for partition in info.partitions
+    }
 
 
 @group.command(
@@ -247,15 +264,16 @@ def config(store: str, name: str, *, settings: dict[str, str], reset: Sequence[s
     """Show the settings that were set on a group, after any changes. The group need not exist yet."""
     if both := sorted(settings.keys() & set(reset)):
         raise click.UsageError(f"{both[0]} is both set and reset: remove one")
+
     changes = {**settings, **dict.fromkeys(reset)}
     with open_store(store, write=bool(changes)) as opened:
         if changes:
             opened.admin.alter_group(name, config=changes)
-        found = dict(sorted(opened.admin.group_settings(name).items()))
+        current = dict(sorted(opened.admin.group_settings(name).items()))
     if as_json:
-        output.print_json({"group": name, "settings": found})
-    elif found:
-        output.print_fields({setting.replace("_", "."): as_text(value) for setting, value in found.items()})
+        output.print_json({"group": name, "settings": current})
+    elif current:
+        output.print_fields({setting.replace("_", "."): as_text(value) for setting, value in current.items()})
     else:
         output.print_message(f"all settings of group {name!r} have their defaults")
 
@@ -273,10 +291,10 @@ def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> Non
     """Delete groups that have no members, and their offsets. On a terminal, this asks for confirmation."""
     with open_store(store, write=True) as opened:
 
-        def one(name: str) -> str:
+        def delete_group(name: str) -> str:
             if not is_confirmed(f"Delete group {name!r} and its offsets?", yes=yes):
                 return "kept"
             opened.admin.delete_group(name)
             return "deleted"
 
-        run_each(names, one, as_json=as_json, field="group")
+        run_each(names, delete_group, as_json=as_json, field="group")

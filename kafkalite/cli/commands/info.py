@@ -47,43 +47,54 @@ def info(store: str, *, as_json: bool) -> None:
     if is_url(store):
         _show_remote(store, as_json=as_json)
         return
+
     with open_journal(store) as journal:
         state = journal.superblock.state.name.lower()
-    holders = disk.processes_with(journal.place.file)  # this process is not among them: it has closed the file
+    # This process is not among the holders, because it has closed the file.
+    holders = disk.processes_with(journal.place.file)
     is_in_use = disk_report.is_in_use(store)
     with open_store(store) as opened, open_journal(store) as journal:
         partitions = counts.partitions_of(opened, opened.topics())
         usage = disk_report.measure(opened, is_in_use=is_in_use)
         assert usage is not None, "a local store reports its disk usage"
-        found = _fields(opened, journal, _positions(opened)) | disk_report.as_json(usage, store)
-        found["topics"] = counts.topics_as_json(counts.by_topic(partitions), usage)
-        open_by = [{"pid": pid, "command": command} for pid, command in holders] if disk.LISTS_PROCESSES else None
-        found |= {"state": state, "in_use": is_in_use, "open_by": open_by}
+
+        details = _fields(opened, journal, _positions(opened)) | disk_report.as_json(usage, store)
+        details["topics"] = counts.topics_as_json(counts.by_topic(partitions), usage)
+        open_by = None
+        if disk.LISTS_PROCESSES:
+            open_by = [{"pid": pid, "command": command} for pid, command in holders]
+        details |= {"state": state, "in_use": is_in_use, "open_by": open_by}
         if as_json:
-            output.print_json(found)
+            output.print_json(details)
         else:
-            _print(found, partitions, journal.place)
+            _print(details, partitions, journal.place)
             _print_contents(partitions, usage, store)
 
 
 def _show_remote(store: str, *, as_json: bool) -> None:
-    settings, stats = None, None
+    settings = None
+    stats = None
     with open_store(store) as opened:
-        cluster_id, partitions = opened.admin.cluster_id, opened.admin.partition_stats()
+        cluster_id = opened.admin.cluster_id
+        partitions = opened.admin.partition_stats()
         with contextlib.suppress(UnsupportedError, StorePermissionError):
             settings = dict(opened.settings)
         with contextlib.suppress(StorePermissionError):
             stats = opened.admin.stats()
         usage = disk_report.measure(opened, is_in_use=True)
+
     topics = counts.by_topic(partitions)
     if as_json:
-        found: dict[str, Any] = {"store": store, "cluster_id": cluster_id, "settings": settings}
-        found["stats"] = stats and stats.as_dict()
+        details: dict[str, Any] = {"store": store, "cluster_id": cluster_id, "settings": settings}
+        details["stats"] = None if stats is None else stats.as_dict()
         if usage:
-            found |= disk_report.as_json(usage, store)
-        output.print_json(found | {"topics": counts.topics_as_json(topics, usage)})
+            details |= disk_report.as_json(usage, store)
+        output.print_json(details | {"topics": counts.topics_as_json(topics, usage)})
         return
-    fields = {"store": store, "cluster id": cluster_id} | (_settings(settings) if settings else {})
+
+    fields = {"store": store, "cluster id": cluster_id}
+    if settings:
+        fields |= _settings(settings)
     if stats is not None and stats.journal_bytes is not None:
         fields["journal"] = f"{output.plural(stats.segments, 'segment')}, era {stats.era}"
     output.print_fields(fields | {"holds": _contents(partitions)})
@@ -120,25 +131,28 @@ def _fields(opened: kafkalite.Store, journal: OpenJournal, positions: Positions)
     }
 
 
-def _print(found: dict[str, Any], partitions: Partitions, place: Place) -> None:
-    settings, where = found["settings"], found["positions"]
-    created = found["created_ms"]
+def _print(details: dict[str, Any], partitions: Partitions, place: Place) -> None:
+    positions = details["positions"]
+    created_ms = details["created_ms"]
+    state = "in use" if details["in_use"] else STATES.get(details["state"], details["state"])
+    segments = output.plural(len(details["segments"]), "segment")
+
     fields = {
-        "store": found["store"],
-        "layout": f"{found['layout']}, format {found['format']}",
-        "id": found["store_id"],
-        "created": output.format_timestamp(created) if created is not None else None,
-        "state": "in use" if found["in_use"] else STATES.get(found["state"], found["state"]),
-        **_settings(settings),
+        "store": details["store"],
+        "layout": f"{details['layout']}, format {details['format']}",
+        "id": details["store_id"],
+        "created": None if created_ms is None else output.format_timestamp(created_ms),
+        "state": state,
+        **_settings(details["settings"]),
         "holds": _contents(partitions),
-        "journal": f"{output.plural(len(found['segments']), 'segment')}, era {found['era']}, ends at {where['tail']}",
-        "unflushed": _unflushed(where),
-        "open by": _names(found["open_by"], is_in_use=found["in_use"]),
+        "journal": f"{segments}, era {details['era']}, ends at {positions['tail']}",
+        "unflushed": _unflushed(positions),
+        "open by": _describe_holders(details["open_by"], is_in_use=details["in_use"]),
     }
 
     length = disk.path_size(place.file)
     if length > disk.used_bytes(place.file) + MIB:
-        fields["length"] = disk_report.describe_length(length, found["store"])
+        fields["length"] = disk_report.describe_length(length, details["store"])
     output.print_fields(fields)
 
 
@@ -148,7 +162,7 @@ def _settings(settings: dict[str, Any]) -> dict[str, str]:
 
 
 def _contents(partitions: Partitions) -> str:
-    topics = output.plural(len({one.topic for one in partitions}), "topic")
+    topics = output.plural(len({partition.topic for partition in partitions}), "topic")
     return f"{topics}, {output.plural(len(partitions), 'partition')}, {counts.total(partitions)}"
 
 
@@ -160,15 +174,17 @@ def _print_contents(partitions: Partitions, usage: DiskUsage | None, store: str)
         disk_report.print_parts(usage, store)
 
 
-def _names(processes: Sequence[dict[str, Any]] | None, *, is_in_use: bool) -> str | list[str]:
+def _describe_holders(processes: Sequence[dict[str, Any]] | None, *, is_in_use: bool) -> str | list[str]:
     if processes is None:
         return "unknown on this system"
     if is_in_use and not processes:
         return "a process of another user or container"
-    return [f"{each['pid']} {each['command']}" for each in processes] or "no other process"
+    if not processes:
+        return "no other process"
+    return [f"{process['pid']} {process['command']}" for process in processes]
 
 
-def _unflushed(where: dict[str, Any]) -> str:
-    if where["flush_failed"]:
+def _unflushed(positions: dict[str, Any]) -> str:
+    if positions["flush_failed"]:
         return "the last flush failed: the next commit rewrites the unflushed data"
-    return f"from {where['durable']} on" if where["unflushed"] else "nothing"
+    return f"from {positions['durable']} on" if positions["unflushed"] else "nothing"

@@ -2,6 +2,9 @@
 
 It reads only the journal's files, without the index and without locks. So it works on a store that is in use, and on
 one that no longer opens. `dump` prints frames, `verify` only checks them. Both report damage and continue after it.
+
+A frame holds one record batch of a log (a partition), or marks the end of a segment. Its chain is a checksum that also
+covers the frames before it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,14 +23,15 @@ from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.storage import validation
 from kafkalite.storage.access.users import is_secret
 from kafkalite.storage.catalog import CATALOG_LOG
-from kafkalite.storage.journal import frame, segment
-from kafkalite.storage.journal.frame import Frame
+from kafkalite.storage.journal import segment
+from kafkalite.storage.journal.frame import BATCH, END, RELOCATED, Frame
 
 COLUMNS: Final = (
     ("POSITION", 11), ("KIND", 6), ("LOG", 20), ("OFFSETS", 15), ("COUNT", 6), ("SIZE", 8), ("TIMESTAMP", 24),
     ("CODEC", 5), ("CHAIN", 16),
 )  # fmt: skip
 NUMBERS: Final = ("COUNT", "SIZE")
+KINDS: Final = {BATCH: "batch", END: "end"}
 
 
 @click.group(cls=LazyGroup, epilog=examples("kafkalite log dump shop.klite", "kafkalite log verify shop.klite"))
@@ -62,30 +66,31 @@ def dump(
         shown = damaged = 0
         if not as_json:
             output.print_line(_line([name for name, _ in COLUMNS]))
-        for found in opened.walk(segments):
-            if isinstance(found, JournalDamage):
-                show_error(CommandFailedError(str(found)))
+
+        for item in opened.walk(segments):
+            if isinstance(item, JournalDamage):
+                show_error(CommandFailedError(str(item)))
                 damaged += 1
                 continue
-            logs.learn(found)
-            if topics and not logs.is_of(found.log_id, topics):
+            logs.learn(item)
+            if topics and not logs.is_of(item.log_id, topics):
                 continue
             if shown == count:
                 break
-            _show(found, logs, records=records, as_json=as_json)
+            _show(item, logs, records=records, as_json=as_json)
             shown += 1
     if damaged:
         fail()
 
 
-def _show(found: Frame, logs: LogNames, *, records: bool, as_json: bool) -> None:
+def _show(frame: Frame, logs: LogNames, *, records: bool, as_json: bool) -> None:
     if as_json:
-        output.print_json(_members(found, logs, records=records))
+        output.print_json(_members(frame, logs, records=records))
         return
-    output.print_line(_line(_cells(found, logs)))
-    if records and found.length:
-        for offset, stamp, key, value in _rows(found):
-            time = output.format_timestamp(stamp)
+    output.print_line(_line(_cells(frame, logs)))
+    if records and frame.length:
+        for offset, timestamp_ms, key, value in _rows(frame):
+            time = output.format_timestamp(timestamp_ms)
             output.print_line(f"  | offset {offset}  {time}  key {_shown(key)}  value {_shown(value)}")
 
 
@@ -97,27 +102,30 @@ def _line(cells: Sequence[str]) -> str:
     return " ".join(aligned).rstrip()
 
 
-def kind_of(found: Frame) -> str:
+def kind_of(frame: Frame) -> str:
     """Return a frame's kind, with its flags."""
-    kind = {frame.BATCH: "batch", frame.END: "end"}.get(found.kind, str(found.kind))
-    kind += "" if found.is_commit else "+"  # its commit continues in the next frame
-    return kind + (" moved" if found.flags & frame.RELOCATED else "")
+    kind = KINDS.get(frame.kind, str(frame.kind))
+    if not frame.is_commit:
+        kind += "+"  # Its commit continues in the next frame.
+    if frame.flags & RELOCATED:
+        kind += " moved"
+    return kind
 
 
-def _cells(found: Frame, logs: LogNames) -> list[str]:
-    if not found.length:
-        return [format_position(found.position), kind_of(found), "", "", "", "0", "", "", f"{found.chain:016x}"]
-    envelope = parse(found.batch)
+def _cells(frame: Frame, logs: LogNames) -> list[str]:
+    if not frame.length:
+        return [format_position(frame.position), kind_of(frame), "", "", "", "0", "", "", f"{frame.chain:016x}"]
+    envelope = parse(frame.batch)
     return [
-        format_position(found.position),
-        kind_of(found),
-        logs.name(found.log_id),
+        format_position(frame.position),
+        kind_of(frame),
+        logs.name(frame.log_id),
         f"{envelope.base_offset}-{envelope.last_offset}",
         str(envelope.count),
-        str(found.length),
+        str(frame.length),
         output.format_timestamp(envelope.max_timestamp),
         codec_of(envelope),
-        f"{found.chain:016x}",
+        f"{frame.chain:016x}",
     ]
 
 
@@ -126,34 +134,35 @@ def codec_of(envelope: Envelope) -> str:
     return CODEC_NAMES.get(envelope.codec, str(envelope.codec))
 
 
-def _members(found: Frame, logs: LogNames, *, records: bool) -> dict[str, Any]:
+def _members(frame: Frame, logs: LogNames, *, records: bool) -> dict[str, Any]:
     members: dict[str, Any] = {
-        "segment": segment.number_of(found.position),
-        "byte": segment.byte_of(found.position),
-        "kind": "end" if found.kind == frame.END else "batch" if found.kind == frame.BATCH else found.kind,
-        "commit": found.is_commit,
-        "relocated": bool(found.flags & frame.RELOCATED),
-        "length": found.length,
-        "durable": format_position(found.durable),
-        "previous": f"{found.previous:016x}",
-        "chain": f"{found.chain:016x}",
+        "segment": segment.number_of(frame.position),
+        "byte": segment.byte_of(frame.position),
+        "kind": KINDS.get(frame.kind, frame.kind),
+        "commit": frame.is_commit,
+        "relocated": bool(frame.flags & RELOCATED),
+        "length": frame.length,
+        "durable": format_position(frame.durable),
+        "previous": f"{frame.previous:016x}",
+        "chain": f"{frame.chain:016x}",
     }
-    if found.length:
-        envelope = parse(found.batch)
-        members |= {"log": found.log_id, "name": logs.name(found.log_id), "codec": codec_of(envelope)}
+
+    if frame.length:
+        envelope = parse(frame.batch)
+        members |= {"log": frame.log_id, "name": logs.name(frame.log_id), "codec": codec_of(envelope)}
         members |= {"last_offset": envelope.last_offset, **envelope._asdict()}
-    if records and found.length:
+    if records and frame.length:
         members["records"] = [
-            {"offset": offset, "timestamp_ms": stamp} | output.json_content(key, value)
-            for offset, stamp, key, value in _rows(found)
+            {"offset": offset, "timestamp_ms": timestamp_ms} | output.json_content(key, value)
+            for offset, timestamp_ms, key, value in _rows(frame)
         ]
     return members
 
 
-def _rows(found: Frame) -> Iterator[tuple[int, int, bytes | None, bytes | None]]:
-    for offset, stamp, key, value, _ in zip(*batch.decode(found.batch)[1], strict=True):
-        is_hidden = value is not None and found.log_id == CATALOG_LOG and is_secret(key)
-        yield offset, stamp, key, b"(hidden)" if is_hidden else value
+def _rows(frame: Frame) -> Iterator[tuple[int, int, bytes | None, bytes | None]]:
+    for offset, timestamp_ms, key, value, _ in zip(*batch.decode(frame.batch)[1], strict=True):
+        is_hidden = value is not None and frame.log_id == CATALOG_LOG and is_secret(key)
+        yield offset, timestamp_ms, key, b"(hidden)" if is_hidden else value
 
 
 def _shown(data: bytes | None) -> str:
@@ -172,28 +181,28 @@ def verify(store: str, *, as_json: bool) -> None:
         counts = {"segments": len(opened.headers), "frames": 0, "records": 0, "bytes": 0}
         damages: list[str] = []
         with output.progress("verifying", opened.size, "bytes") as advance:
-            for found in opened.walk():
-                advance(found.end - found.position)
-                if isinstance(found, JournalDamage):
-                    damages.append(str(found))
+            for item in opened.walk():
+                advance(item.end - item.position)
+                if isinstance(item, JournalDamage):
+                    damages.append(str(item))
                 else:
-                    damages += _count(found, counts)
+                    damages += _count(item, counts)
         _report(opened, counts, damages, as_json=as_json)
     if damages:
         fail()
 
 
-def _count(found: Frame, counts: dict[str, int]) -> list[str]:
+def _count(frame: Frame, counts: dict[str, int]) -> list[str]:
     """Count a frame, and return the problems of its batch."""
     counts["frames"] += 1
-    counts["bytes"] += found.end - found.position
-    if not found.length:
+    counts["bytes"] += frame.end - frame.position
+    if not frame.length:
         return []
     try:
-        envelope = validation.check_batch(found.log_id, found.batch)
-        batch.decode(found.batch)
+        envelope = validation.check_batch(frame.log_id, frame.batch)
+        batch.decode(frame.batch)
     except CorruptRecordError as error:
-        return [f"the batch at {format_position(found.position)} cannot be read: {error}"]
+        return [f"the batch at {format_position(frame.position)} cannot be read: {error}"]
     counts["records"] += envelope.count
     return []
 
@@ -202,6 +211,7 @@ def _report(opened: OpenJournal, counts: dict[str, int], damages: Sequence[str],
     if as_json:
         output.print_json({"store": str(opened.place.path), "ok": not damages, **counts, "damages": damages})
         return
+
     for text in damages:
         show_error(CommandFailedError(text))
     summary = f"{output.plural(counts['segments'], 'segment')}, {output.plural(counts['frames'], 'frame')}, "

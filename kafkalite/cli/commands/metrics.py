@@ -39,6 +39,7 @@ def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: 
 
         from kafkalite.metrics import StoreCollector  # noqa: PLC0415  (as above)
         from kafkalite.network.server.http.metrics_server import serve_metrics  # noqa: PLC0415  (as above)
+
     with open_store(store) as opened:
         registry = CollectorRegistry()
         registry.register(StoreCollector(opened))

@@ -19,11 +19,13 @@ from kafkalite.system import signals
 DRAW_SECONDS: Final = 0.5
 
 
-def _renames(_: click.Context, __: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
+def _renames(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> dict[str, str]:
     renames: dict[str, str] = {}
-    for old, _equals, new in (text.partition("=") for text in given):
-        if not old or not new or renames.setdefault(old, new) != new:
-            raise click.BadParameter(f"{old + _equals + new!r} is not valid: pass OLD=NEW, once for each topic")
+    for text in texts:
+        old, _equals, new = text.partition("=")
+        if not old or not new or renames.get(old, new) != new:
+            raise click.BadParameter(f"{text!r} is not valid: pass OLD=NEW, once for each topic")
+        renames[old] = new
     return renames
 
 
@@ -58,9 +60,13 @@ def _renames(_: click.Context, __: click.Parameter, given: tuple[str, ...]) -> d
     "--sync-settings", is_flag=True, help="Also change the settings and partition counts of topics that exist in TO."
 )
 @click.option(
-    "--from-config", "source_config", type=click.File(), callback=read_settings, metavar="FILE",
+    "--from-config",
+    "source_config",
+    type=click.File(),
+    callback=read_settings,
+    metavar="FILE",
     help="Connection settings for FROM, such as a login, one NAME=VALUE per line.",
-)  # fmt: skip
+)
 @click.option(
     "--to-config", "target_config", type=click.File(), callback=read_settings, metavar="FILE", help="The same for TO."
 )
@@ -76,14 +82,18 @@ def mirror(source: str, target: str, *, once: bool, topics: tuple[str, ...], **o
     Scheduled records, users and ACLs are not copied. The command reports them.
 
     After an interruption, the same command resumes where it stopped.
-    """  # fmt: skip
+    """
     signals.terminate_like_ctrl_c()
     with live_display() as live:
         line = _Line(f"{source} to {target}", live)
 
         running = Mirror(source, target, topics or ("*",), progress=line.draw, **options)
-        with contextlib.nullcontext() if once else contextlib.suppress(KeyboardInterrupt):
-            running.run(until="end" if once else None)
+        if once:
+            running.run(until="end")
+        else:
+            with contextlib.suppress(KeyboardInterrupt):
+                running.run(until=None)
+
     output.print_message(f"{output.plural(line.records, 'record')} copied to {target}")
     for description in running.not_copied:
         output.print_message(f"not copied: {description}")
@@ -93,15 +103,20 @@ class _Line:
     """Keeps the number of copied records, and on a terminal draws it with the rate and the lag."""
 
     def __init__(self, what: str, live: Live | None) -> None:
-        self._what, self._live = what, live
-        self._at = monotonic()
-        self.records = self._drawn = 0
+        self.records = 0
+        self._what = what
+        self._live = live
+        self._drawn_at = monotonic()
+        self._drawn_records = 0
 
     def draw(self, status: Status) -> None:
-        self.records, passed = status.records, monotonic() - self._at
-        if self._live is None or passed < DRAW_SECONDS:
+        self.records = status.records
+        elapsed = monotonic() - self._drawn_at
+        if self._live is None or elapsed < DRAW_SECONDS:
             return
-        rate = output.count(round((status.records - self._drawn) / passed))
+
+        rate = output.count(round((status.records - self._drawn_records) / elapsed))
         text = f"{self._what}: {output.plural(status.records, 'record')}, {rate}/s, lag {output.count(status.lag)}"
         self._live.update(Text(printable(text), style="bold"), refresh=True)
-        self._at, self._drawn = monotonic(), status.records
+        self._drawn_at = monotonic()
+        self._drawn_records = status.records

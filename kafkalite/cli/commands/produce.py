@@ -107,50 +107,69 @@ def produce(
     becomes a JSON object. That needs the `sql` extra.
 
     -c sets producer settings, such as -c linger.ms=100.
-    """  # fmt: skip
+    """
     try:
-        read, end = _reader(template, key_delimiter, is_json=is_json)
-        common = Line(key=None if key is None else key.encode(), headers=tuple(map(header, headers)))
-        seconds = None if delay is None else duration_ms(delay) / 1000
+        read, terminator = _reader(template, key_delimiter, is_json=is_json)
+        common_key = None if key is None else key.encode()
+        common = Line(key=common_key, headers=tuple(map(header, headers)))
+        delay_seconds = None if delay is None else duration_ms(delay) / 1000
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     if compression:
         settings = {**settings, "compression.type": compression}
+
     names = files or [STANDARD_INPUT]
     has_lines = template is not None or key_delimiter is not None or is_json
-    forms = [table or (None if has_lines else _table_format(name)) for name in names]
-    if not all(forms) and (any(forms) or key_column or timestamp_column):
+    table_formats = [_table_format(name, table, has_lines=has_lines) for name in names]
+    has_only_tables = all(table_formats)
+    if not has_only_tables and (any(table_formats) or key_column or timestamp_column):
         raise click.UsageError("not every input is a table: pass --table, or send lines in a command of their own")
-    if all(forms) and (has_lines or common != Line() or partition is not None or nulls or delay or settings):
+    has_line_options = has_lines or common != Line() or partition is not None or nulls or delay or settings
+    if has_only_tables and has_line_options:
         raise click.UsageError(
             "a table takes only --key-column and --timestamp-column: remove the options for lines and the producer, "
             r"or pass -f '%v\n' to send the file's lines"
         )
-    with connect(store) if create else open_store(store, write=True) as opened:
-        try:
-            found = opened.topic(topic) if create else get_topic(opened, topic)
-        except CommandFailedError as error:
-            raise CommandFailedError(f"{error}; pass --create to create it") from error
-        if all(forms):
-            _send_tables(found, zip(names, map(str, forms), strict=True), key_column, timestamp_column, quiet=quiet)
+
+    opened = connect(store) if create else open_store(store, write=True)
+    with opened:
+        target = _target_topic(opened, topic, create=create)
+        if has_only_tables:
+            tables = zip(names, map(str, table_formats), strict=True)
+            _send_tables(target, tables, key_column, timestamp_column, quiet=quiet)
             return
+
         started = perf_counter()
         formats_of = cache(lambda name: opened.topic(name, create=False).formats)
         with opened.producer(config=settings) as producer:
             sender = _Sender(
-                producer, topic, common._replace(partition=partition), read, formats_of, seconds, nulls=nulls
+                producer, topic, common._replace(partition=partition), read, formats_of, delay_seconds, nulls=nulls
             )
             if not files and not quiet and sys.stdin.isatty():
                 output.print_message(f"Type records, one per line. Press {streams.END_OF_INPUT} to finish.")
             for name in names:
-                sender.send_all(name, end)
+                sender.send_all(name, terminator)
         if not quiet:
             output.print_message(sender.summary(perf_counter() - started))
     if sender.failed:
         fail()
 
 
-def _table_format(name: str) -> str | None:
+def _target_topic(opened: kafkalite.Store, name: str, *, create: bool) -> kafkalite.Topic[Any, Any]:
+    if create:
+        return opened.topic(name)
+    try:
+        return get_topic(opened, name)
+    except CommandFailedError as error:
+        raise CommandFailedError(f"{error}; pass --create to create it") from error
+
+
+def _table_format(name: str, requested: str | None, *, has_lines: bool) -> str | None:
+    """Return the table format of an input, from --table or else from its name. Return None for an input of lines."""
+    if requested:
+        return requested
+    if has_lines:
+        return None
     suffix = Path(name.lower().removesuffix(".gz").removesuffix(".zst")).suffix[1:]
     return suffix if suffix in TABLES else None
 
@@ -165,9 +184,9 @@ def _send_tables(
 ) -> None:
     with Extra("reading a table", "sql", "pyarrow", error=CommandFailedError):
         from kafkalite.cli import table_files  # noqa: PLC0415  (it needs the extra)
-    for name, form in files:
+    for name, file_format in files:
         started = perf_counter()
-        rows = output.plural(table_files.append(topic, name, form, key, timestamp), "row")
+        rows = output.plural(table_files.append(topic, name, file_format, key, timestamp), "row")
         if not quiet:
             output.print_message(
                 f"{rows} of {name} to {topic.name} in {output.format_duration(perf_counter() - started)}"
@@ -176,26 +195,26 @@ def _send_tables(
 
 def _reader(template: str | None, key_delimiter: str | None, *, is_json: bool) -> tuple[Read, bytes]:
     """Return the function that parses a line, and the line terminator."""
-    if sum([template is not None, key_delimiter is not None, is_json]) > 1:
+    if [template is not None, key_delimiter is not None, is_json].count(True) > 1:
         raise click.UsageError("--format, --key-delimiter and --json each describe a line: use only one")
     if is_json:
         return read_json, b"\n"
     if key_delimiter is not None:
         separator = delimited(key_delimiter)
         return lambda line: _keyed(line, separator), b"\n"
-    form = LineFormat(template or r"%v\n")
-    return form.read, form.end
+    line_format = LineFormat(template or r"%v\n")
+    return line_format.read, line_format.end
 
 
 def _keyed(line: bytes, separator: bytes) -> Line:
     """Read a line as kcat -K does: without the separator it has no key."""
-    first, found, rest = line.partition(separator)
-    return Line(value=rest, key=first) if found else Line(value=first)
+    first, matched, rest = line.partition(separator)
+    return Line(value=rest, key=first) if matched else Line(value=first)
 
 
 @dataclass
 class _Sender:
-    """Sends lines and counts them."""
+    """Sends lines and counts them. `common` has what the options set for all records."""
 
     producer: kafkalite.Producer
     topic: str
@@ -234,9 +253,11 @@ class _Sender:
 
     def _send_record(self, record: Line) -> None:
         common = self.common
-        value, key = record.value, common.key if record.key is None else record.key
+        value = record.value
+        key = common.key if record.key is None else record.key
         if self.nulls:
-            value, key = value or None, key or None
+            value = value or None
+            key = key or None
 
         topic = record.topic or self.topic
         key_format, value_format = self.formats_of(topic)
@@ -257,7 +278,9 @@ class _Sender:
         text += f" in {output.format_duration(seconds)}, {rate} records/s"
         if self.sent == 1 and self.last is not None and self.last.schedule_id:
             text += f"; schedule id {self.last.schedule_id}"
-        return text + (f"; {output.plural(self.failed, 'line')} failed" if self.failed else "")
+        if self.failed:
+            text += f"; {output.plural(self.failed, 'line')} failed"
+        return text
 
 
 def _stored(topic: str, part: recorded.Part, format_name: str, data: bytes | None) -> bytes | None:

@@ -57,11 +57,15 @@ def _fields(report: RepairReport) -> dict[str, object]:
         "damaged_bytes": report.damaged_bytes,
         "is_exact": report.is_exact,
         "problems": report.problems,
-        "damages": [one._asdict() for one in report.damages],
-        "lost": [lost_as_json(one) for one in report.lost],
+        "damages": [damage._asdict() for damage in report.damages],
+        "lost": [lost_as_json(lost) for lost in report.lost],
         "torn": [
-            {"position": one.position, "is_certain": one.is_certain, "kept": [lost_as_json(kept) for kept in one.kept]}
-            for one in report.torn
+            {
+                "position": torn.position,
+                "is_certain": torn.is_certain,
+                "kept": [lost_as_json(kept) for kept in torn.kept],
+            }
+            for torn in report.torn
         ],
         "recovered": report.recovered,
     }
@@ -79,10 +83,11 @@ def _print(report: RepairReport) -> None:
     if report.kept is not None:
         shown["original"] = report.kept
     print_fields(shown)
+
     print_section("Why", report.problems)
     if report.damages:
         print_heading(f"Damage: {report.damaged_bytes:,} bytes")
-        rows = [(str(one.segment), str(one.byte), str(one.size), one.what) for one in report.damages]
+        rows = [(str(damage.segment), str(damage.byte), str(damage.size), damage.what) for damage in report.damages]
         print_table(("segment", "byte", "bytes", "what"), rows, right=("segment", "byte", "bytes"))
     print_lost("Lost", report.lost)
     print_section("Partially lost commits", report.torn)

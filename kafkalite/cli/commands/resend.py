@@ -14,6 +14,7 @@ from kafkalite.cli.decoding import readable
 from kafkalite.cli.options import complete_topic, get_topic, json_option, open_store, store_or_url_argument
 from kafkalite.errors import InvalidTopicError, StorePermissionError, UnknownTopicError
 from kafkalite.formats.serde import recorded
+from kafkalite.reports import ResendReport
 
 
 class DeadLetterFilter(NamedTuple):
@@ -30,12 +31,16 @@ class DeadLetterFilter(NamedTuple):
         """Return whether the letter meets all conditions."""
         record = letter.record
         key = None if record.key is None else record.key.decode(errors="surrogateescape")
-        exact = (
-            (self.topics, letter.source_topic or ""), (self.groups, letter.group_id or ""), (self.keys, key),
-            (self.partitions, record.partition), (self.offsets, record.offset),
-        )  # fmt: skip
-        has_error = not self.errors or any(text in (letter.error or "") for text in self.errors)
-        return has_error and all(not wanted or value in wanted for wanted, value in exact)
+        conditions = (
+            (self.topics, letter.source_topic or ""),
+            (self.groups, letter.group_id or ""),
+            (self.keys, key),
+            (self.partitions, record.partition),
+            (self.offsets, record.offset),
+        )
+        if self.errors and not any(text in (letter.error or "") for text in self.errors):
+            return False
+        return all(not alternatives or value in alternatives for alternatives, value in conditions)
 
 
 @click.command(
@@ -49,13 +54,20 @@ class DeadLetterFilter(NamedTuple):
 @store_or_url_argument
 @click.argument("name", metavar="TOPIC", shell_complete=complete_topic)
 @click.option(
-    "--to", "target", metavar="TOPIC", shell_complete=complete_topic,
+    "--to",
+    "target",
+    metavar="TOPIC",
+    shell_complete=complete_topic,
     help="Send all records to this topic instead of their source topics.",
-)  # fmt: skip
+)
 @click.option(
-    "--from", "topics", multiple=True, metavar="TOPIC", shell_complete=complete_topic,
+    "--from",
+    "topics",
+    multiple=True,
+    metavar="TOPIC",
+    shell_complete=complete_topic,
     help="Only records from this topic. Each filter may be repeated, to name alternatives.",
-)  # fmt: skip
+)
 @click.option("-g", "--group", "groups", multiple=True, metavar="GROUP", help="Only records that failed in this group.")
 @click.option("--error", "errors", multiple=True, metavar="TEXT", help="Only records whose error contains this text.")
 @click.option("--key", "keys", multiple=True, metavar="KEY", help="Only records with this key.")
@@ -72,11 +84,11 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
     Each record is resent once: the consumer group `resend-TOPIC` tracks the progress. Records that a filter skips are
     listed in the topic `TOPIC.skipped`, and a later run can resend them.
     """
-    wanted = DeadLetterFilter(**conditions)
+    letter_filter = DeadLetterFilter(**conditions)
     with open_store(store, write=not dry_run) as opened:
-        check_topic = cache(partial(get_topic, opened))  # its error suggests a similar name
-        for one in filter(None, [name, target]):
-            check_topic(one)
+        check_topic = cache(partial(get_topic, opened))  # The error of `get_topic` suggests a similar name.
+        for topic in filter(None, [name, target]):
+            check_topic(topic)
 
         formats_of = cache(partial(_formats_of, opened))
 
@@ -87,20 +99,26 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
             return letter._replace(record=letter.record._replace(key=key, value=value))
 
         def is_selected(letter: kafkalite.DeadLetter) -> bool:
-            if is_wanted := wanted.matches(as_text(letter)):
-                check_topic(_destination(letter, target))
-            return is_wanted
+            if not letter_filter.matches(as_text(letter)):
+                return False
+            check_topic(_destination(letter, target))
+            return True
 
         if dry_run:
             letters = filter(is_selected, kafkalite.dead_letters(opened, name))
             _print_letters((_row(as_text(letter), target) for letter in letters), as_json=as_json)
             return
         report = kafkalite.resend(opened, name, where=is_selected, to=target)
+    _print_report(report, name, as_json=as_json)
+
+
+def _print_report(report: ResendReport, name: str, *, as_json: bool) -> None:
     if report.lost:
         output.print_message(
             f"{output.plural(report.lost, 'skipped dead letter')} cannot be resent: since then, {name} was truncated, "
             "repartitioned or created again"
         )
+
     if as_json:
         for topic, count in sorted(report.sent.items()):
             output.print_json({"topic": topic, "records": count})
@@ -125,24 +143,29 @@ def _print_letters(rows: Iterable[dict[str, Any]], *, as_json: bool) -> None:
         for row in rows:
             output.print_json(row)
         return
-    found = list(rows)
-    if found:
-        cells = [list(row.values()) for row in found]
-        output.print_table([name.upper() for name in found[0]], cells, right=["PARTITION", "OFFSET"])
-    output.print_message(f"would resend {output.plural(len(found), 'dead letter')}")
+    letters = list(rows)
+    if letters:
+        cells = [list(row.values()) for row in letters]
+        output.print_table([name.upper() for name in letters[0]], cells, right=["PARTITION", "OFFSET"])
+    output.print_message(f"would resend {output.plural(len(letters), 'dead letter')}")
 
 
 def _row(letter: kafkalite.DeadLetter, target: str | None) -> dict[str, Any]:
     record = letter.record
     return {
-        "partition": record.partition, "offset": record.offset, "topic": _destination(letter, target),
-        "group": letter.group_id, "key": None if record.key is None else record.key.decode(errors="backslashreplace"),
-        "value": None if record.value is None else output.preview(record.value), "error": letter.error,
-    }  # fmt: skip
+        "partition": record.partition,
+        "offset": record.offset,
+        "topic": _destination(letter, target),
+        "group": letter.group_id,
+        "key": None if record.key is None else record.key.decode(errors="backslashreplace"),
+        "value": None if record.value is None else output.preview(record.value),
+        "error": letter.error,
+    }
 
 
 def _destination(letter: kafkalite.DeadLetter, target: str | None) -> str:
-    record, name = letter.record, target or letter.source_topic
+    record = letter.record
+    name = target or letter.source_topic
     if name is None:
         raise CommandFailedError(
             f"{record.topic!r}, partition {record.partition}, offset {record.offset} has no source topic: pass "

@@ -19,8 +19,10 @@ def _time(_context: click.Context, _option: click.Parameter, text: str | None) -
     if text is None:
         return None
     try:
-        found: datetime | timedelta = position.parse(f"@{text.removeprefix('@')}").value
-        return found if isinstance(found, datetime) else datetime.fromtimestamp(clock.now_ms() / 1000, UTC) - found
+        time: datetime | timedelta = position.parse(f"@{text.removeprefix('@')}").value
+        if isinstance(time, datetime):
+            return time
+        return datetime.fromtimestamp(clock.now_ms() / 1000, UTC) - time
     except (ValueError, OverflowError) as error:
         raise click.BadParameter(str(error)) from None
 
@@ -35,13 +37,17 @@ def _time(_context: click.Context, _option: click.Parameter, text: str | None) -
 @click.argument("url")
 @click.argument("target", type=click.Path())
 @click.option(
-    "--until", metavar="TIME", callback=_time,
+    "--until",
+    metavar="TIME",
+    callback=_time,
     help="Restore only what was uploaded by then: a time (in UTC, unless it has a time zone), or -1h before now.",
-)  # fmt: skip
+)
 @click.option(
-    "--clock", "wrong_clock", type=click.Choice(["ahead", "behind"]),
+    "--clock",
+    "wrong_clock",
+    type=click.Choice(["ahead", "behind"]),
     help="If the uploader's clock went back near --until: whether it was ahead before that, or behind after it.",
-)  # fmt: skip
+)
 @json_option
 def restore(
     url: str, target: str, *, until: datetime | None, wrong_clock: Literal["ahead", "behind"] | None, as_json: bool
@@ -58,20 +64,21 @@ def restore(
     with (
         showing_log(),
         progress_callback("checking", "bytes") as on_check,
-        contextlib.ExitStack() as first,
+        contextlib.ExitStack() as download_bar,
     ):
-        on_download = first.enter_context(progress_callback("downloading", "bytes"))
+        on_download = download_bar.enter_context(progress_callback("downloading", "bytes"))
 
         def check_progress(done: int, total: int) -> None:
-            first.close()  # one bar at a time
+            download_bar.close()  # Only one bar can be shown at a time.
             on_check(done, total)
 
-        made = backup.restore(
+        report = backup.restore(
             url, target, until=until, clock=wrong_clock, progress=on_download, check_progress=check_progress
         )
-    time = made.uploaded_at.isoformat(timespec="milliseconds")
+
+    time = report.uploaded_at.isoformat(timespec="milliseconds")
     if as_json:
-        print_json(made._asdict() | {"path": str(made.path), "uploaded_at": time})
+        print_json(report._asdict() | {"path": str(report.path), "uploaded_at": time})
     else:
-        check = f"ok, {made.records:,} records"
-        print_fields({"restored": made.path, "generation": made.generation, "as of": time, "check": check})
+        check = f"ok, {report.records:,} records"
+        print_fields({"restored": report.path, "generation": report.generation, "as of": time, "check": check})

@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Mapping
 from functools import partial
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Final, TypedDict
+from typing import TYPE_CHECKING, Any, Final, TypedDict
 
 import rich_click as click
 from rich.text import Text
@@ -64,22 +64,31 @@ PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compile
 @partial(store_argument, allows_url=True, allows_memory=True)
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen on.")
 @click.option(
-    "-p", "--port", type=click.IntRange(0, 65535), default=9092, show_default=True,
+    "-p",
+    "--port",
+    type=click.IntRange(0, 65535),
+    default=9092,
+    show_default=True,
     help="The port to listen on; 0 picks a free one.",
-)  # fmt: skip
+)
 @click.option(
-    "--tls-cert", type=click.Path(), metavar="FILE",
+    "--tls-cert",
+    type=click.Path(),
+    metavar="FILE",
     help="Enable TLS with the certificate chain in this PEM file.",
-)  # fmt: skip
+)
 @click.option("--tls-key", type=click.Path(), metavar="FILE", help="The private key, if it is in a separate file.")
 @click.option(
-    "--insecure", is_flag=True,
+    "--insecure",
+    is_flag=True,
     help="Allow remote clients without TLS or users. Without users, anyone may read and write everything.",
-)  # fmt: skip
+)
 @click.option(
-    "--registry-port", type=click.IntRange(0, 65535), metavar="PORT",
+    "--registry-port",
+    type=click.IntRange(0, 65535),
+    metavar="PORT",
     help="Also serve a schema registry on this port; Confluent's is 8081.",
-)  # fmt: skip
+)
 @http_port_option
 @click.option("--sql", "runs_sql", is_flag=True, help="Also run the persistent SQL queries of the store.")
 @backup_options
@@ -116,41 +125,70 @@ def serve(
         raise click.UsageError(f"{store} is already served: pass a path, or add --registry-port to run only a registry")
     if is_url(store) and http_port is not None:
         raise click.UsageError(f"--http-port needs a store's path: for the metrics of {store}, run `kafkalite metrics`")
+
     runner_class = query_runner_class() if runs_sql else None
     signals.terminate_like_ctrl_c(on_hangup=store == MEMORY)
-    disk.raise_open_file_limit()  # as Java does: it limits connections and group members
-    server, probe, tls = None, Probe(), tls_of(tls_cert, tls_key)
+    # Java also raises this limit, which caps the connections and the group members.
+    disk.raise_open_file_limit()
+    server = None
+    probe = Probe()
+    tls = tls_of(tls_cert, tls_key)
     ready: dict[str, str | None] = dict.fromkeys(("bootstrap", "path", "registry"))
+
     with monitoring(host, http_port, tls, probe.state, settings) as metrics_url, contextlib.ExitStack() as stack:
         access = SecurityOptions(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
         if not is_url(store):
-            own = {name: text for name, text in settings.items() if store == MEMORY and find_setting("store", name)}
-            found = resolved("server", {}, {name: settings[name] for name in settings.keys() - own})
-            served = stack.enter_context(kafkalite.connect(store, config=own))
-            store = served.location if store == MEMORY else store
-            server = kafkalite.Server(served, host, port, found, tls, insecure=insecure, on_start=probe.attach)
-            ready |= {"bootstrap": stack.enter_context(server).bootstrap, "path": served.location}
+            store_settings, server_settings = _split_settings(store, settings)
+            served = stack.enter_context(kafkalite.connect(store, config=store_settings))
+            if store == MEMORY:
+                store = served.location
+            server = kafkalite.Server(
+                served, host, port, server_settings, tls, insecure=insecure, on_start=probe.attach
+            )
+            stack.enter_context(server)
+            ready |= {"bootstrap": server.bootstrap, "path": served.location}
+
         if backup is not None:
-            uploader = stack.enter_context(backup(stack.enter_context(connect(store))))
+            backed_up = stack.enter_context(connect(store))
+            uploader = stack.enter_context(backup(backed_up))
             if server is not None:
-                stack.callback(server.close)  # first, so that the last upload has all acknowledged records
+                # The server closes before the uploader, so that the last upload has all acknowledged records.
+                stack.callback(server.close)
+
         if registry_port is not None:
             opened = stack.enter_context(connect(store))
             registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))
             output.print_message(f"the schema registry is at {registry.url}")
             ready["registry"] = registry.url
         if runner_class is not None:
-            stack.enter_context(runner_class(stack.enter_context(connect(store))))
+            queried = stack.enter_context(connect(store))
+            stack.enter_context(runner_class(queried))
+
         try:
-            if server is not None:
-                check = "records are checked in C" if accelerator.is_enabled else PYTHON_CHECK
-                output.print_message(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
-            output.print_json(ready | {"metrics": metrics_url})
+            _announce(store, server, ready | {"metrics": metrics_url})
             _watch(server)
         except KeyboardInterrupt:
             output.print_message("stopping")
+
     if backup is not None and not uploader.close():
         raise last_upload_failed(store)
+
+
+def _split_settings(store: str, settings: Mapping[str, str]) -> tuple[dict[str, str], Any]:
+    """Split `-c` into the store's settings, which only `:memory:` takes, and the validated settings of the server."""
+    store_settings = {}
+    if store == MEMORY:
+        store_settings = {name: text for name, text in settings.items() if find_setting("store", name)}
+    server_settings = {name: settings[name] for name in settings.keys() - store_settings}
+    return store_settings, resolved("server", {}, server_settings)
+
+
+def _announce(store: str, server: kafkalite.Server | None, addresses: Mapping[str, str | None]) -> None:
+    """Report that everything is ready: to the user on standard error, and to programs on standard output."""
+    if server is not None:
+        check = "records are checked in C" if accelerator.is_enabled else PYTHON_CHECK
+        output.print_message(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
+    output.print_json(addresses)
 
 
 def start_registry(
@@ -168,11 +206,15 @@ def _watch(server: kafkalite.Server | None) -> None:
     with live_display() as live:
         while server is None or live is None:
             sleep(signals.WAIT_SECONDS)
-        at, answered = monotonic(), server.request_count
+
+        previous_time = monotonic()
+        previous_count = server.request_count
         while True:
             sleep(REFRESH_SECONDS)
-            now, count = monotonic(), server.request_count
-            rate = output.count(round((count - answered) / (now - at)))
+            now = monotonic()
+            count = server.request_count
+            rate = output.count(round((count - previous_count) / (now - previous_time)))
             clients = output.plural(server.connection_count, "connection")
             live.update(Text(f"{clients}, {rate} requests/s", style="bold"), refresh=True)
-            at, answered = now, count
+            previous_time = now
+            previous_count = count

@@ -47,9 +47,13 @@ STOP_SECONDS: Final = 8.0
 @click.option("--run", is_flag=True, help="Run the persistent queries until SIGTERM or Ctrl-C, after QUERY if any.")
 @click.option("--once", is_flag=True, help="Stop --run or an INSERT once it has read all existing records.")
 @click.option(
-    "-o", "--output", "path", type=click.Path(dir_okay=False), metavar="FILE",
+    "-o",
+    "--output",
+    "path",
+    type=click.Path(dir_okay=False),
+    metavar="FILE",
     help="Write the result to FILE.parquet or FILE.csv.",
-)  # fmt: skip
+)
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV with a header.")
 @json_option
 def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | None, as_csv: bool, as_json: bool) -> None:
@@ -70,7 +74,13 @@ def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | Non
         raise click.UsageError("--csv and --json both set the format: omit one")
     if path is not None and (run or as_csv or as_json):
         raise click.UsageError("--output cannot be combined with --run, --csv or --json: omit one")
-    session = SqlSession(store, "csv" if as_csv else "json" if as_json else "table", once)
+
+    session = SqlSession(store, once=once)
+    if as_csv:
+        session.row_format = "csv"
+    elif as_json:
+        session.row_format = "json"
+
     try:
         with handling(TERMINATION, _terminate):
             if path is not None:
@@ -93,7 +103,7 @@ def _script(query: str | None) -> Iterable[str]:
     """Return the statements of QUERY or of standard input."""
     if query is None or query == "-":
         return statements(sys.stdin)
-    return list(statements([query])) or [query]  # `Store.sql` reports an empty query
+    return list(statements([query])) or [query]  # An empty query is passed on, so that `Store.sql` reports it.
 
 
 def _run_script(session: SqlSession, script: Iterable[str]) -> None:
@@ -102,7 +112,7 @@ def _run_script(session: SqlSession, script: Iterable[str]) -> None:
         is_empty = False
         session.execute(statement)
     if is_empty:
-        open_store(session.store).close()  # reports a missing store
+        open_store(session.store).close()  # Even an empty script reports a missing store.
 
 
 def _export(query: str | None, path: str) -> Export:
@@ -143,7 +153,9 @@ def _run_service(session: SqlSession, query: str | None) -> None:
     """Execute the script, if there is one, and then run the persistent queries."""
     runner_class = query_runner_class()
     if query is not None or _is_stdin_a_file():
-        _run_script(replace(session, once=True), _script(query))  # the runner continues an INSERT
+        # An INSERT in the script stops once it has caught up, and the runner then continues it.
+        _run_script(replace(session, once=True), _script(query))
+
     signals: list[int] = []
     with showing_log(), _exiting_if_stuck(signals), open_store(session.store, write=True) as opened:
         runner = runner_class(opened)
@@ -164,6 +176,7 @@ def _run_service(session: SqlSession, query: str | None) -> None:
                 except KafkaliteError:
                     session.execute("SHOW QUERIES")
                     raise
+
     if signal.SIGINT in signals:
         raise KeyboardInterrupt
     if session.once:

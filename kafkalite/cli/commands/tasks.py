@@ -26,7 +26,9 @@ from kafkalite.tasks.task_store import TaskStore
 from kafkalite.tasks.topics import prefixes
 
 STATUS: Final = click.Choice(get_args(Status), case_sensitive=False)
-Found = tuple[TaskStore, TaskState]
+StoredTask = tuple[TaskStore, TaskState]
+"""A task, with the application that it belongs to."""
+TERMINAL_LIMIT: Final = 50
 
 
 @click.group(cls=LazyGroup, epilog=examples("kafkalite tasks run shop:app", "kafkalite tasks list jobs.klite"))
@@ -49,15 +51,18 @@ def run(app: str, **options: Any) -> None:
     """
     from kafkalite.cli.commands.work import load_handler  # noqa: PLC0415  (the other commands need no pool)
 
-    found: Any = load_handler(app, ".")
-    if isinstance(found, Tasks):
+    application: Any = load_handler(app, ".")
+    if isinstance(application, Tasks):
         options["imports"] = [app.partition(":")[0]]
     elif app != "kafkalite.contrib.django:app":
-        raise CommandFailedError(f"{app} is a {type(found).__name__}: name your `kafkalite.tasks.Tasks` object")
-    found.run(begin=partial(log_lines.start_worker, logging.root.level, as_json=log_lines.is_json()), **options)
+        raise CommandFailedError(f"{app} is a {type(application).__name__}: name your `kafkalite.tasks.Tasks` object")
+
+    start_logging = partial(log_lines.start_worker, logging.root.level, as_json=log_lines.is_json())
+    application.run(begin=start_logging, **options)
 
 
 def _time(text: str) -> datetime:
+    """Parse a point in time, or else a duration before now."""
     for sign in ("@", "@-"):
         with suppress(ValueError, OverflowError):
             value = position.parse(sign + text.removeprefix("@")).value
@@ -74,18 +79,19 @@ def _filters(command: F) -> F:
     return click.option("--status", multiple=True, type=STATUS, help="Only this status. May be repeated.")(command)
 
 
-def _found(store: Store, status: Sequence[Status], prefix: str | None, **filters: Any) -> Iterator[Found]:
+def _find_tasks(store: Store, status: Sequence[Status], prefix: str | None, **filters: Any) -> Iterator[StoredTask]:
     known = prefixes(store)
     if prefix not in (None, *known):
         raise CommandFailedError(f"{store.location} has no tasks with the prefix {prefix!r}: it has {known}")
-    applications = [TaskStore(store, one) for one in known if prefix in (None, one)]
-    parts = [zip(repeat(one), one.find(*status, **filters)) for one in applications]
+    applications = [TaskStore(store, name) for name in known if prefix in (None, name)]
+    parts = [zip(repeat(application), application.find(*status, **filters)) for application in applications]
     return heapq.merge(*parts, key=lambda pair: pair[1].time, reverse=True)
 
 
-def _by_id(store: Store, task_id: str) -> Found:
+def _by_id(store: Store, task_id: str) -> StoredTask:
     for prefix in prefixes(store):
-        if state := (application := TaskStore(store, prefix)).get(task_id):
+        application = TaskStore(store, prefix)
+        if state := application.get(task_id):
             return application, state
     raise CommandFailedError(f"there is no task {task_id!r} in {store.location}: its result may have expired")
 
@@ -98,15 +104,23 @@ def _by_id(store: Store, task_id: str) -> Found:
 def list_(store: str, *, limit: int | None, as_json: bool, **filters: Any) -> None:
     """List tasks, newest first. A task's time is when it finished, or else when it was enqueued."""
     with open_store(store) as opened:
-        found, state = _found(opened, **filters), None
-        for application, state in islice(found, 50 if limit is None and output.is_terminal() else limit):
+        matching = _find_tasks(opened, **filters)
+        if limit is None and output.is_terminal():
+            limit = TERMINAL_LIMIT
+
+        has_printed = False
+        for application, state in islice(matching, limit):
+            has_printed = True
             if as_json:
                 output.print_json(display.describe(application, state))
             else:
                 line = f"{state.id}  {state.time:%Y-%m-%dT%H:%M:%SZ}  {state.status:10}  {state.name}  {state.reason}"
                 output.print_line(line.rstrip())
-        if (more := next(found, None)) or not state:
-            output.print_message("there are more: raise --limit" if more else "there are no such tasks")
+
+        if next(matching, None) is not None:
+            output.print_message("there are more: raise --limit")
+        elif not has_printed:
+            output.print_message("there are no such tasks")
 
 
 @tasks.command(epilog=examples("kafkalite tasks show jobs.klite 5d222ab3126c1be741da70e0423e1f21"))
@@ -118,10 +132,13 @@ def show(store: str, task_id: str, *, as_json: bool) -> None:
     with open_store(store) as opened:
         fields = display.describe_fully(*_by_id(opened, task_id))
     if as_json:
-        return output.print_json(fields)
-    errors = {f"error {number}": one for number, one in enumerate(fields.pop("errors", ()), 1)}
+        output.print_json(fields)
+        return
+
+    errors = {f"error {number}": error for number, error in enumerate(fields.pop("errors", ()), 1)}
     errors["blocked_by"] = fields.pop("blocked_by", None)
-    return output.print_fields(fields | {name: one["traceback"].splitlines() for name, one in errors.items() if one})
+    tracebacks = {name: error["traceback"].splitlines() for name, error in errors.items() if error}
+    output.print_fields(fields | tracebacks)
 
 
 @tasks.command(epilog=examples("kafkalite tasks retry jobs.klite --status failed --name resize"))
@@ -192,7 +209,9 @@ def _change(
         if ids:
             chosen = [_by_id(opened, task_id) for task_id in dict.fromkeys(ids)]
         else:
-            chosen = [(application, state) for application, state in _found(opened, **filters) if not state.is_canceled]
+            chosen = [
+                (application, state) for application, state in _find_tasks(opened, **filters) if not state.is_canceled
+            ]
             chosen.reverse()
 
         changed_count = 0

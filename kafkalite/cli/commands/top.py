@@ -38,9 +38,14 @@ GROUPS: Final = ("GROUP", "STATE", "MEMBERS", "LAG", "RECORDS/S")
 )
 @store_or_url_argument
 @click.option(
-    "-i", "--interval", type=click.FloatRange(min=0.1), default=1.0, show_default=True, metavar="SECONDS",
+    "-i",
+    "--interval",
+    type=click.FloatRange(min=0.1),
+    default=1.0,
+    show_default=True,
+    metavar="SECONDS",
     help="The refresh interval.",
-)  # fmt: skip
+)
 @click.option("--once", is_flag=True, help="Print one view and exit.")
 @json_option
 def top(store: str, *, interval: float, once: bool, as_json: bool) -> None:
@@ -81,8 +86,10 @@ def _fields(view: Mapping[str, Any]) -> dict[str, str]:
         appends = f"{view['records_per_s']:,.0f} records/s, {output.size(view['bytes_per_s'])}/s"
     if "journal_bytes" not in view:
         return {"store": store, "appends": appends}
+
     flushes = f"{view['flushes_per_s']:,.0f} flushes/s"
-    flushes += f" of {view['flush_ms']:.1f} ms" if view["flush_ms"] is not None else ""
+    if view["flush_ms"] is not None:
+        flushes += f" of {view['flush_ms']:.1f} ms"
     cleaner = "running (or a check or backup is)" if view["cleaning"] else "idle"
     size = output.size
     return {
@@ -98,15 +105,19 @@ def _fields(view: Mapping[str, Any]) -> dict[str, str]:
 def _tables(view: Mapping[str, Any]) -> Iterator[tuple[str, tuple[str, ...], list[Any], tuple[str, ...]]]:
     """Yield the title, the columns, the rows and the numeric columns of each table."""
     columns = KAFKA_TOPICS if view["bytes_per_s"] is None else TOPICS
-    yield "topics", columns, [_topic_row(one, has_sizes=columns is TOPICS) for one in view["topics"]], columns[1:]
-    groups = [(one["group"], one["state"], one["members"], one["lag"], _rate(one)) for one in view["groups"]]
+    topics = [_topic_row(topic, has_sizes=columns is TOPICS) for topic in view["topics"]]
+    yield "topics", columns, topics, columns[1:]
+    groups = [
+        (group["group"], group["state"], group["members"], group["lag"], _rate(group)) for group in view["groups"]
+    ]
     yield "groups", GROUPS, groups, GROUPS[2:]
 
 
 def _topic_row(topic: Mapping[str, Any], *, has_sizes: bool) -> tuple[object, ...]:
     if not has_sizes:
         return topic["topic"], topic["partitions"], topic.get("offsets", 0), _rate(topic)
-    size, size_per_s = output.size(topic["bytes"]), output.size(topic["bytes_per_s"])
+    size = output.size(topic["bytes"])
+    size_per_s = output.size(topic["bytes_per_s"])
     return topic["topic"], topic["partitions"], topic["records"], size, _rate(topic), size_per_s
 
 
@@ -126,8 +137,10 @@ def _print(view: Mapping[str, Any], *, as_json: bool) -> None:
     output.flush()
 
 
-def _drawn(view: Mapping[str, Any], rows: int) -> Group:
-    """Draw a view, with at most `rows` rows in each table."""
-    fields = [Text.assemble((name.ljust(9), "bold"), printable(fact)) for name, fact in _fields(view).items()]
-    topics, groups = (output.table_of(columns, some[:rows], right=right) for _, columns, some, right in _tables(view))
+def _drawn(view: Mapping[str, Any], max_rows: int) -> Group:
+    """Draw a view, with at most `max_rows` rows in each table."""
+    fields = [Text.assemble((name.ljust(9), "bold"), printable(text)) for name, text in _fields(view).items()]
+    topics, groups = (
+        output.table_of(columns, rows[:max_rows], right=right) for _, columns, rows, right in _tables(view)
+    )
     return Group(*fields, "", topics, "", groups)

@@ -33,9 +33,7 @@ T = TypeVar("T")
 
 SHOWN_SCHEDULED: Final = 20
 
-topics_argument = click.argument(
-    "names", nargs=-1, required=True, metavar="TOPIC...", shell_complete=complete_topic
-)  # fmt: skip
+topics_argument = click.argument("names", nargs=-1, required=True, metavar="TOPIC...", shell_complete=complete_topic)
 
 
 @click.group(cls=LazyGroup, epilog=examples("kafkalite topic create shop.klite orders -p 3"))
@@ -53,15 +51,19 @@ def topic() -> None:
 @store_or_url_argument
 @topics_argument
 @click.option(
-    "-p", "--partitions", type=click.IntRange(1), metavar="N",
+    "-p",
+    "--partitions",
+    type=click.IntRange(1),
+    metavar="N",
     help="Partitions per topic. The default is one, until an application requests more while the topic is empty.",
-)  # fmt: skip
+)
 @settings_option
 @click.option("--if-not-exists", is_flag=True, help="Skip existing topics instead of failing.")
 @click.option(
-    "--durability", type=click.Choice(["commit", "interval", "none"]),
+    "--durability",
+    type=click.Choice(["commit", "interval", "none"]),
     help="The store's durability, if this command creates it. The default is commit.",
-)  # fmt: skip
+)
 @json_option
 def create(
     store: str,
@@ -80,7 +82,7 @@ def create(
     with connect(store, durability=durability) as opened:
         existing = set(opened.topics())
 
-        def one(name: str) -> str:
+        def create_topic(name: str) -> str:
             if name in existing and not if_not_exists:
                 raise CommandFailedError(f"topic {name!r} exists: choose another name, or add --if-not-exists")
             if name in existing:
@@ -88,7 +90,7 @@ def create(
             opened.topic(name, partitions=partitions, config=settings)
             return "created"
 
-        run_each(names, one, as_json=as_json)
+        run_each(names, create_topic, as_json=as_json)
 
 
 @topic.command("list", epilog=examples("kafkalite topic list shop.klite", "kafkalite topic list shop.klite --json"))
@@ -109,8 +111,8 @@ def list_(store: str, *, match: str, as_json: bool) -> None:
         names = [name for name in opened.topics() if fnmatchcase(name, match)]
         topics = counts.by_topic(counts.partitions_of(opened, names))
     if as_json:
-        for one in counts.topics_as_json(topics, usage):
-            output.print_json(one)
+        for topic_json in counts.topics_as_json(topics, usage):
+            output.print_json(topic_json)
         return
 
     if topics or not output.is_terminal():
@@ -136,41 +138,48 @@ def describe(store: str, names: Sequence[str], *, shows_all: bool, as_json: bool
     --json always has all settings.
     """
     with open_store(store) as opened:
-        for name, found in successes(names or opened.topics(), partial(get_topic, opened)):
+        for name, handle in successes(names or opened.topics(), partial(get_topic, opened)):
             partitions = counts.partitions_of(opened, [name])
             if as_json:
-                output.print_json(_described(found, partitions))
+                output.print_json(_described(handle, partitions))
             else:
-                _print_topic(found, partitions, shows_all=shows_all)
+                _print_topic(handle, partitions, shows_all=shows_all)
 
 
-def _described(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats]) -> dict[str, Any]:
+def _described(handle: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats]) -> dict[str, Any]:
     return {
-        "topic": found.name,
-        "settings": found.settings,
+        "topic": handle.name,
+        "settings": handle.settings,
         "partitions": [
-            {"partition": one.partition, "beginning_offset": one.start_offset, "end_offset": one.end_offset}
-            | counts.total([one]).as_json()
-            for one in partitions
+            {
+                "partition": partition.partition,
+                "beginning_offset": partition.start_offset,
+                "end_offset": partition.end_offset,
+            }
+            | counts.total([partition]).as_json()
+            for partition in partitions
         ],
     }
 
 
-def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats], *, shows_all: bool) -> None:
+def _print_topic(handle: kafkalite.Topic[Any, Any], partitions: Sequence[PartitionStats], *, shows_all: bool) -> None:
     total = counts.total(partitions)
     unit = "offsets" if total.records is None else "records"
-    output.print_fields({"topic": found.name, "partitions": total.partitions, unit: getattr(total, unit)})
+    output.print_fields({"topic": handle.name, "partitions": total.partitions, unit: getattr(total, unit)})
+
     output.print_heading("settings")
-    settings = found.describe_settings()
-    shown = {one.name: one.value for one in settings if shows_all or one.value != one.default}
-    hidden = {} if shows_all else {f"{len(settings) - len(shown)} others": "default (--all shows them)"}
-    output.print_fields(shown | hidden)
+    settings = handle.describe_settings()
+    shown = {setting.name: setting.value for setting in settings if shows_all or setting.value != setting.default}
+    if not shows_all:
+        shown[f"{len(settings) - len(shown)} others"] = "default (--all shows them)"
+    output.print_fields(shown)
+
     output.print_heading("partitions")
     columns = ["PARTITION", "BEGINNING OFFSET", "END OFFSET", unit.upper()]
-    rows = [
-        (str(one.partition), str(one.start_offset), str(one.end_offset), getattr(counts.total([one]), unit))
-        for one in partitions
-    ]
+    rows = []
+    for partition in partitions:
+        amount = getattr(counts.total([partition]), unit)
+        rows.append((str(partition.partition), str(partition.start_offset), str(partition.end_offset), amount))
     output.print_table(columns, rows, right=columns)
 
 
@@ -185,30 +194,47 @@ def _print_topic(found: kafkalite.Topic[Any, Any], partitions: Sequence[Partitio
 def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_json: bool) -> None:
     """List the records that are waiting for their due time, the earliest first."""
     with open_store(store) as opened:
-        found = get_topic(opened, name)
-        key_format, value_format = found.formats
+        handle = get_topic(opened, name)
+        formats = handle.formats
         if is_count:
-            output.print_json(found.scheduled_count())
+            output.print_json(handle.scheduled_count())
         elif as_json:
-            for one in islice(found.scheduled(), limit):
-                times = {"deliver_at_ms": one.deliver_at_ms, "timestamp_ms": one.timestamp_ms}
-                headers = [{"key": header} | output.json_member("value", value) for header, value in one.headers]
-                content = output.json_content(one.key, one.value) | {"headers": headers}
-                content |= _decoded_member("key", key_format, one.key)
-                content |= _decoded_member("value", value_format, one.value)
-                output.print_json(
-                    {"topic": name, "partition": one.partition} | times | content | {"schedule_id": one.schedule_id}
-                )
+            _print_scheduled_json(handle, formats, limit)
         else:
-            rows = []
-            for one in islice(found.scheduled(), limit or SHOWN_SCHEDULED):
-                due = output.format_timestamp(one.deliver_at_ms)
-                key = output.preview(readable(key_format, one.key))
-                value = output.preview(readable(value_format, one.value))
-                rows.append((one.schedule_id, due, str(one.partition), key, value))
-            output.print_table(["ID", "DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
-            if (total := found.scheduled_count()) > len(rows):
-                output.print_message(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")
+            _print_scheduled_table(handle, formats, limit or SHOWN_SCHEDULED)
+
+
+def _print_scheduled_json(handle: kafkalite.Topic[Any, Any], formats: tuple[str, str], limit: int | None) -> None:
+    key_format, value_format = formats
+    for record in islice(handle.scheduled(), limit):
+        headers = [{"key": name} | output.json_member("value", value) for name, value in record.headers]
+        members = {
+            "topic": handle.name,
+            "partition": record.partition,
+            "deliver_at_ms": record.deliver_at_ms,
+            "timestamp_ms": record.timestamp_ms,
+            **output.json_content(record.key, record.value),
+            "headers": headers,
+            **_decoded_member("key", key_format, record.key),
+            **_decoded_member("value", value_format, record.value),
+            "schedule_id": record.schedule_id,
+        }
+        output.print_json(members)
+
+
+def _print_scheduled_table(handle: kafkalite.Topic[Any, Any], formats: tuple[str, str], limit: int) -> None:
+    key_format, value_format = formats
+    rows = []
+    for record in islice(handle.scheduled(), limit):
+        due = output.format_timestamp(record.deliver_at_ms)
+        key = output.preview(readable(key_format, record.key))
+        value = output.preview(readable(value_format, record.value))
+        rows.append((record.schedule_id, due, str(record.partition), key, value))
+    output.print_table(["ID", "DUE", "PARTITION", "KEY", "VALUE"], rows, right=["PARTITION"])
+
+    total = handle.scheduled_count()
+    if total > len(rows):
+        output.print_message(f"the first {len(rows)} of {output.count(total)}: pass --limit or --json for more")
 
 
 def _decoded_member(part: str, format_name: str, data: bytes | None) -> dict[str, Any]:
@@ -227,16 +253,16 @@ def _decoded_member(part: str, format_name: str, data: bytes | None) -> dict[str
 def cancel(store: str, name: str, schedule_ids: Sequence[str], *, as_json: bool) -> None:
     """Cancel scheduled records, by the ids that `kafkalite topic scheduled` lists. Fails if one is not scheduled."""
     with open_store(store, write=True) as opened:
-        found = get_topic(opened, name)
+        handle = get_topic(opened, name)
 
-        def one(schedule_id: str) -> str:
-            if not found.cancel(schedule_id):
+        def cancel_record(schedule_id: str) -> str:
+            if not handle.cancel(schedule_id):
                 raise CommandFailedError(
                     f"{schedule_id} is not scheduled in {name!r}: it may have been delivered or canceled"
                 )
             return "canceled"
 
-        run_each(schedule_ids, one, as_json=as_json, field="schedule_id")
+        run_each(schedule_ids, cancel_record, as_json=as_json, field="schedule_id")
 
 
 @topic.command(
@@ -247,9 +273,7 @@ def cancel(store: str, name: str, schedule_ids: Sequence[str], *, as_json: bool)
 )
 @store_or_url_argument
 @topics_argument
-@click.option(
-    "-p", "--partitions", type=click.IntRange(1), metavar="N", help="The new, larger number of partitions."
-)  # fmt: skip
+@click.option("-p", "--partitions", type=click.IntRange(1), metavar="N", help="The new, larger number of partitions.")
 @settings_option
 @json_option
 def alter(store: str, names: Sequence[str], *, partitions: int | None, settings: dict[str, str], as_json: bool) -> None:
@@ -264,20 +288,24 @@ def alter(store: str, names: Sequence[str], *, partitions: int | None, settings:
         )
     with open_store(store, write=True) as opened:
 
-        def one(name: str) -> str:
+        def alter_topic(name: str) -> str:
             get_topic(opened, name).alter(partitions=partitions, config=settings)
             return "altered"
 
-        run_each(names, one, as_json=as_json)
+        run_each(names, alter_topic, as_json=as_json)
 
 
 @topic.command(epilog=examples("kafkalite topic repartition shop.klite orders --partitions 12"))
 @store_argument
 @topics_argument
 @click.option(
-    "-p", "--partitions", type=click.IntRange(1), metavar="N", required=True,
+    "-p",
+    "--partitions",
+    type=click.IntRange(1),
+    metavar="N",
+    required=True,
     help="The new number of partitions, larger or smaller.",
-)  # fmt: skip
+)
 @json_option
 def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: bool) -> None:
     """Change the number of partitions, and keep the order of each key. No process may have the store open.
@@ -290,13 +318,13 @@ def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: b
     """
     from kafkalite.cli.service import showing_log  # noqa: PLC0415  (slow to import)
 
-    def one(name: str) -> str:
+    def repartition_topic(name: str) -> str:
         log = showing_log("WARNING")
         with log, progress_callback(f"repartitioning {name}", "items") as on_progress:
             kafkalite.repartition(store, name, partitions, progress=on_progress)
         return output.plural(partitions, "partition")
 
-    run_each(names, one, as_json=as_json)
+    run_each(names, repartition_topic, as_json=as_json)
 
 
 @topic.command(
@@ -308,9 +336,13 @@ def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: b
 @store_or_url_argument
 @topics_argument
 @click.option(
-    "--before", "position", type=PositionType(), required=True, metavar="WHERE",
+    "--before",
+    "position",
+    type=PositionType(),
+    required=True,
+    metavar="WHERE",
     help="The first record to keep: earliest, latest, an offset, -N (the last N), a time such as @-7d.",
-)  # fmt: skip
+)
 @partitions_option(help="Only this partition. May be repeated.")
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
@@ -320,19 +352,20 @@ def trim(
     """Delete the oldest records of topics, and free their disk space. On a terminal, this asks for confirmation."""
     with open_store(store, write=True) as opened:
 
-        def one(name: str) -> str:
-            found = get_topic(opened, name)
-            before = offsets_at(found, position, partitions)
-            trimmed = [each for each in counts.partitions_of(opened, [name]) if each.partition in before]
-            offsets = sum(max(0, before[each.partition] - each.start_offset) for each in trimmed)
+        def trim_topic(name: str) -> str:
+            handle = get_topic(opened, name)
+            before = offsets_at(handle, position, partitions)
+            trimmed = [partition for partition in counts.partitions_of(opened, [name]) if partition.partition in before]
+            offsets = sum(max(0, before[partition.partition] - partition.start_offset) for partition in trimmed)
             total = counts.total(trimmed)
+            # Offsets are records only where no record between them has been removed.
             amount = output.plural(offsets, "record" if total.records == total.offsets else "offset")
             if not is_confirmed(f"Delete the oldest {amount} of topic {name!r}?", yes=yes):
                 return "kept"
-            found.delete_records(before)
+            handle.delete_records(before)
             return f"{amount} deleted"
 
-        run_each(names, one, as_json=as_json)
+        run_each(names, trim_topic, as_json=as_json)
 
 
 @topic.command("delete-key", epilog=examples("kafkalite topic delete-key shop.klite orders --key alice"))
@@ -348,13 +381,14 @@ def delete_key(store: str, names: Sequence[str], key: str, *, yes: bool, as_json
     """
     with open_store(store, write=True) as opened:
 
-        def one(name: str) -> str:
-            found = get_topic(opened, name)
+        def delete_from_topic(name: str) -> str:
+            handle = get_topic(opened, name)
             if not is_confirmed(f"Delete all records of key {key!r} in topic {name!r}?", yes=yes):
                 return "kept"
-            return f"{output.plural(found.delete_key(stored_key(found, key)), 'record')} deleted"
+            deleted_count = handle.delete_key(stored_key(handle, key))
+            return f"{output.plural(deleted_count, 'record')} deleted"
 
-        run_each(names, one, as_json=as_json)
+        run_each(names, delete_from_topic, as_json=as_json)
 
 
 @topic.command(
@@ -368,7 +402,7 @@ def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> Non
     """Delete topics and all their records. On a terminal, this asks for confirmation."""
     with open_store(store, write=True) as opened:
 
-        def one(name: str) -> str:
+        def delete_topic(name: str) -> str:
             get_topic(opened, name)
             if not yes and is_interactive():
                 total = counts.total(counts.partitions_of(opened, [name]))
@@ -377,7 +411,7 @@ def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> Non
             opened.delete_topic(name)
             return "deleted"
 
-        run_each(names, one, as_json=as_json)
+        run_each(names, delete_topic, as_json=as_json)
 
 
 def is_interactive() -> bool:
@@ -387,15 +421,17 @@ def is_interactive() -> bool:
 
 def is_confirmed(question: str, *, yes: bool) -> bool:
     """Ask for confirmation, unless `--yes` was passed or nobody can answer."""
-    return yes or not is_interactive() or click.confirm(question, err=True)
+    if yes or not is_interactive():
+        return True
+    return click.confirm(question, err=True)
 
 
-def successes(names: Iterable[str], do: Callable[[str], T]) -> Iterator[tuple[str, T]]:
-    """Yield each name with the result of `do`. Report those that fail, and fail at the end."""
+def successes(names: Iterable[str], action: Callable[[str], T]) -> Iterator[tuple[str, T]]:
+    """Yield each name with the result of `action`. Report those that fail, and fail at the end."""
     failed = 0
     for name in dict.fromkeys(names):
         try:
-            yield name, do(name)
+            yield name, action(name)
         except (kafkalite.KafkaliteError, CommandFailedError) as error:
             show_error(error)
             failed += 1
@@ -403,10 +439,10 @@ def successes(names: Iterable[str], do: Callable[[str], T]) -> Iterator[tuple[st
         fail()
 
 
-def run_each(names: Sequence[str], do: Callable[[str], str], *, as_json: bool, field: str = "topic") -> None:
+def run_each(names: Sequence[str], action: Callable[[str], str], *, as_json: bool, field: str = "topic") -> None:
     """Like `successes`, and print the results."""
-    for name, done in successes(names, do):
+    for name, result in successes(names, action):
         if as_json:
-            output.print_json({field: name, "result": done})
+            output.print_json({field: name, "result": result})
         else:
-            output.print_line(f"{name}: {done}")
+            output.print_line(f"{name}: {result}")

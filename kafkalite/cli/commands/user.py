@@ -42,15 +42,15 @@ def add(store: str, name: str) -> None:
 
 def _password(name: str) -> str:
     """Read the password. It is not an argument, because other users of the machine could see that."""
-    given = os.environ.get(PASSWORD)
-    if given is not None:
-        return given
+    password = os.environ.get(PASSWORD)
+    if password is not None:
+        return password
     if sys.stdin.isatty():
         return str(click.prompt(f"Password of {name}", hide_input=True, confirmation_prompt=True, err=True))
-    given = sys.stdin.readline().rstrip("\r\n")
-    if not given:
+    password = sys.stdin.readline().rstrip("\r\n")
+    if not password:
         raise CommandFailedError(f"there is no password for {name}: write it to standard input, or set {PASSWORD}")
-    return given
+    return password
 
 
 @user.command("list", epilog=examples("kafkalite user list shop.klite", "kafkalite user list shop.klite --json"))

@@ -254,12 +254,7 @@ def work(
 
     has_batches = max_records is not None or max_wait is not None
     _check_mode(ordering, is_share_group=is_share_group, transactional=transactional, has_batches=has_batches)
-    if is_share_group and on_error == "raise":
-        raise click.UsageError(
-            "--on-error raise cannot be used with --share: omit it to keep failed jobs, or pass skip to discard them"
-        )
-    if priority and not is_share_group:
-        raise click.UsageError("--priority applies only to a job queue: add --share")
+    _check_queue_options(on_error, is_share_group=is_share_group, priority=priority)
     share_settings = _share_settings(settings) if is_share_group else {}
 
     started = monotonic()
@@ -305,6 +300,16 @@ def _check_mode(ordering: str | None, *, is_share_group: bool, transactional: bo
             "--ordering key cannot be used with --transactional, --max-records or --max-wait, which need consecutive "
             "records: remove it, and add partitions for more parallelism"
         )
+
+
+def _check_queue_options(on_error: str | None, *, is_share_group: bool, priority: bool) -> None:
+    """Refuse the option that a job queue cannot have, and the one that needs a job queue."""
+    if is_share_group and on_error == "raise":
+        raise click.UsageError(
+            "--on-error raise cannot be used with --share: omit it to keep failed jobs, or pass skip to discard them"
+        )
+    if priority and not is_share_group:
+        raise click.UsageError("--priority applies only to a job queue: add --share")
 
 
 def _share_settings(settings: dict[str, str]) -> dict[str, Any]:

@@ -78,11 +78,15 @@ class SqlCompleter(Completer):
 
     def get_completions(self, document: Document, complete_event: CompleteEvent) -> list[Completion]:  # noqa: ARG002
         """Return the completions at the cursor, or none if the store is unavailable."""
-        before = split(document.text_before_cursor)[1]
-        if next(reversed([*tokenize(f"{before}x")])).kind in ("string", "comment"):
+        _, before = split(document.text_before_cursor)
+        # A letter typed at the cursor shows whether the cursor is inside a string or a comment.
+        *_, token_at_cursor = tokenize(f"{before}x")
+        if token_at_cursor.kind in ("string", "comment"):
             return []
+
         text = before + document.text_after_cursor
-        statement = text[: next((token.start for token in tokenize(text) if token.text == ";"), len(text))]
+        statement_end = next((token.start for token in tokenize(text) if token.text == ";"), len(text))
+        statement = text[:statement_end]
         try:
             with self._connect() as store:
                 return list(self._completions(store, before, statement))
@@ -90,10 +94,13 @@ class SqlCompleter(Completer):
             return []
 
     def _completions(self, store: Store, before: str, statement: str) -> Iterator[Completion]:
+        """Yield the completions. `before` is the part of the statement that precedes the cursor."""
         typed = _name_being_typed(before)
         previous = code_tokens(before[: len(before) - len(typed)])
-        if typed.startswith('"'):  # its quote is still open, and would extend to the end of the statement
+        if typed.startswith('"'):
+            # The name's quote is still open, and would extend to the end of the statement, so the name is left out.
             statement = before[: -len(typed)] + statement[len(before) :].removeprefix('"')
+
         topics = store.topics()
         if not previous:
             yield from _keywords(typed)
@@ -141,7 +148,8 @@ def _name_being_typed(before: str) -> str:
     tokens = code_tokens(before)
     if tokens and tokens[-1].kind == "quoted" and tokens[-1].text.count('"') % 2:
         return tokens[-1].text
-    match = re.search(rf"(?i)\b(?:{'|'.join(BEFORE_TOPIC)})\s+([\w.-]*)\Z", before) or re.search(r"(\w*)\Z", before)
+    topic_pattern = rf"(?i)\b(?:{'|'.join(BEFORE_TOPIC)})\s+([\w.-]*)\Z"
+    match = re.search(topic_pattern, before) or re.search(r"(\w*)\Z", before)
     assert match is not None
     return match[1]
 
@@ -150,10 +158,16 @@ def _sources(statement: str, topics: Sequence[str]) -> dict[str, str]:
     """Return the topics that a statement reads, by their names and aliases in lowercase."""
     by_name = {topic.lower(): topic for topic in topics}
     tokens = [token for token in code_tokens(statement) if token.text.upper() != "AS"]
-    sources, is_after_from = {}, False
+
+    sources = {}
+    is_after_from = False
     for previous, token, following in zip(tokens, tokens[1:], [*tokens[2:], None], strict=False):
         keyword = previous.text.upper()
-        is_after_from = keyword == "FROM" or (is_after_from and keyword not in ("SELECT", "WHERE", "BY"))
+        if keyword == "FROM":
+            is_after_from = True
+        elif keyword in ("SELECT", "WHERE", "BY"):
+            is_after_from = False
+
         topic = by_name.get(token.name.lower())
         if topic and (keyword in ("FROM", "JOIN") or (keyword == "," and is_after_from)):
             sources[topic.lower()] = topic

@@ -40,17 +40,25 @@ def print_rows(result: QueryResult, rows: Iterator[Row], row_format: Format, max
     def new_printer() -> _Table | _Csv | _Json:
         if row_format == "table":
             return _Table(is_streaming=result.is_endless, max_characters=max_characters)
-        return _Csv(may_retract=result.may_retract) if row_format == "csv" else _Json()
+        if row_format == "csv":
+            return _Csv(may_retract=result.may_retract)
+        return _Json()
 
-    printer, count = new_printer(), 0
+    printer = new_printer()
+    count = 0
     columns = result.columns if result.is_endless else ()
     if columns:
         _write(printer.lines(columns, []))
-    while batch := list(islice(rows, 1 if result.is_endless else BATCH_ROWS)):
-        if batch[0].columns != columns:  # a streaming `SELECT *` gets a column for each new field, and a new header
-            printer, columns = new_printer(), batch[0].columns
+
+    batch_rows = 1 if result.is_endless else BATCH_ROWS
+    while batch := list(islice(rows, batch_rows)):
+        if batch[0].columns != columns:
+            # A streaming `SELECT *` gets a column for each new field, and with it a new header.
+            printer = new_printer()
+            columns = batch[0].columns
         _write(printer.lines(columns, batch))
         count += len(batch)
+
     if not count and not result.is_endless:
         _write(printer.lines(result.columns, []))
     return count
@@ -65,7 +73,9 @@ class _Json:
     def lines(self, columns: Sequence[str], rows: Sequence[Row]) -> Iterator[str]:
         *names, deleted = unique_names([*columns, DELETED])
         for row in rows:
-            members = dict(zip(names, map(for_json, row), strict=True)) | ({deleted: True} if row.deleted else {})
+            members = dict(zip(names, map(for_json, row), strict=True))
+            if row.deleted:
+                members[deleted] = True
             yield output.printable_json(json.dumps(members, ensure_ascii=False))
 
 
@@ -103,17 +113,19 @@ class _Table:
         names = [printable(name) for name in columns]
         cells = [[None if value is None else self._text(value) for value in row] for row in rows]
         self._measure(names, rows, cells)
+
         screen_width = shutil.get_terminal_size().columns if self._is_terminal else sys.maxsize
-        spare = screen_width - sum(self._widths) - len(GAP) * (len(names) - 1)
-        if spare >= 0 and not self._has_header:
+        spare_width = screen_width - sum(self._widths) - len(GAP) * (len(names) - 1)
+        if spare_width >= 0 and not self._has_header:
             self._has_header = True
             yield self._bold(self._line(names))
         elif not rows and not self._is_streaming:
             yield from map(self._bold, names)
+
         for row, texts in zip(rows, cells, strict=True):
             self._count += 1
             marker = GAP + TOMBSTONE if row.deleted else ""
-            if spare >= len(marker):
+            if spare_width >= len(marker):
                 yield self._line(texts, marker)
             else:
                 yield from self._record(names, texts, marker, screen_width)
@@ -122,7 +134,9 @@ class _Table:
         text = as_text(value)
         if self._max_characters is not None and len(text) > self._max_characters and not _is_number(value):
             kept = text[: self._max_characters]
-            text = f"{kept.rstrip('0123456789.+-') or kept}… ({output.plural(len(text), 'character')})"
+            # Digits at the cut are dropped, because a part of a number would read as another number.
+            kept = kept.rstrip("0123456789.+-") or kept
+            text = f"{kept}… ({output.plural(len(text), 'character')})"
         return printable(text)
 
     def _measure(self, names: Sequence[str], rows: Sequence[Row], cells: Sequence[Sequence[str | None]]) -> None:
@@ -150,18 +164,24 @@ class _Table:
         """Yield a row with one field per line. A value that does not fit next to its name goes below it."""
         title = f"-[ row {self._count}{marker} ]"
         yield from map(self._dim, _wrap(title.ljust(min(width, 40), "-"), width))
+
         indent = min(max(map(cell_len, names)), width // 2) + len(GAP)
         for name, text in zip(names, texts, strict=True):
             value = self._null if text is None else text
             lines = _wrap(value, width - indent)
             if cell_len(name + GAP) <= indent and all(indent + cell_len(line) <= width for line in lines):
-                prefix, margin = self._bold(name) + " " * (indent - cell_len(name)), " " * indent
+                prefix = self._bold(name) + " " * (indent - cell_len(name))
+                margin = " " * indent
             else:
                 yield from map(self._bold, _wrap(name, width))
                 lines = _wrap(value, width - len(GAP))
-                prefix = margin = GAP if all(cell_len(GAP + line) <= width for line in lines) else ""
+                has_room_for_gap = all(cell_len(GAP + line) <= width for line in lines)
+                margin = GAP if has_room_for_gap else ""
+                prefix = margin
+
             for line in lines:
-                yield (prefix + (self._dim(line) if text is None else line)).rstrip(" ")
+                shown = self._dim(line) if text is None else line
+                yield (prefix + shown).rstrip(" ")
                 prefix = margin
 
     def _bold(self, text: str) -> str:
@@ -177,7 +197,8 @@ def _is_number(value: object) -> bool:
 
 def _wrap(text: str, width: int) -> list[str]:
     """Break text into lines, but not inside a word or a number. One that exceeds the width gets its own line."""
-    lines, used = [""], 0
+    lines = [""]
+    used = 0
     for part in _UNBREAKABLE.findall(text):
         size = cell_len(part)
         if used and used + size > width:

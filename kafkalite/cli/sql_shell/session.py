@@ -52,7 +52,9 @@ class SqlSession:
         if keyword == "COPY":
             self.export(parse_copy(statement))
             return None
-        opened = connect(self.store) if is_declaration(statement) else open_store(self.store, write=is_write(statement))
+
+        needs_write = is_write(statement)
+        opened = connect(self.store) if is_declaration(statement) else open_store(self.store, write=needs_write)
         with opened:
             result = opened.sql(statement)
             self.is_streaming = result.is_endless
@@ -71,6 +73,7 @@ class SqlSession:
                 for line in row[-1].splitlines():
                     output.print_line(line)
             return None
+
         rows = _until_caught_up(result) if self.once and keyword == "INSERT" else result
         if max_rows is None:
             return Printed(print_rows(result, rows, self.row_format), is_truncated=False)

@@ -58,11 +58,14 @@ class Shell:
     def __init__(self, session: SqlSession) -> None:
         self._session = session
         self._max_rows = MAX_ROWS if sys.stdout.isatty() else None
-        open_store(session.store).close()  # reports a missing store with a hint
+        open_store(session.store).close()  # This reports a missing store, with a hint.
         config = connection_config(session.store)  # click's context is not available in other threads
         self._completer = SqlCompleter(
             partial(kafkalite.connect, session.store, create=False, read_only=True, config=config)
         )
+
+        # If the results are redirected, the prompt goes to the terminal on standard error.
+        prompts_on_stderr = not sys.stdout.isatty() and sys.stderr.isatty()
         self._prompt: PromptSession[str] = PromptSession(
             PROMPT,
             multiline=True,
@@ -73,7 +76,7 @@ class Shell:
             history=_history(),
             key_bindings=_key_bindings(),
             enable_suspend=True,
-            output=None if sys.stdout.isatty() or not sys.stderr.isatty() else create_output(sys.stderr),
+            output=create_output(sys.stderr) if prompts_on_stderr else None,
         )
 
     def run(self) -> None:
@@ -89,7 +92,8 @@ class Shell:
                 except KeyboardInterrupt:
                     pass
                 except (kafkalite.KafkaliteError, CommandFailedError, OSError) as error:
-                    output.print_message(*f"error: {error}".replace("\n", "\n  | ").split("\n"))
+                    first_line, *other_lines = f"error: {error}".split("\n")
+                    output.print_message(first_line, *(f"  | {line}" for line in other_lines))
 
     def _handle(self, text: str) -> None:
         match _command(text):
@@ -128,14 +132,19 @@ def _summary(printed: Printed, seconds: float) -> str:
 def _command(text: str) -> list[str] | None:
     """Return the words of a shell command, or None if the text is SQL."""
     words = text.strip().rstrip(";").lower().split()
-    is_command = words and (words[0][0] in ".\\" or " ".join(words) in QUIT_COMMANDS + HELP_COMMANDS)
+    if not words:
+        return None
+    is_command = words[0].startswith((".", "\\")) or " ".join(words) in QUIT_COMMANDS + HELP_COMMANDS
     return words if is_command else None
 
 
 def _is_complete(text: str) -> bool:
-    rest = split(text)[1]
+    """Return whether Enter submits the text: it is a shell command, or nothing unfinished follows its statements."""
+    if _command(text) is not None:
+        return True
+    _, rest = split(text)
     is_in_comment = any(token.text.startswith("/*") and not token.text.endswith("*/") for token in tokenize(rest))
-    return _command(text) is not None or not (code_tokens(rest) or is_in_comment)
+    return not code_tokens(rest) and not is_in_comment
 
 
 def _key_bindings() -> KeyBindings:
@@ -175,7 +184,9 @@ def _history() -> History:
     """Return the history in the XDG state directory. Only its owner can read it, since statements contain data."""
     try:
         state = Path(os.environ.get("XDG_STATE_HOME", ""))
-        path = (state if state.is_absolute() else Path.home() / ".local" / "state") / "kafkalite" / "sql_history"
+        if not state.is_absolute():
+            state = Path.home() / ".local" / "state"
+        path = state / "kafkalite" / "sql_history"
         path.parent.mkdir(0o700, parents=True, exist_ok=True)
         path.touch(0o600)
     except (OSError, RuntimeError) as error:  # RuntimeError: there is no home directory

@@ -67,7 +67,8 @@ def code_tokens(text: str) -> list[ShellToken]:
 
 def split(text: str) -> tuple[list[str], str]:
     """Return the statements that end in a semicolon, without it and without empty ones, and the remaining text."""
-    parts, start = [], 0
+    parts = []
+    start = 0
     for token in tokenize(text):
         if token.text == ";":
             parts.append(text[start : token.start].strip())
@@ -122,14 +123,20 @@ def format_of(path: str) -> str | None:
 def parse_copy(statement: str) -> Export:
     """Parse `COPY {(query) | topic} TO 'file' [[WITH] (option, …)]`. Raises `CommandFailedError`."""
     tokens = code_tokens(statement)[1:]
-    last = _closing_parenthesis(tokens) if tokens and tokens[0].text == "(" else 0
-    rest = tokens[last + 1 :]
+    # The source is a query in parentheses, or the single token of a topic's name.
+    source_end = _closing_parenthesis(tokens) if tokens and tokens[0].text == "(" else 0
+    rest = tokens[source_end + 1 :]
     if rest and rest[0].text.upper() == "FROM":
         raise CommandFailedError("COPY … FROM is not supported: load a file with `kafkalite produce`")
     if len(rest) < 2 or rest[0].text.upper() != "TO" or not re.fullmatch(r"'(?:[^']|'')+'", rest[1].text):
         raise CommandFailedError(f"this form of COPY is not supported: write {COPY_SYNTAX}")
-    whole_topic = f"FROM {tokens[0].text} SELECT * EXCLUDE (_is_tombstone)"  # naming the column keeps tombstones
-    query = statement[tokens[0].end : tokens[last].start] if last else whole_topic
+
+    if source_end:
+        query = statement[tokens[0].end : tokens[source_end].start]
+    else:
+        # A query that names `_is_tombstone` includes the tombstones.
+        query = f"FROM {tokens[0].text} SELECT * EXCLUDE (_is_tombstone)"
+
     path = rest[1].text[1:-1].replace("''", "'")
     file_format = _format_option(rest[2:]) or format_of(path)
     if file_format is None:
@@ -142,7 +149,10 @@ def parse_copy(statement: str) -> Export:
 def _closing_parenthesis(tokens: list[ShellToken]) -> int:
     depth = 0
     for index, token in enumerate(tokens):
-        depth += (token.text == "(") - (token.text == ")")
+        if token.text == "(":
+            depth += 1
+        elif token.text == ")":
+            depth -= 1
         if depth == 0:
             return index
     return len(tokens)
@@ -152,8 +162,11 @@ def _format_option(tokens: list[ShellToken]) -> str | None:
     """Return the FORMAT among the options of COPY. Other options are accepted if they describe what is written."""
     text = " ".join(token.text for token in tokens)
     options = re.sub(r"(?i)^(?:WITH )?\( (.*) \)$", r"\1", text)
+    if not options:
+        return None
+
     file_format = None
-    for option in options.split(" , ") if options else ():
+    for option in options.split(" , "):
         name, _, value = option.lower().replace("'", "").partition(" ")
         if name == "format" and value in FILE_FORMATS:
             file_format = value
