@@ -14,6 +14,9 @@ uploaders collide at the next number of the log. A periodic snapshot leaves the 
 growing while it is uploaded. If the store does not continue the chain, the beginning has no `start`, and no journal
 bytes follow it until its snapshot is complete.
 
+An era is a store's leader epoch, which also rises when it recovers from a power failure. Its fencing token is the era
+divided by `RESTORE_ERAS`. A restored store gets a higher token, so that the original cannot take the backup back.
+
 An object is b"klbackup", the format version (2 bytes), the XXH3 of the rest (8), and the fields of `Entry` as a msgpack
 array, compressed with zstd. Anyone who can write to the bucket can compute a checksum, so the fields are validated.
 """
@@ -35,7 +38,11 @@ from kafkalite.storage.journal.segment import JournalEnd
 MAGIC: Final = b"klbackup"
 FORMAT_VERSION: Final = 1
 _HEAD: Final = Struct(">8sHQ")
-LOG, SNAPSHOTS, GENERATIONS, CLOCK, RESTORES = "log", "snapshots", "generations", "clock", "restores"
+LOG: Final = "log"
+SNAPSHOTS: Final = "snapshots"
+GENERATIONS: Final = "generations"
+CLOCK: Final = "clock"
+RESTORES: Final = "restores"
 RESTORE_ERAS: Final = 1000
 """A store's fencing token is its era divided by this. So a store keeps its token, even after power failures."""
 CLOCK_TOLERANCE_MS: Final = 2000
@@ -94,8 +101,10 @@ def write(bucket: Bucket, entry: Entry) -> Entry | None:
     body = zstandard.ZstdCompressor(level=1).compress(msgpack.packb(entry))
     if bucket.create(entry.name, _HEAD.pack(MAGIC, FORMAT_VERSION, hash64(body)) + body):
         return entry._replace(pieces=())
+
     with contextlib.suppress(CorruptRecordError):
-        if (data := bucket.get(entry.name)) is None:
+        data = bucket.get(entry.name)
+        if data is None:
             raise BackupError(f"{bucket.url}/{entry.name} is still being written by an earlier request: try again")
         return decode(bucket, entry.name, data, with_pieces=False)
     return None
@@ -110,6 +119,7 @@ def decode(bucket: Bucket, name: str, data: bytes | None, *, with_pieces: bool) 
     """Decode an object; raises `CorruptRecordError` if it is missing or damaged, and `StoreVersionError`."""
     if data is None:
         raise CorruptRecordError(f"{bucket.url}/{name} is missing")
+
     body = memoryview(data)[_HEAD.size :]
     magic, version, checksum = _HEAD.unpack_from(data[: _HEAD.size].ljust(_HEAD.size))
     if magic != MAGIC or checksum != hash64(body):
@@ -118,6 +128,7 @@ def decode(bucket: Bucket, name: str, data: bytes | None, *, with_pieces: bool) 
         raise StoreVersionError(
             f"{bucket.url}/{name} has format {version}, but this version supports {FORMAT_VERSION}: upgrade kafkalite"
         )
+
     try:
         entry = _unpack(zstandard.ZstdDecompressor().stream_reader(body), with_pieces=with_pieces)
     except (ValueError, msgpack.UnpackException, zstandard.ZstdError):
@@ -132,20 +143,23 @@ def _unpack(stream: Any, *, with_pieces: bool) -> Entry:
     limit = MAX_OBJECT_BYTES if with_pieces else MAX_FIELD_BYTES
     unpacker = msgpack.Unpacker(stream, max_buffer_size=limit, max_array_len=0, max_map_len=0)
 
-    def take(kind: Any) -> Any:
+    def read_value(kind: Any) -> Any:
         if isinstance(kind, tuple):
             _require(unpacker.read_array_header() == len(kind))
-            return tuple(map(take, kind))
+            return tuple(map(read_value, kind))
         value = unpacker.unpack()
         _require(type(value) is kind and unpacker.tell() <= limit)
         return value
 
     _require(unpacker.read_array_header() == len(Entry._fields))
-    entry = Entry(*map(take, _FIELDS))
+    entry = Entry(*map(read_value, _FIELDS))
+
     count = unpacker.read_array_header()
-    _require(count <= MAX_PIECES and max(entry.time_ms, entry.began_ms) < MAX_TIME_MS and entry.era < MAX_ERA)
+    _require(count <= MAX_PIECES)
+    _require(max(entry.time_ms, entry.began_ms) < MAX_TIME_MS)
+    _require(entry.era < MAX_ERA)
     _require(min(entry.time_ms, entry.began_ms, entry.era, *entry.start, *entry.end) >= 0)
-    pieces = [take((int, bytes)) for _ in range(count if with_pieces else 0)]
+    pieces = [read_value((int, bytes)) for _ in range(count)] if with_pieces else []
     return entry._replace(start=JournalEnd(*entry.start), end=JournalEnd(*entry.end), pieces=pieces)
 
 
@@ -164,13 +178,17 @@ def read_intact(bucket: Bucket, directory: str, number: int) -> Entry | None:
 
 def first_intact(bucket: Bucket, directory: str, numbers: Iterable[int]) -> Entry | None:
     """Return the first of these objects that is intact, without its pieces."""
-    return next(filter(None, (read_intact(bucket, directory, number) for number in numbers)), None)
+    for number in numbers:
+        entry = read_intact(bucket, directory, number)
+        if entry is not None:
+            return entry
+    return None
 
 
 def has_snapshot(bucket: Bucket, generation: Entry) -> bool:
     """Return whether all objects of a generation's snapshot exist."""
-    found = bucket.sizes(snapshot_of(generation.number))
-    return all(number in found for number in range(generation.parts))
+    sizes = bucket.sizes(snapshot_of(generation.number))
+    return all(number in sizes for number in range(generation.parts))
 
 
 def delete_before(bucket: Bucket, generation: int) -> Iterator[bool]:
@@ -189,10 +207,12 @@ def delete_unfinished(bucket: Bucket, after: int, end: int) -> None:
     """Delete the snapshots of the generations between two numbers, unless they are complete."""
     complete = {snapshot_of(number) for number in bucket.sizes(GENERATIONS)}
     for page in bucket.pages(SNAPSHOTS, snapshot_of(after + 1)):
-        names = [name for name, _ in page if name < snapshot_of(end) and name.rpartition("/")[0] not in complete]
-        if names := list(filter(_is_ours, names)):
+        unfinished = [name for name, _ in page if name < snapshot_of(end) and name.rpartition("/")[0] not in complete]
+        names = [name for name in unfinished if _is_ours(name)]
+        if names:
             bucket.delete(names)
 
 
 def _is_ours(name: str) -> bool:
+    """Return whether an uploader may have written this name. Other objects in the bucket are never deleted."""
     return all(map(is_number, name.split("/")[1:]))

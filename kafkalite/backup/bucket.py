@@ -68,16 +68,19 @@ class Bucket:
         self._is_local = url.startswith("file:")
         self._opened: Any = None
         self._is_checked = False
-        if not self._is_local:
-            _check_environment(PROVIDERS[url.partition(":")[0]])
-            try:
-                retry: Any = {"max_retries": RETRIES, "retry_timeout": REQUEST_TIMEOUT}
-                self._opened = from_url(self.url, client_options=_client_options(url), retry_config=retry)
-            except (exceptions.BaseError, ValueError) as error:
-                problem = sanitized(str(error))
-            else:
-                return
-            raise ConfigError(f"cannot use {self.url}: {problem}: check the URL and the provider's variables")
+        if self._is_local:
+            return
+
+        _check_environment(PROVIDERS[url.partition(":")[0]])
+        try:
+            retry: Any = {"max_retries": RETRIES, "retry_timeout": REQUEST_TIMEOUT}
+            self._opened = from_url(self.url, client_options=_client_options(url), retry_config=retry)
+        except (exceptions.BaseError, ValueError) as error:
+            problem = sanitized(str(error))
+        else:
+            return
+        # This is raised outside the `except` block, so that obstore's error does not become its context.
+        raise ConfigError(f"cannot use {self.url}: {problem}: check the URL and the provider's variables")
 
     def _store(self, *, create: bool = False) -> Any:
         if self._opened is None:
@@ -89,10 +92,10 @@ class Bucket:
         return self._opened
 
     def _refuse_links(self, name: str) -> None:
-        """In a `file://` directory, which may itself be a link, obstore would follow those inside it."""
+        """Refuse symbolic links inside a `file://` directory, which obstore would follow. The root may be a link."""
         if self._is_local:
             root = Path(url2pathname(urlsplit(self.url).path))
-            disk.refuse_links(root / name, *(root / one for one in Path(name).parents[:-1]))
+            disk.refuse_links(root / name, *(root / directory for directory in Path(name).parents[:-1]))
 
     def _request(self, what: str, call: Callable[[], T]) -> T:
         disk.fault_point(f"bucket {what}")
@@ -100,15 +103,19 @@ class Bucket:
             result = call()
         except (exceptions.BaseError, OSError, ValueError) as error:
             interrupts.reraise()
-            is_denied = isinstance(error, exceptions.PermissionDeniedError | exceptions.UnauthenticatedError)
-            is_denied, problem = is_denied or bool(_DENIED.search(str(error))), sanitized(str(error))
+            has_denial_type = isinstance(error, exceptions.PermissionDeniedError | exceptions.UnauthenticatedError)
+            is_denied = has_denial_type or _DENIED.search(str(error)) is not None
+            problem = sanitized(str(error))
         except BaseException as error:
-            if type(error).__name__ != "PanicException":  # of Rust code; it cannot be imported
+            # A panic of obstore's Rust code is recognized by name, because its class cannot be imported.
+            if type(error).__name__ != "PanicException":
                 raise
             raise ConfigError(f"{self.url} cannot be used to {what}: check the provider's variables") from None
         else:
             disk.fault_point(f"bucket answered {what}")
             return result
+
+        # These are raised outside the `except` block, so that obstore's error does not become their context.
         if is_denied:
             raise AuthenticationError(
                 f"{self.url} refused to {what}: {problem}: check the credentials in the environment, and that they may "
@@ -152,7 +159,9 @@ class Bucket:
 
     def check_conditional_writes(self) -> None:
         """Raise `ConfigError` if the server overwrites an object that `create` must keep. One success is enough."""
-        if not self._is_checked and self.create(CONDITIONAL, b"first") and self.create(CONDITIONAL, b"second"):
+        if self._is_checked:
+            return
+        if self.create(CONDITIONAL, b"first") and self.create(CONDITIONAL, b"second"):
             raise ConfigError(
                 f"{self.url} ignores conditional writes (If-None-Match), so uploaders could overwrite each other's "
                 "objects: upgrade its server, or use another one"
@@ -164,10 +173,11 @@ class Bucket:
 
         def get() -> bytes | None:
             with interrupts.suppress(FileNotFoundError, exceptions.NotFoundError):
-                found = obstore.get(self._store(), name)
-                if (size := found.meta["size"]) > MAX_OBJECT_BYTES:
+                response = obstore.get(self._store(), name)
+                size = response.meta["size"]
+                if size > MAX_OBJECT_BYTES:
                     raise CorruptRecordError(f"{self.url}/{name} has {size} bytes, more than an uploader writes")
-                return found.bytes().to_bytes()
+                return response.bytes().to_bytes()
             return None
 
         self._refuse_links(name)
@@ -176,20 +186,25 @@ class Bucket:
     def sizes(self, directory: str, first: int = 0) -> dict[int, int]:
         """Return the size of each object in a directory by its number, in order, from number `first` on."""
         after = name_of(directory, first - 1) if first else None
-        found = (
-            (name.removeprefix(f"{directory}/"), size) for page in self.pages(directory, after) for name, size in page
-        )
-        return dict(sorted((int(number), size) for number, size in found if is_number(number)))
+        sizes = {}
+        for page in self.pages(directory, after):
+            for name, size in page:
+                number = name.removeprefix(f"{directory}/")
+                if is_number(number):
+                    sizes[int(number)] = size
+        return dict(sorted(sizes.items()))
 
     def pages(self, directory: str, after: str | None = None) -> Iterator[list[tuple[str, int]]]:
         """Yield the names and sizes of the objects under a directory, in order, one request at a time."""
         if self._is_local and not self._exists():
             return
-        size = 2**31 if self._is_local else BATCH  # a file system lists in any order
-        stream = obstore.list(self._store(), directory, offset=after, chunk_size=size)
+
+        # A file system lists in any order, so all of its names are sorted as one page.
+        page_size = 2**31 if self._is_local else BATCH
+        stream = obstore.list(self._store(), directory, offset=after, chunk_size=page_size)
         while page := self._request(f"list {directory}", lambda: next(stream, None)):
-            yield sorted((one["path"], one["size"]) for one in page)
-            if len(page) < size:
+            yield sorted((metadata["path"], metadata["size"]) for metadata in page)
+            if len(page) < page_size:
                 return
 
     def _exists(self) -> bool:
@@ -223,8 +238,11 @@ def _check_environment(provider: str) -> None:
 def _client_options(url: str) -> Any:
     """Return the HTTP options: once it is given any, obstore ignores variables such as AWS_ALLOW_HTTP."""
     prefix = PROVIDERS[url.partition(":")[0]]
-    found = {name: value for name in CLIENT_OPTIONS if (value := os.environ.get(f"{prefix}_{name.upper()}"))}
-    return {"timeout": REQUEST_TIMEOUT, **found}
+    options: dict[str, Any] = {"timeout": REQUEST_TIMEOUT}
+    for name in CLIENT_OPTIONS:
+        if value := os.environ.get(f"{prefix}_{name.upper()}"):
+            options[name] = value
+    return options
 
 
 def _flush(root: Path, name: str) -> None:
@@ -243,8 +261,11 @@ def _check_url(url: str) -> None:
             "a backup URL must begin with s3://, gs://, az://, abfs:// or file://, as in 's3://bucket/shop'. Set the "
             "address of an S3-compatible server in AWS_ENDPOINT_URL"
         )
+
+    # In Azure's abfs://CONTAINER@ACCOUNT, the part before the @ is not a login.
     is_container = scheme.startswith("abfs") and ":" not in rest
-    if "?" in rest or "#" in rest or ("@" in rest and scheme != "file" and not is_container):
+    has_login = "@" in rest and scheme != "file" and not is_container
+    if "?" in rest or "#" in rest or has_login:
         raise ConfigError(
             "a backup URL cannot have credentials or parameters: set them in the environment, such as in "
             "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"

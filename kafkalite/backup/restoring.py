@@ -1,4 +1,9 @@
-"""Restore: build a store from the newest snapshot that is old enough, and the log after it."""
+"""Restore: build a store from the newest snapshot that is old enough, and the log after it.
+
+The log is the backup's numbered sequence of uploaded journal bytes. A generation is a snapshot and the log after its
+beginning. A restore claims a fencing token, a number that ranks the new store above the one that was backed up, and
+starts the store in an era (leader epoch) derived from it. `archive` has the layout of the objects.
+"""
 
 import contextlib
 import os
@@ -79,8 +84,10 @@ def restore(
         raise ConfigError(f"until={until!r} is not valid: pass a datetime with a time zone, or None")
     if clock not in (None, "ahead", "behind"):
         raise ConfigError(f'clock={clock!r} is not valid: pass "ahead", "behind" or None')
+
     bucket = Bucket(url)
-    job = _Restore(bucket, _Cutoff(bucket, NEVER if until is None else (until - EPOCH) // MILLISECOND, clock), progress)
+    until_ms = NEVER if until is None else (until - EPOCH) // MILLISECOND
+    job = _Restore(bucket, _Cutoff(bucket, until_ms, clock), progress)
     numbers = list(bucket.sizes(GENERATIONS))
     for number in reversed(numbers):
         try:
@@ -89,6 +96,7 @@ def restore(
         except _DamagedSnapshotError as error:
             log().warning("%s: trying an older snapshot", str(error))
             job.damage = job.damage or str(error)
+
     if job.damage:
         raise CorruptRecordError(f"{job.damage}, and there is no older snapshot: nothing was restored")
     if numbers:
@@ -109,21 +117,36 @@ class _Cutoff:
     """
 
     def __init__(self, bucket: Bucket, until_ms: int, clock: str | None) -> None:
-        self._url, self.until_ms = bucket.url, until_ms
+        self._url = bucket.url
+        self.until_ms = until_ms
+
         numbers = () if until_ms == NEVER else bucket.sizes(CLOCK)
-        steps = [one for number in numbers if (one := archive.read_intact(bucket, CLOCK, number))]
-        if len(steps) < len(numbers) and not clock:
+        entries = [archive.read_intact(bucket, CLOCK, number) for number in numbers]
+        # At a jump, the clock went back from `began_ms` to `time_ms`.
+        jumps = [entry for entry in entries if entry is not None]
+        if len(jumps) < len(numbers) and not clock:
             raise CorruptRecordError(f"{bucket.url}/{CLOCK} has a damaged object: pass --clock behind to ignore it")
-        self._clock_jumps = [] if clock else steps
+
+        self._clock_jumps = [] if clock else jumps
+        """The jumps that the user has not explained."""
         self._is_strict = not clock and until_ms != NEVER
-        self._first = max((one.number for one in steps if clock == "ahead" and one.time_ms <= until_ms), default=0)
-        self._end = min((one.number for one in steps if clock == "behind" and one.began_ms >= until_ms), default=NEVER)
-        for step in self._clock_jumps:
-            if step.time_ms <= until_ms < step.began_ms:
-                raise self._clock_jump_error(step)
+        self._first = 0
+        """Objects before this number are included, whatever their time."""
+        self._end = NEVER
+        """Objects from this number on are excluded, whatever their time."""
+        if clock == "ahead":
+            self._first = max((jump.number for jump in jumps if jump.time_ms <= until_ms), default=0)
+        elif clock == "behind":
+            self._end = min((jump.number for jump in jumps if jump.began_ms >= until_ms), default=NEVER)
+
+        for jump in self._clock_jumps:
+            if jump.time_ms <= until_ms < jump.began_ms:
+                raise self._clock_jump_error(jump)
 
     def includes(self, entry: Entry) -> bool:
-        return entry.number < self._first or (entry.number < self._end and entry.time_ms <= self.until_ms)
+        if entry.number < self._first:
+            return True
+        return entry.number < self._end and entry.time_ms <= self.until_ms
 
     def may_follow(self, entry: Entry) -> bool:
         """Return whether the next object has to be read. It may be the damaged one that `until` avoids."""
@@ -131,19 +154,22 @@ class _Cutoff:
 
     def verify(self, entry: Entry) -> None:
         """Raise `ConfigError` if the time of an object next to the cut may be wrong."""
-        for step in self._clock_jumps:
-            if entry.time_ms > step.time_ms if entry.number < step.number else entry.time_ms < step.began_ms:
-                raise self._clock_jump_error(step)
+        for jump in self._clock_jumps:
+            is_before_jump = entry.number < jump.number
+            may_be_wrong = entry.time_ms > jump.time_ms if is_before_jump else entry.time_ms < jump.began_ms
+            if may_be_wrong:
+                raise self._clock_jump_error(jump)
+
         if self._is_strict and entry.time_ms > max(self.until_ms, now_ms()) + CLOCK_TOLERANCE_MS:
             raise ConfigError(
                 f"{self._url}/{entry.name} has a time in the future, {_iso8601(entry.time_ms)}, so it may be from "
                 f"before {_iso8601(self.until_ms)}: pass --clock ahead to restore what precedes it, or a later --until"
             )
 
-    def _clock_jump_error(self, step: Entry) -> ConfigError:
+    def _clock_jump_error(self, jump: Entry) -> ConfigError:
         return ConfigError(
-            f"the clock of the uploader of {self._url} went back from {_iso8601(step.began_ms)} to "
-            f"{_iso8601(step.time_ms)}, so it is unknown what was uploaded by {_iso8601(self.until_ms)}: pass --clock "
+            f"the clock of the uploader of {self._url} went back from {_iso8601(jump.began_ms)} to "
+            f"{_iso8601(jump.time_ms)}, so it is unknown what was uploaded by {_iso8601(self.until_ms)}: pass --clock "
             "ahead if the first of these times is wrong, or --clock behind if the second one is"
         )
 
@@ -162,53 +188,66 @@ class _Restore:
 
     def run(self, number: int, path: str, check_progress: Progress | None) -> RestoreReport | None:
         """Restore from one generation; None if it is too new."""
-        bucket, directory = self._bucket, archive.snapshot_of(number)
+        bucket = self._bucket
+        directory = archive.snapshot_of(number)
         try:
             generation = archive.read(bucket, name_of(GENERATIONS, number))
         except CorruptRecordError as error:
             raise _DamagedSnapshotError(str(error)) from None
-        self.oldest_ms, generation = generation.began_ms, generation._replace(time_ms=generation.began_ms)
+
+        # The snapshot has the state at the generation's beginning, so that is the time that counts.
+        self.oldest_ms = generation.began_ms
+        generation = generation._replace(time_ms=generation.began_ms)
         if not self._cut.includes(generation):
             return None
-        parts, entries = bucket.sizes(directory), bucket.sizes(LOG, number + 1)
-        self._done, self._total = 0, sum(parts.values()) + sum(entries.values())
+
+        part_sizes = bucket.sizes(directory)
+        log_sizes = bucket.sizes(LOG, number + 1)
+        self._done = 0
+        self._total = sum(part_sizes.values()) + sum(log_sizes.values())
         with shipping.building(path) as builder:
             self._progress(0, self._total)
             try:
-                with contextlib.closing(self._download(directory, range(generation.parts), parts)) as snapshot:
+                with contextlib.closing(self._download(directory, range(generation.parts), part_sizes)) as snapshot:
                     for part in snapshot:
                         builder.add(part.pieces)
             except CorruptRecordError as error:
                 raise _DamagedSnapshotError(str(error)) from None
-            last = self._add_log(builder, generation, entries)
+
+            last = self._add_log(builder, generation, log_sizes)
             self._cut.verify(last)
             self._progress(self._total, self._total)
-            era = self._claim(archive.first_intact(bucket, LOG, reversed(entries)) or last, last) * RESTORE_ERAS
+
+            newest = archive.first_intact(bucket, LOG, reversed(log_sizes)) or last
+            era = self._claim(newest, last) * RESTORE_ERAS
             records = builder.finish(last.end, era - 1, check_progress)
         return RestoreReport(disk.real_path(Path(path)), number, EPOCH + last.time_ms * MILLISECOND, records)
 
     def _claim(self, newest: Entry, last: Entry) -> int:
         """Return a fencing token that is higher than the log's, and that no other restore from this URL has."""
-        bucket, me = self._bucket, disk.random_bytes(8)
+        bucket = self._bucket
+        restore_id = disk.random_bytes(8)
         taken = [number for number in bucket.sizes(RESTORES) if number < archive.MAX_ERA // RESTORE_ERAS // 2]
         token = max([newest.era // RESTORE_ERAS, *taken])
-        if token not in taken:  # other URLs count from the same token
-            token += int.from_bytes(me[:4]) % UNCLAIMED_TOKENS
+        if token not in taken:
+            # Restores from other URLs of this store count from the same token. A random step keeps them apart.
+            token += int.from_bytes(restore_id[:4]) % UNCLAIMED_TOKENS
+
         try:
             while True:
                 token += 1
-                stored = archive.write(
-                    bucket, Entry(name_of(RESTORES, token), newest.store_id, me, now_ms(), newest.era, end=last.end)
-                )
-                if stored is not None and stored.uploader == me:
+                claim = Entry(name_of(RESTORES, token), newest.store_id, restore_id, now_ms(), newest.era, end=last.end)
+                stored = archive.write(bucket, claim)
+                if stored is not None and stored.uploader == restore_id:
                     return token
         except (AuthenticationError, BackupError, StorePermissionError) as error:
             log().warning("the restored store may need another URL for its own backup: %s", str(error))
-            return token + 1 + int.from_bytes(me) % UNCLAIMED_TOKENS
+            return token + 1 + int.from_bytes(restore_id) % UNCLAIMED_TOKENS
 
     def _add_log(self, builder: shipping.StoreBuilder, last: Entry, sizes: Mapping[int, int]) -> Entry:
         """Add the log after a generation's beginning; return the last object that was added."""
-        numbers, restart = range(last.number + 1, max(sizes, default=0) + 1), None
+        numbers = range(last.number + 1, max(sizes, default=0) + 1)
+        restart = None  # The first beginning of a generation that does not continue the journal.
         try:
             with contextlib.closing(self._download(LOG, numbers, sizes)) as entries:
                 while self._cut.may_follow(last) and (entry := next(entries, None)):
@@ -220,25 +259,30 @@ class _Restore:
                         last = entry
                     elif entry.pieces or self.damage:
                         raise CorruptRecordError(self.damage or f"{entry.name} follows a snapshot that is missing")
-                    else:
-                        restart = restart or entry
+                    elif restart is None:
+                        restart = entry
         except CorruptRecordError as error:
             raise CorruptRecordError(
                 f"{error}, so nothing was restored. To restore everything before that object, pass "
                 f"--until {_iso8601(last.time_ms)}"
             ) from None
+
         if restart is not None:
             log().warning(
                 "%s began a new generation at %s, and its snapshot is unfinished: the store is restored to %s",
-                self._bucket.url, _iso8601(restart.time_ms), _iso8601(last.time_ms),
-            )  # fmt: skip
+                self._bucket.url,
+                _iso8601(restart.time_ms),
+                _iso8601(last.time_ms),
+            )
         return last
 
     def _download(
         self, directory: str, numbers: Iterable[int], sizes: Mapping[int, int]
     ) -> Generator[Entry, None, None]:
         """Yield objects in order, while the next ones are downloaded."""
-        pool, names = ThreadPoolExecutor(DOWNLOADS, "kafkalite-restore"), (name_of(directory, one) for one in numbers)
+        pool = ThreadPoolExecutor(DOWNLOADS, "kafkalite-restore")
+        names = (name_of(directory, number) for number in numbers)
+        # Taking an item from this generator starts its download.
         started = ((name, pool.submit(self._bucket.get, name)) for name in names)
         try:
             ahead = deque(islice(started, DOWNLOADS))

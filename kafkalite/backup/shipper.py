@@ -1,5 +1,9 @@
 """The steps of an uploader: what to upload next, and what the store must keep for it. `archive` has the layout.
 
+The log is the bucket's numbered sequence of journal bytes, and its head is its last object. A generation is a snapshot
+and the log after its beginning. A store's fencing token is its era (leader epoch) divided by `RESTORE_ERAS`: a restored
+store has a higher one than the original, and so takes over the URL.
+
 `Shipper.step` can fail, or the process can be killed, at any request. The next step continues from what is known to
 be stored. The next process reads that from the bucket. A put that timed out may still land after that, but only at
 the log's next number. So an uploader that loses that number reads the bucket again. Any later loss is a conflict.
@@ -52,7 +56,10 @@ REVIEW_MS: Final = 3_600_000
 """How often generations are listed and expired, and a failed periodic snapshot is retried."""
 MIN_RETENTION: Final = 60.0
 QUIET_MS: Final = 30_000
-"""After so long without a put, another uploader may have used the next number and expired it. Below `MIN_RETENTION`."""
+"""After so long without a put, another uploader may have used the next number and expired it.
+
+It must be less than `MIN_RETENTION`.
+"""
 
 
 class Policy(NamedTuple):
@@ -90,6 +97,7 @@ class Shipper:
         self._policy = policy
         self._id = disk.random_bytes(8)
         self._destination = f"{hash64(bucket.url.encode()):016x}"
+
         self._head = self._entry(name_of(LOG, 0))._replace(time_ms=0)
         """The last object of the log."""
         self._generation: Entry | None = None
@@ -106,9 +114,19 @@ class Shipper:
         """Whether this is a new destination that has never answered. Its URL may be a mistake."""
         self._complete_ms = clock.now_ms()
         """The backup has all commits before this time."""
-        self._put_at = self._review_at = self._renew_at = self._expired = 0
+
+        self._put_at = 0
+        """When the last put to the log began. This and the next two are milliseconds on the boot clock."""
+        self._review_at = 0
+        """When to look for expired generations again."""
+        self._renew_at = 0
+        """No periodic snapshot begins before this time."""
+        self._expired = 0
+        """Everything before this generation has been deleted."""
         self._expiry: Iterator[bool] | None = None
+        """The deletion in progress. Each `next` makes one request."""
         self._generations: dict[int, Entry | None] = {}
+        """The complete generations at the last review, by number. A damaged one is None."""
 
     def step(self) -> bool:
         """Upload all commits so far, then work on a snapshot for an interval; return whether nothing is left to do."""
@@ -129,20 +147,24 @@ class Shipper:
 
     @property
     def _is_continuing(self) -> bool:
-        return self._generation is not None and not (self._snapshot and self._snapshot.beginning is None)
+        """Whether commits can be added to the log: not while a snapshot waits for its beginning to be written."""
+        if self._generation is None:
+            return False
+        return self._snapshot is None or self._snapshot.beginning is not None
 
     def hand_over(self) -> None:
         """In a replica that no longer leads: upload what it has published, as there may be no next leader."""
         if self._is_resumed and self._generation is None:
             log().warning("the backup %s has no complete snapshot until the next leader uploads one", self._bucket.url)
         elif self._is_resumed:
-            with contextlib.suppress(_Overtaken, BackupConflictError):  # the next leader uploads
+            with contextlib.suppress(_Overtaken, BackupConflictError):  # The next leader has taken over the uploads.
                 self._upload_log(shipping.durable_end(self._engine), clock.now_ms())
         self.release()
 
     def forget_bucket(self) -> None:
         """Read the bucket again before the next upload."""
-        self._is_resumed, self._snapshot = False, None
+        self._is_resumed = False
+        self._snapshot = None
 
     def release(self) -> None:
         """Tell the store that this backup needs nothing."""
@@ -155,80 +177,118 @@ class Shipper:
         """Find the end of the log in the bucket, unless it is known."""
         if self._is_resumed:
             return
-        bucket, engine = self._bucket, self._engine
-        known = upload_state.read(engine.current_location().upload_state(self._destination), engine.journal.store_id)
-        self._complete_ms = known.time_ms if known else clock.now_ms()
-        if known is None:
-            self._generation, self.is_untried = None, True
-            self._write_upload_state()  # the lag is visible even if the bucket never answers
-        self._put_at, self._id = clock.boot_ms(), disk.random_bytes(8)  # a late put of its own is now like any other
-        newest = max(bucket.sizes(GENERATIONS), default=0)
-        numbers = list(bucket.sizes(LOG, newest))
-        self._resumed_at = last = max([newest, *numbers])
-        generation = archive.read_intact(bucket, GENERATIONS, newest) if newest else None
-        found = archive.first_intact(bucket, LOG, reversed(numbers)) or generation
-        if writer := found or archive.first_intact(bucket, LOG, reversed(bucket.sizes(LOG))):
-            self._refuse_foreign(writer)
-        bucket.check_conditional_writes()
-        head = found if found is not None and found.name == name_of(LOG, last) else None
-        self._head = head or self._entry(name_of(LOG, last))._replace(time_ms=found.time_ms if found else 0)
-        self._clock_offset_ms = (found.time_ms if found else clock.now_ms()) - clock.boot_ms()
-        self._generation = None
-        if head and generation and len(numbers) == last + 1 - newest and archive.has_snapshot(bucket, generation):
-            self._generation = generation if last == newest or head.start != NO_POSITION else None
-        if last and self._generation is None:
-            self._restart("its last generation is unfinished, or has a missing or damaged object")
-        self._is_resumed, self.is_untried = True, False
 
-    def _refuse_foreign(self, found: Entry) -> None:
-        engine, url, now = self._engine, self._bucket.url, self._engine.positions()
-        is_replica, path = bool(engine.replica.id), engine.place.path
-        if found.store_id != engine.journal.store_id:
+        bucket = self._bucket
+        engine = self._engine
+        state = upload_state.read(engine.current_location().upload_state(self._destination), engine.journal.store_id)
+        self._complete_ms = state.time_ms if state else clock.now_ms()
+        if state is None:
+            self._generation = None
+            self.is_untried = True
+            self._write_upload_state()  # This makes the lag visible even if the bucket never answers.
+
+        # With a new id, a put of this uploader that lands late counts as that of any other uploader.
+        self._put_at = clock.boot_ms()
+        self._id = disk.random_bytes(8)
+
+        newest_generation = max(bucket.sizes(GENERATIONS), default=0)
+        numbers = list(bucket.sizes(LOG, newest_generation))
+        last_number = max([newest_generation, *numbers])
+        self._resumed_at = last_number
+        generation = archive.read_intact(bucket, GENERATIONS, newest_generation) if newest_generation else None
+        last_intact = archive.first_intact(bucket, LOG, reversed(numbers)) or generation
+
+        # Any intact object shows whose backup this is, even one from before the newest generation.
+        last_written = last_intact or archive.first_intact(bucket, LOG, reversed(bucket.sizes(LOG)))
+        if last_written is not None:
+            self._refuse_foreign(last_written)
+        bucket.check_conditional_writes()
+
+        head_name = name_of(LOG, last_number)
+        head = last_intact if last_intact is not None and last_intact.name == head_name else None
+        self._head = head or self._entry(head_name)._replace(time_ms=last_intact.time_ms if last_intact else 0)
+        last_time_ms = last_intact.time_ms if last_intact else clock.now_ms()
+        self._clock_offset_ms = last_time_ms - clock.boot_ms()
+
+        # The newest generation continues if none of its objects is missing, and no later one has restarted the chain.
+        self._generation = None
+        has_no_gaps = len(numbers) == last_number + 1 - newest_generation
+        if head and generation and has_no_gaps and archive.has_snapshot(bucket, generation):
+            is_chain_intact = last_number == newest_generation or head.start != NO_POSITION
+            if is_chain_intact:
+                self._generation = generation
+        if last_number and self._generation is None:
+            self._restart("its last generation is unfinished, or has a missing or damaged object")
+
+        self._is_resumed = True
+        self.is_untried = False
+
+    def _refuse_foreign(self, last_written: Entry) -> None:
+        """Raise an error unless this store may continue the backup whose newest intact object is `last_written`."""
+        engine = self._engine
+        url = self._bucket.url
+        positions = engine.positions()
+        is_replica = bool(engine.replica.id)
+        path = engine.place.path
+        token = positions.era // RESTORE_ERAS
+        has_same_token = token == last_written.era // RESTORE_ERAS
+        is_behind = (positions.era, positions.tail) < (last_written.era, last_written.end.position)
+
+        if last_written.store_id != engine.journal.store_id:
             problem = (
-                f"is the backup of another store (id {found.store_id.hex()}, and {path} has "
+                f"is the backup of another store (id {last_written.store_id.hex()}, and {path} has "
                 f"{engine.journal.store_id.hex()}): restore that store, or choose another URL"
             )
-        elif (
-            is_replica
-            and now.era // RESTORE_ERAS == found.era // RESTORE_ERAS
-            and (now.era, now.tail) < (found.era, found.end.position)
-        ):
+        elif is_replica and has_same_token and is_behind:
             raise BackupConflictError(
-                f"{url} has later commits than {path}, from leader epoch {found.era}: this host no longer "
+                f"{url} has later commits than {path}, from leader epoch {last_written.era}: this host no longer "
                 "leads. If the replicated store was recreated from an older copy, choose another URL"
             )
-        elif not (problem := self._fencing_problem(found, JournalEnd(now.tail, now.chain), now.era // RESTORE_ERAS)):
-            return
-        if not is_replica:  # a replica keeps running, and its lag must show the problem
+        else:
+            problem = self._fencing_problem(last_written, JournalEnd(positions.tail, positions.chain), token)
+            if not problem:
+                return
+
+        if not is_replica:  # A replica keeps running, and its lag must show the problem.
             self.release()
         raise ConfigError(f"{url} {problem}")
 
-    def _fencing_problem(self, found: Entry, end: JournalEnd, token: int) -> str:
+    def _fencing_problem(self, last_written: Entry, end: JournalEnd, token: int) -> str:
         """Return why a copy of the backed-up store may not take the URL; empty if it may.
 
         Only a restore's claim allows a copy to lack commits of the log, and only while the log has the same writer.
         """
-        path, owner, journal = self._engine.place.path, found.era // RESTORE_ERAS, self._engine.journal
-        if token >= owner:
-            with contextlib.suppress(CorruptRecordError):
-                shipping.spans_between(journal, found.end, end)
-                return ""
-            if token == owner and (
-                self._engine.replica.id or not shipping.lacks_commits(journal, found.end, found.era, end)
-            ):
-                return ""
-            claim = archive.read_intact(self._bucket, RESTORES, token)
-            if token == owner or claim is None or shipping.lacks_commits(journal, claim.end, claim.era, end):
-                return "" if self._engine.replica.id and claim is None else (  # elections raise a replica's era
-                    f"has commits that {path} lacks, and no record that this copy was restored from it: restore it "
-                    "from this URL, with credentials that may write, or choose another URL"
-                )  # fmt: skip
-            if claim.era // RESTORE_ERAS == owner:
-                return ""
-        return (
+        path = self._engine.place.path
+        journal = self._engine.journal
+        owner_token = last_written.era // RESTORE_ERAS
+        superseded_problem = (
             f"is now the backup of a store that was restored from it, and {path} is older: use the restored store, or "
             "choose another URL for this one"
         )
+        if token < owner_token:
+            return superseded_problem
+
+        with contextlib.suppress(CorruptRecordError):
+            # This raises unless the journal continues the log.
+            shipping.spans_between(journal, last_written.end, end)
+            return ""
+
+        is_replica = bool(self._engine.replica.id)
+        if token == owner_token and (
+            is_replica or not shipping.lacks_commits(journal, last_written.end, last_written.era, end)
+        ):
+            return ""
+
+        claim = archive.read_intact(self._bucket, RESTORES, token)
+        if claim is None and is_replica:
+            # Elections raise a replica's era, so its token can be higher without a restore.
+            return ""
+        if token == owner_token or claim is None or shipping.lacks_commits(journal, claim.end, claim.era, end):
+            return (
+                f"has commits that {path} lacks, and no record that this copy was restored from it: restore it "
+                "from this URL, with credentials that may write, or choose another URL"
+            )
+        return "" if claim.era // RESTORE_ERAS == owner_token else superseded_problem
 
     def _restart(self, reason: str) -> None:
         rarely.warning("the backup %s begins a new generation, because %s", self._bucket.url, reason)
@@ -238,9 +298,15 @@ class Shipper:
         """Tell other processes what is uploaded, and what is still needed."""
         uploaded = self._head.end.position if self._generation else 0
         snapshot = self._snapshot
-        pending = (snapshot.spans[0].start if snapshot.spans else snapshot.end).position if snapshot else 0
+        pending = 0
+        if snapshot is not None:
+            next_to_upload = snapshot.spans[0].start if snapshot.spans else snapshot.end
+            pending = next_to_upload.position
+        # A position of 0 means that the log, or the snapshot, needs nothing.
         needed = min(filter(None, (uploaded, pending)), default=0)
-        place, store_id = self._engine.current_location(), self._engine.journal.store_id
+
+        place = self._engine.current_location()
+        store_id = self._engine.journal.store_id
         state = UploadState(store_id, needed, self._policy.max_retained_bytes, uploaded, self._complete_ms)
         upload_state.write(place.upload_state(self._destination), state, place.access())
 
@@ -254,6 +320,8 @@ class Shipper:
         stored = archive.write(self._bucket, entry)
         if stored is not None and stored.uploader == self._id:
             return stored
+
+        # The first number after reading the bucket may be lost to a late put of an earlier uploader, but only once.
         is_first = self._head.number == self._resumed_at and self._lost != entry.number
         if stored is not None and not is_first:
             raise self._conflict(entry.name)
@@ -271,9 +339,11 @@ class Shipper:
 
     def _append(self, start: JournalEnd, end: JournalEnd, pieces: list[shipping.Piece]) -> None:
         """Add an object to the log. The new head may instead be an earlier attempt."""
-        head, began_at = self._head, clock.boot_ms()
+        head = self._head
+        began_at = clock.boot_ms()
         if head.number >= MAX_NUMBER:
             raise ConfigError(f"{self._bucket.url} has no number left after {head.number}: choose another URL")
+
         entry = self._entry(name_of(LOG, head.number + 1))
         total = head.total_bytes + sum(len(data) for _, data in pieces)
         time_ms = max(entry.time_ms, head.time_ms + 1)
@@ -283,14 +353,18 @@ class Shipper:
             )
             archive.write(self._bucket, entry._replace(name=name_of(CLOCK, entry.number), began_ms=head.time_ms))
             time_ms = entry.time_ms
+
         stored = self._put(entry._replace(time_ms=time_ms, start=start, end=end, total_bytes=total, pieces=pieces))
         if clock.boot_ms() - self._put_at > QUIET_MS:
             self._list_generations()
-        self._head, self._put_at = stored, began_at
+        self._head = stored
+        self._put_at = began_at
 
     def _list_generations(self) -> list[int]:
+        """Return the numbers of the complete generations. One after the head means that another uploader runs."""
         numbers = list(self._bucket.sizes(GENERATIONS))
-        if later := archive.first_intact(self._bucket, GENERATIONS, (n for n in numbers if n > self._head.number)):
+        later_numbers = [number for number in numbers if number > self._head.number]
+        if later := archive.first_intact(self._bucket, GENERATIONS, later_numbers):
             raise self._conflict(later.name)
         return numbers
 
@@ -321,18 +395,25 @@ class Shipper:
             return False
         size = self._head.total_bytes - generation.total_bytes
         is_old = abs(clock.now_ms() - generation.began_ms) >= self._policy.snapshot_interval * 1000
-        return is_old or (size > RENEWAL_BYTES and size > 2 * shipping.used_bytes(self._engine) + RENEWAL_BYTES)
+        if is_old:
+            return True
+        return size > RENEWAL_BYTES and size > 2 * shipping.used_bytes(self._engine) + RENEWAL_BYTES
 
     def _take_snapshot(self) -> None:
         """Choose the contents of a snapshot, if one is needed."""
-        engine, generation = self._engine, self._generation
+        engine = self._engine
+        generation = self._generation
         if generation is not None and not self._is_renewal_due(generation):
             return
+
+        # A periodic snapshot can wait if the store is busy. Without a generation, the failure is reported.
+        tolerated_errors = [StoreBusyError] if generation else []
         with (
-            contextlib.suppress(*([StoreBusyError] if generation else [])),
+            contextlib.suppress(*tolerated_errors),
             RetainedJournal(engine.positions, engine.journal, engine.current_location()) as retained,
         ):
-            now_ms, end = clock.now_ms(), shipping.durable_end(engine)
+            now_ms = clock.now_ms()
+            end = shipping.durable_end(engine)
             spans = shipping.all_spans(retained, end)
             self._snapshot = _Snapshot(spans, end, sum(span.size for span in spans), now_ms)
             self._write_upload_state()
@@ -343,42 +424,53 @@ class Shipper:
             self._upload_log(snapshot.end, snapshot.time_ms)
             if self._snapshot is None:
                 return None
-        start, number = snapshot.end if self._generation else NO_POSITION, self._head.number
+
+        start = snapshot.end if self._generation else NO_POSITION
+        number = self._head.number
+        # An append may find an earlier attempt with other contents under its number. It is then repeated.
         while self._head.number == number or (self._head.start, self._head.end) != (start, snapshot.end):
             self._append(start, snapshot.end, [])
         snapshot.beginning = self._head
+
+        previous_generation = self._generation.number if self._generation else 0
         with self._optional("delete unfinished snapshots"):
-            archive.delete_unfinished(
-                self._bucket, self._generation.number if self._generation else 0, self._head.number
-            )
+            archive.delete_unfinished(self._bucket, previous_generation, self._head.number)
         return self._head
 
     def _upload_snapshot(self, snapshot: _Snapshot) -> None:
         beginning = snapshot.beginning or self._begin(snapshot)
         if beginning is None:
             return
+
         deadline = Deadline(self._policy.interval)
         while snapshot.spans:
             try:
                 pieces, _, rest = shipping.read_pieces(self._engine.journal, snapshot.spans, OBJECT_BYTES)
             except CorruptRecordError as error:
-                self._snapshot, self._renew_at = None, clock.boot_ms() + REVIEW_MS
+                self._snapshot = None
+                self._renew_at = clock.boot_ms() + REVIEW_MS
                 raise CorruptRecordError(
                     f"the snapshot of {self._engine.place.path} was abandoned: {error}. Either the upload is slower "
                     "than the cleaner (increase max_retained_bytes), or the store is damaged (run `kafkalite check`)"
                 ) from error
             name = name_of(archive.snapshot_of(beginning.number), snapshot.parts)
             self._put(self._entry(name)._replace(pieces=pieces))
-            snapshot.spans, snapshot.parts = rest, snapshot.parts + 1
+            snapshot.spans = rest
+            snapshot.parts += 1
             self._write_upload_state()
             if rest and deadline.passed():
                 return
+
         complete = self._entry(name_of(GENERATIONS, beginning.number))._replace(
-            end=snapshot.end, total_bytes=beginning.total_bytes - snapshot.size, parts=snapshot.parts,
+            end=snapshot.end,
+            total_bytes=beginning.total_bytes - snapshot.size,
+            parts=snapshot.parts,
             began_ms=beginning.time_ms,
-        )  # fmt: skip
-        self._generation, self._snapshot = self._put(complete), None
-        self._complete_ms, self._review_at = max(self._complete_ms, snapshot.time_ms), 0
+        )
+        self._generation = self._put(complete)
+        self._snapshot = None
+        self._complete_ms = max(self._complete_ms, snapshot.time_ms)
+        self._review_at = 0
         self._write_upload_state()
         log().info("generation %d of %s is complete: %d bytes", beginning.number, self._bucket.url, snapshot.size)
 
@@ -395,7 +487,9 @@ class Shipper:
     def _expire(self) -> None:
         """Delete some objects that no point in time within the retention needs."""
         with self._optional("delete expired generations"):
-            expiry, self._expiry = self._expiry, None
+            # The deletion is put back only after a successful request, so a failed one waits for the next review.
+            expiry = self._expiry
+            self._expiry = None
             if expiry is None and clock.boot_ms() >= self._review_at:
                 self._review_at = clock.boot_ms() + REVIEW_MS
                 expiry = self._review()
@@ -403,14 +497,26 @@ class Shipper:
                 self._expiry = expiry
 
     def _review(self) -> Iterator[bool]:
-        numbers, known = self._list_generations(), self._generations
+        """Delete what precedes the newest generation that is older than the retention. Yields after each request."""
+        numbers = self._list_generations()
         if self._generation is not None and self._generation.number not in numbers:
             self._restart(f"generation {self._generation.number} was deleted from the bucket")
             return
-        self._generations = {n: known.get(n) or archive.read_intact(self._bucket, GENERATIONS, n) for n in numbers}
-        now_ms = min(clock.now_ms(), clock.boot_ms() + self._clock_offset_ms)  # a jump while it runs deletes nothing
-        dated = [one for one in self._generations.values() if one and one.time_ms <= clock.now_ms()]
-        old = list(takewhile(lambda one: one.time_ms <= now_ms - self._policy.retention * 1000, dated))
-        if old and old[-1].number > self._expired and archive.has_snapshot(self._bucket, old[-1]):
-            yield from archive.delete_before(self._bucket, old[-1].number)
-            self._expired = old[-1].number
+
+        known = self._generations
+        self._generations = {
+            number: known.get(number) or archive.read_intact(self._bucket, GENERATIONS, number) for number in numbers
+        }
+
+        # If the wall clock jumps ahead while the uploader runs, the boot clock keeps that from deleting anything.
+        now_ms = min(clock.now_ms(), clock.boot_ms() + self._clock_offset_ms)
+        cutoff_ms = now_ms - self._policy.retention * 1000
+        dated = [entry for entry in self._generations.values() if entry and entry.time_ms <= clock.now_ms()]
+        old = list(takewhile(lambda entry: entry.time_ms <= cutoff_ms, dated))
+        if not old:
+            return
+
+        oldest_needed = old[-1]
+        if oldest_needed.number > self._expired and archive.has_snapshot(self._bucket, oldest_needed):
+            yield from archive.delete_before(self._bucket, oldest_needed.number)
+            self._expired = oldest_needed.number

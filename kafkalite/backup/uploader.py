@@ -69,6 +69,7 @@ class Uploader:
         _check("retention", retention, MIN_RETENTION, inf)
         _check("snapshot_interval", snapshot_interval, 0.001, inf)
         _check("max_retained_bytes", max_retained_bytes, 0, 2**63)
+
         self._engine = engine = engine_of(store, "A continuous backup")
         check_writable(store)
         self._bucket = Bucket(url, lambda: engine.current_location().access())
@@ -76,6 +77,7 @@ class Uploader:
         self._interval = interval
         policy = Policy(interval, retention, snapshot_interval, int(max_retained_bytes))
         self._shipper = Shipper(self._engine, self._bucket, policy)
+
         self._stepping = threading.Lock()
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
@@ -104,7 +106,7 @@ class Uploader:
                 f"{self._engine.place.path} is a replica, and only the leader uploads: pass --backup to "
                 "`kafkalite cluster run` on all hosts"
             )
-        for _ in range(2):  # the first round may only finish a snapshot from before the call
+        for _ in range(2):  # The first round may only finish a snapshot from before the call.
             while not self._step():
                 pass
 
@@ -120,10 +122,15 @@ class Uploader:
         """
         if self._thread is not None:
             raise ConcurrentUseError(f"the uploader to {self._bucket.url} was already started: create another one")
-        first = Future[Exception | None]()
-        self._thread = threading.Thread(target=self._run, args=(first,), name="kafkalite-backup", daemon=True)
+
+        first_answer = Future[Exception | None]()
+        self._thread = threading.Thread(target=self._run, args=(first_answer,), name="kafkalite-backup", daemon=True)
         self._thread.start()
-        if wait([first], START_SECONDS).done and isinstance(error := first.result(), AuthenticationError | ConfigError):
+        if not wait([first_answer], START_SECONDS).done:
+            return
+
+        error = first_answer.result()
+        if isinstance(error, AuthenticationError | ConfigError):
             self._stopping.set()
             self._thread.join()
             raise error
@@ -154,6 +161,7 @@ class Uploader:
         clock.check_timeout(timeout)
         if self._thread is None or self._stopping.is_set() or self._process != disk.process_id():
             return self._is_complete
+
         self._closing = Deadline(timeout)
         self._stopping.set()
         self._thread.join(timeout)
@@ -186,18 +194,22 @@ class Uploader:
         with self._stepping:
             if self._error is not None:
                 raise self._error
+
             try:
-                self._role = _, era = self._current_role()
+                self._role = self._current_role()
+                _, era = self._role
                 if self._engine.is_following:
                     self._refusal = ""
                     self._shipper.hand_over()
                     return True
-                is_done, self._refusal = self._shipper.step(), ""
+                is_done = self._shipper.step()
+                self._refusal = ""
             except FATAL as error:
                 if self._engine.replica.id and not isinstance(error, ClosedError):
                     self._shipper.forget_bucket()
                     if isinstance(error, BackupConflictError) and era < self._engine.replica.epoch:
-                        return True  # until its epoch opens, a new leader may not have published what was uploaded
+                        # Until its epoch opens, a new leader may not have published what was uploaded.
+                        return True
                     self._refusal = f"its backup is refused: {error}"
                 else:
                     disk.release_files(error)
@@ -210,10 +222,15 @@ class Uploader:
 
     def _pause(self, seconds: float) -> None:
         """Wait until the next step is due. In a replica, that is also when an epoch opens or its leader steps down."""
-        deadline, is_replica = Deadline(seconds), bool(self._engine.replica.id)
-        with contextlib.suppress(KafkaliteError):  # the next step reports it
-            while not self._stopping.wait(min(deadline.left(), ROLE_SECONDS) if is_replica else seconds):
-                if not is_replica or deadline.passed() or self._current_role() != self._role:
+        deadline = Deadline(seconds)
+        is_replica = bool(self._engine.replica.id)
+        if not is_replica:
+            self._stopping.wait(seconds)
+            return
+
+        with contextlib.suppress(KafkaliteError):  # The next step reports it.
+            while not self._stopping.wait(min(deadline.left(), ROLE_SECONDS)):
+                if deadline.passed() or self._current_role() != self._role:
                     return
 
     def _resume(self) -> Exception | None:
@@ -229,18 +246,21 @@ class Uploader:
             return error
         return None
 
-    def _run(self, first: Future[Exception | None]) -> None:
-        first.set_result(self._resume())
+    def _run(self, first_answer: Future[Exception | None]) -> None:
+        first_answer.set_result(self._resume())
         self._follow()
-        if self._shipper.is_untried:  # otherwise the store would report the lag of a mistyped URL forever
+        if self._shipper.is_untried:
+            # Without this, the store would report the lag of a mistyped URL forever.
             with interrupts.suppress(KafkaliteError, OSError):
                 self.release()
 
     def _follow(self) -> None:
         backoff = Backoff(initial=min(self._interval, MAX_BACKOFF), factor=2, maximum=MAX_BACKOFF, jitter=0)
-        last_rounds = 2  # as in `sync`
+        # After `close`, two more rounds complete, because the first may only finish a snapshot from before that call.
+        last_rounds = 2
         while last_rounds and not self._closing.passed():
-            is_last, pause = self._stopping.is_set(), Deadline(self._interval)
+            is_last = self._stopping.is_set()
+            pause = Deadline(self._interval)
             try:
                 is_done = self._step()
             except Exception as error:  # noqa: BLE001  (no caller waits for it)
@@ -249,11 +269,13 @@ class Uploader:
                     return
                 self._pause(backoff.delay(self._failures))
                 continue
+
             if self._failures and not self._engine.is_following:
                 self._outage.end()
                 self._failures = 0
             if is_done:
-                last_rounds -= is_last
+                if is_last:
+                    last_rounds -= 1
                 self._is_complete = not last_rounds
                 self._pause(pause.left())
 
