@@ -8,7 +8,6 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.options import is_url, open_store
 from kafkalite.errors import StorePermissionError, UnsupportedError
-from kafkalite.log import printable
 from kafkalite.stats import DiskUsage
 from kafkalite.storage.journal import replacement
 from kafkalite.system import disk
@@ -66,7 +65,7 @@ def print_parts(usage: DiskUsage, store: str) -> None:
     output.print_heading("disk")
     output.print_table(["PART", "SIZE", "CONTENTS"], rows, right=["SIZE"])
     for note in _notes(usage, store):
-        output.console().print(printable(note), markup=False, soft_wrap=True)
+        output.print_line(note)
 
 
 def print_summary(usage: DiskUsage, store: str) -> None:
