@@ -38,13 +38,29 @@ from kafkalite.network.replication.secret import Secret
 from kafkalite.system import clock, descriptors, disk
 from kafkalite.system.network import starting_tls
 
-HELLO, REFUSED, TAIL, START, NEW, COPY = b"H", b"R", b"T", b"S", b"N", b"C"
-DATA, PING, BLOCKED, ACK, STATUS = b"D", b"P", b"B", b"A", b"Q"
-BUSY, AHEAD, FORWARD, PROGRESS = b"W", b"X", b"F", b"G"
-FULL, STALLED = b"full", b"stalled"
-"""`STALLED` says that its disk hangs or is full."""
+HELLO: Final = b"H"
+REFUSED: Final = b"R"
+BUSY: Final = b"W"
+TAIL: Final = b"T"
+AHEAD: Final = b"X"
+START: Final = b"S"
+NEW: Final = b"N"
+COPY: Final = b"C"
+DATA: Final = b"D"
+PING: Final = b"P"
+BLOCKED: Final = b"B"
+ACK: Final = b"A"
+PROGRESS: Final = b"G"
+STATUS: Final = b"Q"
+FORWARD: Final = b"F"
+
+FULL: Final = b"full"
+"""The body of an ACK if the follower has no room for the segment that the leader asked about."""
+STALLED: Final = b"stalled"
+"""The body of an ACK if the follower's disk hangs or is full."""
 
 HEAD: Final = Struct(">4scQQQI")
+"""What precedes a message's body: `MAGIC`, the other fields of `Message`, and the size of the body."""
 MAGIC: Final = b"klrp"
 MAX_BYTES: Final = 1 << 31
 """Maximum size of a message; commits are smaller."""
@@ -75,9 +91,9 @@ class Message(NamedTuple):
             raise ValueError("a message is nested too deeply") from error
 
 
-def json_body(**given: object) -> bytes:
+def json_body(**fields: object) -> bytes:
     """Encode a JSON body."""
-    return json.dumps(given).encode()
+    return json.dumps(fields).encode()
 
 
 class ReplicationConnection:
@@ -95,10 +111,12 @@ class ReplicationConnection:
 
     def send(self, message: Message) -> None:
         """Send a message."""
-        head, is_long = HEAD.pack(MAGIC, *message[:4], len(message.body)), len(message.body) > SEND_BYTES
-        self.socket.sendall(head if is_long else head + message.body)
-        if is_long:
+        head = HEAD.pack(MAGIC, message.kind, message.epoch, message.published, message.position, len(message.body))
+        if len(message.body) > SEND_BYTES:
+            self.socket.sendall(head)
             self.write(message.body)
+        else:
+            self.socket.sendall(head + message.body)
         self._sent_at = clock.monotonic()
 
     def write(self, data: bytes) -> None:
@@ -110,8 +128,11 @@ class ReplicationConnection:
                 ready = selector.select(self.socket.gettimeout())
                 if not ready:
                     raise TimeoutError("the peer receives nothing")
-                if not ready[0][1] & selectors.EVENT_READ:
-                    rest = rest[self.socket.send(rest[:SEND_BYTES]) :]  # TLS would send all of it in one timeout
+                _, events = ready[0]
+                if not events & selectors.EVENT_READ:
+                    # With TLS, one call sends all that it is given, and would have to do so within one timeout.
+                    sent_bytes = self.socket.send(rest[:SEND_BYTES])
+                    rest = rest[sent_bytes:]
                 elif self._receive(0).kind != PROGRESS:
                     raise ConnectionError("the peer answered a message that it has not received")
 
@@ -123,9 +144,10 @@ class ReplicationConnection:
 
     def receive(self, max_bytes: int = MAX_BYTES) -> Message:
         """Wait for the next message other than PROGRESS, which has a body of at most `max_bytes` bytes."""
-        while (message := self._receive(max_bytes)).kind == PROGRESS and self.on_progress:
-            pass
-        return message
+        while True:
+            message = self._receive(max_bytes)
+            if message.kind != PROGRESS or not self.on_progress:
+                return message
 
     def _receive(self, max_bytes: int) -> Message:
         magic, kind, epoch, published, position, size = HEAD.unpack(self._read_exactly(HEAD.size))

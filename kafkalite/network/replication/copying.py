@@ -6,8 +6,9 @@ unpacks the archive next to its store, turns it into a new replica, verifies it 
 old store. An old store that was too damaged to compare with the leader's journal is kept as NAME-damaged.
 
 A copy resumes by whole segments. The host's TAIL offers those that it has, each with its header's checksum and its
-length, which identify its frames: an era has only one leader. The body of COPY names those that still belong to the
-journal. The archive has only their headers, whose links may have changed.
+length. These identify its frames, because a segment is written in one epoch, by one leader. The body of COPY names
+those that still belong to the journal. The archive has only their headers, whose links to earlier segments may have
+changed.
 
 COPY also has the size of the store, and whether the host may delete its old one first to make room (rule 13 in `node`).
 And it has the mode of the leader's files: a copy gets the permissions of the host's directory, but no more readers.
@@ -43,20 +44,26 @@ CHUNK_BYTES: Final = 1 << 20
 
 
 def send(
-    engine: Engine, connection: ReplicationConnection, epoch: int, offered: Sequence[Sequence[int]] = (), *,
+    engine: Engine,
+    connection: ReplicationConnection,
+    epoch: int,
+    offered: Sequence[Sequence[int]] = (),
+    *,
     may_discard: bool = False,
-) -> None:  # fmt: skip
+) -> None:
     """Send COPY, and the store as of now. After an `EvictedError`, the host has an incomplete copy."""
     connection.socket.settimeout(TIMEOUT)
     with RetainedJournal(engine.positions, engine.journal, engine.current_location()) as retained:
-        now, has = engine.positions(), set(map(tuple, offered))
-        parts = retained.snapshot(now.tail)
-        kept = {segment.file_name(header.number) for header, end in parts if (header.checksum, end) in has}
+        positions = engine.positions()
+        already_received = set(map(tuple, offered))
+        parts = retained.snapshot(positions.tail)
+        kept = {segment.file_name(header.number) for header, end in parts if (header.checksum, end) in already_received}
         mode = engine.current_location().access().mode
         plan = json_body(kept=list(kept), size=engine.space.used_bytes(), may_discard=may_discard, mode=mode)
         connection.send(Message(COPY, epoch, body=plan))
+
         sealed = superblock_of(engine)._replace(
-            state=SuperblockState.SEALED, generation=0, tail=now.tail, tail_chain=now.chain, copy=0, epoch=0
+            state=SuperblockState.SEALED, generation=0, tail=positions.tail, tail_chain=positions.chain, copy=0, epoch=0
         )
         with _archive(connection, "w|") as archive:
             _add(archive, SUPERBLOCK_NAME, superblock.SLOT_SIZE, io.BytesIO(superblock.encode(sealed)))
@@ -64,6 +71,7 @@ def send(
                 name = segment.file_name(part.header.number)
                 sent = part._replace(end=segment.HEADER_SIZE) if name in kept else part
                 _add(archive, name, sent.end, _Frames(engine.journal, retained, sent))
+
     with contextlib.suppress(OSError):  # closing with an unread PROGRESS would discard what is still buffered
         connection.receive(0)
 
@@ -103,12 +111,12 @@ class _Frames:
 
 def segments_in(directory: Path) -> list[SegmentToCopy]:
     """Return the header and the length of each segment file that can be read."""
-    found = []
+    segments = []
     for path in sorted(directory.glob("*.segment")):
         with contextlib.suppress(OSError, KafkaliteError), disk.opened(path, write=False) as fd:
             if header := segment.decode_header(disk.read(fd, segment.HEADER_SIZE, 0)):
-                found.append(SegmentToCopy(header, disk.file_size(fd)))
-    return found
+                segments.append(SegmentToCopy(header, disk.file_size(fd)))
+    return segments
 
 
 def offer(place: Place) -> list[tuple[int, int]]:
@@ -117,20 +125,28 @@ def offer(place: Place) -> list[tuple[int, int]]:
 
 
 def receive(
-    connection: ReplicationConnection, place: Place, copy: Message, *, keeps_old: bool = False,
+    connection: ReplicationConnection,
+    place: Place,
+    copy: Message,
+    *,
+    keeps_old: bool = False,
     may_discard: bool = False,
-) -> None:  # fmt: skip
+) -> None:
     """Receive the archive after COPY, and replace the store, which this process does not have open.
 
     The old store is deleted first if the volume is small, and both the leader and `may_discard` allow that.
     """
     connection.socket.settimeout(TIMEOUT)
     place.refuse_mount_point()
-    new, plan = place.received, copy.json if copy.body else {}
+    new = place.received
+    plan = copy.json if copy.body else {}
     disk.remove_files(place.old_replica(is_damaged=False))
     _keep_only(new, set(plan.get("kept", ())))
-    room, size = disk.free_bytes(new) + sum(map(disk.used_bytes, new.iterdir())), plan.get("size", 0)
-    if room < 2 * size and any(place.path.glob("*.segment")):  # the store grows meanwhile, and etcd needs space too
+
+    size = plan.get("size", 0)
+    room = disk.free_bytes(new) + sum(map(disk.used_bytes, new.iterdir()))
+    # Twice the size is desirable, because the store grows during the copy, and etcd needs space too.
+    if room < 2 * size and any(place.path.glob("*.segment")):
         if may_discard and plan["may_discard"]:
             _discard(place)
             keeps_old = False
@@ -140,9 +156,10 @@ def receive(
                 "if two intact replicas are in sync, and it can have no record that they lack: start the other hosts, "
                 f"free space, or move {place.path} away"
             )
+
     try:
         _unpack(connection, new)
-        if place.path.is_dir():  # otherwise it stays private
+        if place.path.is_dir():  # Without a directory to take permissions from, the copy stays private.
             leader_mode = plan.get("mode", READ_WRITE_BITS)
             permissions.apply_access(new, disk.access_of(place.path).limited_to_readers_of(leader_mode))
             resolve(new).correct_access(resolve(place.path).access().limited_to_readers_of(leader_mode))
@@ -174,15 +191,20 @@ def _discard(place: Place) -> None:
 
 def _replace(place: Place, new: Path, *, keeps_old: bool) -> None:
     """Put a directory in the store's place. A crash leaves the old store, the new one, or none."""
-    path, old = place.path, place.old_replica(is_damaged=keeps_old)
+    path = place.path
+    old = place.old_replica(is_damaged=keeps_old)
     disk.remove_files(old)
     if path.exists():
         disk.rename(path, old)
     retire(old)
+
     disk.rename(new, path)
-    for entry in [one for one in old.glob("*") if VOLUME_ENTRY.fullmatch(one.name)]:
+    # What belongs to the volume and not to the store, such as lost+found, stays in the directory.
+    volume_entries = [entry for entry in old.glob("*") if VOLUME_ENTRY.fullmatch(entry.name)]
+    for entry in volume_entries:
         entry.rename(path / entry.name)
     disk.flush_directory(path.parent)
+
     if keeps_old:
         log().warning("the damaged store was moved to %s: delete it if no records are missing", old)
     else:
@@ -200,21 +222,23 @@ def _unpack(connection: ReplicationConnection, new: Path) -> None:
     except (tarfile.TarError, ConnectionError) as error:
         raise ConnectionError(f"the copy is incomplete: {error}") from error
     connection.disconnect()
+
     segments = sorted(new.glob("*.segment"))
-    for one in segments:
-        _extend(one, is_last=one is segments[-1])
+    for path in segments:
+        _extend(path, is_last=path is segments[-1])
     disk.flush_directory(new)
 
 
 def _write(source: IO[bytes], path: Path) -> None:
     """Write the start of a file, durably."""
-    at, writing = 0, disk.translated(f"cannot write the copy {path}")
+    offset = 0
+    writing = disk.translated(f"cannot write the copy {path}")
     with disk.opened(path, write=True, create=True) as fd:
         while data := source.read(CHUNK_BYTES):
             with writing:
-                disk.write(fd, [data], at, len(data))
-                at += len(data)
-                if not at % FLUSH_BYTES:
+                disk.write(fd, [data], offset, len(data))
+                offset += len(data)
+                if offset % FLUSH_BYTES == 0:
                     disk.flush(fd)
         with writing:
             disk.flush(fd)

@@ -18,6 +18,7 @@ from kafkalite.errors import ConfigError
 from kafkalite.network.server.security.tls import Renewable, TlsProvider
 
 TIMEOUT: Final = 1.0
+DEFAULT_PORT: Final = 2379
 PREFIX: Final = "kafkalite"
 
 
@@ -53,30 +54,32 @@ class Etcd:
 
     def get(self, *names: str) -> list[VersionedValue]:
         """Return the values as of one revision."""
-        wanted = [{"request_range": {"key": self._key(name)}} for name in names]
-        answer = self.call("kv/txn", {"success": wanted})
-        return [_versioned_value(one["response_range"]) for one in answer["responses"]]
+        reads = [{"request_range": {"key": self._key(name)}} for name in names]
+        answer = self.call("kv/txn", {"success": reads})
+        return [_versioned_value(response["response_range"]) for response in answer["responses"]]
 
     def put(self, name: str, value: object) -> None:
         """Write a value unconditionally."""
         self.call("kv/put", {"key": self._key(name), "value": _base64(json.dumps(value))})
 
-    def replace(self, name: str, found: VersionedValue, value: object) -> tuple[bool, VersionedValue]:
-        """Write a value if the current one is `found`. Return whether the value is now stored, and the current value.
+    def replace(self, name: str, expected: VersionedValue, value: object) -> tuple[bool, VersionedValue]:
+        """Write a value if the current one is `expected`. Return whether it is now stored, and the current value.
 
         The value must be unique, so that an earlier request that succeeded without a response can be recognized.
         Revisions alone prove nothing, because they restart if etcd loses its data.
         """
-        key, text = self._key(name), _base64(json.dumps(value))
-        compared: list[dict[str, Any]] = [{"key": key, "target": "MOD", "mod_revision": found.revision}]
-        if found.revision:
-            compared.append({"key": key, "target": "VALUE", "value": _base64(json.dumps(found.value))})
-        put, get = {"request_put": {"key": key, "value": text}}, {"request_range": {"key": key}}
+        key = self._key(name)
+        compared: list[dict[str, Any]] = [{"key": key, "target": "MOD", "mod_revision": expected.revision}]
+        if expected.revision:
+            compared.append({"key": key, "target": "VALUE", "value": _base64(json.dumps(expected.value))})
+        put = {"request_put": {"key": key, "value": _base64(json.dumps(value))}}
+        get = {"request_range": {"key": key}}
+
         answer = self.call("kv/txn", {"compare": compared, "success": [put], "failure": [get]})
         if answer.get("succeeded"):
             return True, VersionedValue(value, int(answer["header"]["revision"]))
-        found = _versioned_value(answer["responses"][0]["response_range"])
-        return found.value == value, found
+        current = _versioned_value(answer["responses"][0]["response_range"])
+        return current.value == value, current
 
     def _key(self, name: str) -> str:
         return _base64(f"{self._prefix}/{name}")
@@ -85,16 +88,17 @@ class Etcd:
         """Return the response of the first member that responds; raise `EtcdUnavailableError` if none does."""
         reason: object = None
         for number in range(len(self._urls)):
-            at = (self._last + number) % len(self._urls)
+            index = (self._last + number) % len(self._urls)
             try:
-                if at not in self._connections:
-                    self._connect(at)
-                answer = _post(*self._connections[at], path, request)
-                self._last = at
+                if index not in self._connections:
+                    self._connect(index)
+                answer = _post(*self._connections[index], path, request)
+                self._last = index
             except (OSError, http.client.HTTPException, LookupError, ValueError) as error:
                 reason = error
-                if at in self._connections:
-                    self._connections.pop(at)[0].close()
+                if index in self._connections:
+                    connection, _ = self._connections.pop(index)
+                    connection.close()
             else:
                 return answer
         raise EtcdUnavailableError(f"etcd did not answer: {reason}")
@@ -108,27 +112,31 @@ class Etcd:
     def close(self) -> None:
         """Close all connections."""
         while self._connections:
-            self._connections.popitem()[1][0].close()
+            _, (connection, _) = self._connections.popitem()
+            connection.close()
 
-    def _connect(self, at: int) -> None:
-        url = self._urls[at]
-        host, port = url.hostname or "", url.port or 2379
+    def _connect(self, index: int) -> None:
+        url = self._urls[index]
+        host = url.hostname or ""
+        port = url.port or DEFAULT_PORT
         connection = http.client.HTTPConnection(host, port, timeout=TIMEOUT)
         if url.scheme == "https":
             context = None if self._tls is None else self._tls()
             connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT, context=context)
-        self._connections[at] = connection, {}
+
+        self._connections[index] = connection, {}
         if self._user is not None:
             name, password = self._user
             answer = _post(connection, {}, "auth/authenticate", {"name": name, "password": password})
-            self._connections[at] = connection, {"Authorization": answer["token"]}
+            self._connections[index] = connection, {"Authorization": answer["token"]}
 
 
 def parse_url(url: str) -> SplitResult:
     """Parse an `--etcd` URL. Raises `ConfigError`, which does not quote it: it may contain a password."""
     with contextlib.suppress(ValueError):
         parts = urlsplit(url)
-        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and not {"@", "?"} & set(url):
+        has_address = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
+        if has_address and "@" not in url and "?" not in url:
             return parts
     raise ConfigError(
         "--etcd is not valid: pass a URL such as http://10.0.0.1:2379, and set a user and a password in ETCDCTL_USER"
@@ -137,8 +145,9 @@ def parse_url(url: str) -> SplitResult:
 
 def existing_etcd(urls: Sequence[str]) -> Etcd:
     """Return a client for an external etcd, configured by the same environment variables as `etcdctl`."""
-    given = os.environ.get
-    ca, certificate, key = map(given, ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"))
+    ca = os.environ.get("ETCDCTL_CACERT")
+    certificate = os.environ.get("ETCDCTL_CERT")
+    key = os.environ.get("ETCDCTL_KEY")
 
     def load() -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=ca)
@@ -149,13 +158,21 @@ def existing_etcd(urls: Sequence[str]) -> Etcd:
     try:
         tls = Renewable(load, filter(None, (ca, certificate, key))).current
     except OSError as error:
-        ca, certificate, key = (one and one.partition("-----")[0] for one in (ca, certificate, key))  # never PEM text
+        ca, certificate, key = map(_without_pem_text, (ca, certificate, key))
         raise ConfigError(
             f"ETCDCTL_CACERT={ca}, ETCDCTL_CERT={certificate} and ETCDCTL_KEY={key} do not work: {error.strerror}. Set "
             "them to the paths of existing PEM files"
         ) from None
-    name, _, password = given("ETCDCTL_USER", "").partition(":")
-    return Etcd(urls, tls, (name, password or given("ETCDCTL_PASSWORD", "")) if name else None)
+
+    name, _, password = os.environ.get("ETCDCTL_USER", "").partition(":")
+    if not name:
+        return Etcd(urls, tls)
+    return Etcd(urls, tls, (name, password or os.environ.get("ETCDCTL_PASSWORD", "")))
+
+
+def _without_pem_text(path: str | None) -> str | None:
+    """Return a variable's value for an error message. It may hold a private key in place of a path."""
+    return None if path is None else path.partition("-----")[0]
 
 
 def _post(connection: http.client.HTTPConnection, headers: dict[str, str], path: str, request: object) -> Any:

@@ -43,7 +43,8 @@ class EtcdProcess:
         self._ending = threading.Event()
         self._process: subprocess.Popen[bytes] | None = None
         self._directory = directory
-        self._me = me = members[name]
+        me = members[name]
+        self._me = me
         self._members = members
         self._is_new = is_new
         self._thread = threading.Thread(target=self._supervise, name="kafkalite-etcd", daemon=True)
@@ -52,6 +53,7 @@ class EtcdProcess:
         self._failure = ""
         """Why etcd last exited unexpectedly."""
         self._outage = Outage("running etcd")
+
         listening = me.resolved()  # etcd accepts no names here
         _check_is_protected(listening, members)
         program = shutil.which("etcd")
@@ -60,21 +62,29 @@ class EtcdProcess:
                 "`etcd`, which the hosts use to elect a leader, is not installed: install it (Debian, Ubuntu: apt "
                 "install etcd-server; macOS: brew install etcd), or use a running one with --etcd URL"
             )
+
         self._founding = directory / "founding"
         """A file that exists from etcd's first start until it has answered. Until then, it has agreed on nothing."""
         self._is_foreign = _is_listening(me)
         """Whether a process that this one has not started has etcd's port."""
+
         disk.make_directory(directory)
         self._refuse_links()
         tls = [] if me.secret is None else _tls(program, me.secret, directory / "certificate.pem")
         self._command = [
-            program, "--name", name, "--data-dir", str(directory / "data"), "--pre-vote",
-            "--logger", "zap", "--log-level", "warn", "--log-outputs", "stderr",
+            program,
+            "--name", name,
+            "--data-dir", str(directory / "data"),
+            "--pre-vote",
+            "--logger", "zap",
+            "--log-level", "warn",
+            "--log-outputs", "stderr",
             "--listen-client-urls", listening.etcd_client,
             "--advertise-client-urls", me.etcd_client,
             "--listen-peer-urls", listening.etcd_peer,
             "--initial-advertise-peer-urls", me.etcd_peer,
-            "--auto-compaction-retention", "1h", *tls,
+            "--auto-compaction-retention", "1h",
+            *tls,
         ]  # fmt: skip
         self._thread.start()
 
@@ -102,13 +112,16 @@ class EtcdProcess:
 
     def _supervise(self) -> None:
         """Start etcd, and restart it whenever it exits unexpectedly."""
+        # An etcd that a killed process has left running is used until it exits.
         while _is_listening(self._me) and not self._ending.wait(SHUTDOWN_SECONDS):
             pass
         self._is_foreign = False
+
         while (state := self._state()) is not None:
             try:
                 self._refuse_links()
-                failure = f"etcd exited with status {self._run(state)}: {self.last_message()}"
+                exit_status = self._run(state)
+                failure = f"etcd exited with status {exit_status}: {self.last_message()}"
             except (KafkaliteError, OSError) as error:
                 failure = f"etcd could not be started: {error}"
             self._failure = failure
@@ -117,13 +130,13 @@ class EtcdProcess:
 
     def _run(self, state: str) -> int:
         """Run etcd until it exits, and return its exit status."""
-        peers = ",".join(f"{one.name}={one.etcd_peer}" for one in self._members.values())
+        peers = ",".join(f"{member.name}={member.etcd_peer}" for member in self._members.values())
         command = [*self._command, "--initial-cluster", peers, "--initial-cluster-state", state]
         with self.log_path.open("ab") as output:
             self._process = subprocess.Popen(  # noqa: S603  (its arguments are the user's own)
                 command, stdout=output, stderr=output, start_new_session=True
             )
-            if self._ending.is_set():  # `close` did not see it
+            if self._ending.is_set():  # `close` may have run before there was a process to stop.
                 self._process.kill()
             while True:
                 with contextlib.suppress(KafkaliteError, OSError):  # a full disk must not start a second etcd
@@ -161,18 +174,20 @@ class EtcdProcess:
     def _state(self) -> str | None:
         """Return etcd's initial cluster state: new, or existing if this host lost its disk. None if the host stops.
 
-        The etcd cluster is new if no host has data. A member without data must not start while another one may have
+        The etcd cluster is new if no host has data. A member without data must not start while another member may have
         some: together with a member that missed the latest changes, it would form a majority that does not know them.
         """
         while not self._ending.is_set():
             if self._finds_data():
                 return "new"  # ignored when there is data
-            others = [one for one in self._members.values() if one.name != self._me.name]
+
+            others = [member for member in self._members.values() if member.name != self._me.name]
             state = None
             with contextlib.closing(own_etcd(others)) as etcd, contextlib.suppress(EtcdUnavailableError):
                 state = self._join(etcd)
             if state is not None:
                 return state
+
             if all(map(self._is_new, others)):
                 with contextlib.suppress(OSError):  # on a full disk, etcd reports the error
                     self._founding.touch()
@@ -190,15 +205,18 @@ class EtcdProcess:
         An existing cluster readmits a member only under a new id, and only after its members have been connected for a
         few seconds. A member that has never run has a name but no client address.
         """
-        me, members = self._me, etcd.call("cluster/member/list", {})["members"]
-        known = next((one for one in members if me.etcd_peer in one["peerURLs"]), None)
+        me = self._me
+        members = etcd.call("cluster/member/list", {})["members"]
+        known = next((member for member in members if me.etcd_peer in member["peerURLs"]), None)
         if known is not None and known.get("name") and not known.get("clientURLs"):
             return "new"
+
         if value := etcd.get(RECORD)[0].value:
             self._members = LeadershipRecord(**value).with_current_addresses(self._members)
         if self._members[me.name] != me or (known is None and len(members) >= len(self._members)):
             self._failure = f"etcd has host {me.name} at another address: run `kafkalite cluster replace`"
             return None
+
         if known is not None and known.get("clientURLs"):
             etcd.call("cluster/member/remove", {"ID": known["ID"]})
         if known is None or known.get("clientURLs"):
@@ -227,17 +245,19 @@ class EtcdProcess:
 
 
 class _OwnEtcd(Etcd):
+    """A client for the hosts' own etcd, which follows a host that is replaced to its new address."""
+
     def __init__(self, members: Sequence[ClusterMember]) -> None:
         secret = members[0].secret
-        super().__init__([one.etcd_client for one in members], None if secret is None else secret.connecting)
-        self._members = {one.name: one for one in members}
+        super().__init__([member.etcd_client for member in members], None if secret is None else secret.connecting)
+        self._members = {member.name: member for member in members}
 
     def get(self, *names: str) -> list[VersionedValue]:
-        found = super().get(*names)
-        if RECORD in names and (value := found[names.index(RECORD)].value):
+        values = super().get(*names)
+        if RECORD in names and (value := values[names.index(RECORD)].value):
             current = LeadershipRecord(**value).with_current_addresses(self._members)
-            self.move([one.etcd_client for one in current.values()])
-        return found
+            self.move([member.etcd_client for member in current.values()])
+        return values
 
 
 def own_etcd(members: Sequence[ClusterMember]) -> Etcd:
@@ -253,7 +273,8 @@ def _check_is_protected(listening: ClusterMember, members: Mapping[str, ClusterM
             f"etcd would listen on {listening.host} without authentication, which not even --insecure allows: create "
             "a secret with `kafkalite cluster secret` and start all hosts with --secret FILE, or use --etcd URL"
         )
-    unnamed = sorted({one.host for one in members.values() if secret and not secret.is_valid_for(one.host)})
+
+    unnamed = sorted({member.host for member in members.values() if secret and not secret.is_valid_for(member.host)})
     if secret and unnamed:
         raise ConfigError(
             f"{secret.path} was not created for {', '.join(unnamed)}: run `kafkalite cluster secret` with the same "
@@ -269,6 +290,7 @@ def _tls(program: str, secret: Secret, certificate: Path) -> list[str]:
     """
     usage = subprocess.run([program, "--help"], capture_output=True, text=True, check=False)  # noqa: S603  (as above)
     prefix = "--" if f"--{SKIP_ADDRESS_CHECK}" in usage.stdout + usage.stderr else "--experimental-"
+
     certificate.write_text(secret.certificate, encoding="ascii")
     files = ("cert-file", secret.path), ("key-file", secret.path), ("trusted-ca-file", certificate)
     options = [f"--{kind}{name}={path}" for kind in ("", "peer-") for name, path in files]

@@ -2,6 +2,10 @@
 
 A host whose store is missing, damaged or too old waits for the leader to send a copy. Whenever this host gains or loses
 leadership, its server restarts, so that clients reconnect and discover the leader.
+
+The node is this host's part in replication, as a follower or as the leader; it exists only while the store is open. The
+record is the entry in etcd that names the leader and the in-sync replicas. A commit is published once readers may see
+it, and a segment's era is the leader epoch in which it was started.
 """
 
 import contextlib
@@ -90,6 +94,8 @@ class _Published(NamedTuple):
 
 
 class _Uploader(Protocol):
+    """What a host needs from the uploader of a continuous backup."""
+
     @property
     def refusal(self) -> str: ...
     def close(self) -> bool: ...
@@ -116,16 +122,19 @@ class Host:
                 "container. Clients on Windows can connect to it with kafka://"
             )
         crc32c(b"", b"")  # report a missing `wire` extra now, not after replication has started
+
         self.members = parse_peers(peers, secret)
         if name not in self.members:
             raise ConfigError(f"--name={name!r} is not in --peers={peers!r}: use the same --peers on all hosts")
         if len(self.members) < MIN_HOSTS:
             raise ConfigError(f"--peers={peers!r} has {len(self.members)} hosts: list at least {MIN_HOSTS}")
+
         place = locate(path)
         if not place.is_directory:
             raise UnsupportedError(
                 f"{place.path} is a single file, and only a directory can be replicated: copy its topics"
             )
+
         self._settings = settings_table.resolved("server", {}, config)
         if self._settings["advertised_listeners"] is not None:
             raise ConfigError(
@@ -133,6 +142,7 @@ class Host:
             )
         if "node_id" in settings_table.given("server", {}, config):
             raise ConfigError("node.id does not apply to a replicated store: its hosts are numbered automatically")
+
         self.name = name
         self._secret = secret
         self._is_insecure = insecure
@@ -144,6 +154,7 @@ class Host:
         """Whether other machines can reach this host's address."""
         self.path: Path = place.path
         self._urls = list(etcd)
+
         self._ending = threading.Event()
         self._node: ReplicationNode | None = None
         self._leader: ReplicationConnection | None = None
@@ -167,13 +178,16 @@ class Host:
             return BrokerState(
                 self._probe.counters, failure=health.failure(), not_ready_reason=f"this host {self._role}"
             )
-        state, leader = self._probe.state(), node.leader
-        is_restarting = node.changed.is_set() or bool(state.not_ready_reason)
+
+        state = self._probe.state()
+        leader = node.leader
+        if node.changed.is_set() or state.not_ready_reason:
+            not_ready_reason = "this host is starting or stopping its server"
+        else:
+            not_ready_reason = node.not_ready_reason()
         return state._replace(
             failure=state.failure or node.failure(),
-            not_ready_reason="this host is starting or stopping its server"
-            if is_restarting
-            else node.not_ready_reason(),
+            not_ready_reason=not_ready_reason,
             is_leader=leader is not None and node.is_leading,
             has_leader=node.has_leader,
             replicas=len(node.members),
@@ -192,12 +206,14 @@ class Host:
     def run(self) -> None:
         """Run until `stop`. Raise `ConfigError` if this host cannot participate, or its store must not be replaced."""
         self._listening().close()  # fail early, before anything is started
+
         if self._urls:
             etcd = existing_etcd(self._urls)
         else:
             directory = place_at(self.path, is_directory=True).etcd
             self._own_etcd = EtcdProcess(directory, self.name, self.members, _is_new)
             etcd = own_etcd(sorted(self.members.values(), key=lambda member: member.name != self.name))
+
         try:
             with self._serving_status(WAITS_FOR_ETCD):
                 self._record(etcd)
@@ -220,6 +236,7 @@ class Host:
             store = self._open(record)
         if store is None:
             return True
+
         with store:
             try:
                 return self._participate(store, etcd)
@@ -227,8 +244,8 @@ class Host:
                 self._report_damage(error, record)
                 return True
             finally:
-                now = engine_of(store).positions()
-                self._published = _Published(JournalEnd(now.tail, now.chain), now.era)
+                positions = engine_of(store).positions()
+                self._published = _Published(JournalEnd(positions.tail, positions.chain), positions.era)
 
     # Waiting
 
@@ -243,43 +260,51 @@ class Host:
             elif greeting.kind == STATUS:
                 is_new = self._role == WAITS_FOR_ETCD and self._own_etcd is not None and not self._own_etcd.has_data
                 status = json_body(
-                    role=NEW_HOST if is_new else self._role, members=addresses(self.members),
-                    epoch=self._stored_epoch(), problem=self._problem, versions=own_versions(),
+                    role=NEW_HOST if is_new else self._role,
+                    members=addresses(self.members),
+                    epoch=self._stored_epoch(),
+                    problem=self._problem,
+                    versions=own_versions(),
                     heard_epoch=self._leader_watch.heard_epoch(monotonic(), LEADER_TIMEOUT),
-                )  # fmt: skip
+                )
                 connection.send(Message(STATUS, body=status))
 
         self._role = role
         return contextlib.closing(Port(self._listening(), self._secret, IDLE_TIMEOUT, serve))
 
     def _stored_epoch(self) -> int | None:
-        """Return the highest epoch in which this host's store participated: 0 if there is none, None if it cannot be
-        read.
-        """
-        found = None
+        """Return the highest epoch in which the store participated: 0 without a store, None if it is unreadable."""
+        block = None
         with contextlib.suppress(KafkaliteError, OSError):
             file = disk.OpenFile(disk.open_file(resolve(self.path).file, write=False))
-            found = superblock.read(file.fd, str(self.path))
-        return found.epoch if found is not None else None if self._has_segments() else 0
+            block = superblock.read(file.fd, str(self.path))
+        if block is not None:
+            return block.epoch
+        return None if self._has_segments() else 0
 
     def _has_segments(self) -> bool:
         return any(self.path.glob("*.segment"))
 
     def _wait(self, not_ready_reason: Callable[[], str], details: Callable[[], Sequence[str]]) -> None:
         """Return when `not_ready_reason` returns an empty string or this host stops. Log the reason while waiting."""
-        report, is_reported, before = Deadline(REPORT_SECONDS), False, self._problem
+        next_report = Deadline(REPORT_SECONDS)
+        is_reported = False
+        previous_problem = self._problem
         outage = Outage(f"starting host {self.name}")
-        while not self._ending.is_set() and (found := not_ready_reason()):
-            if report.passed():
-                report, self._problem = Deadline(REPORT_SECONDS), "; ".join([found, *details()])
+
+        while not self._ending.is_set() and (reason := not_ready_reason()):
+            if next_report.passed():
+                next_report = Deadline(REPORT_SECONDS)
+                self._problem = "; ".join([reason, *details()])
                 is_reported = True
                 outage.record(WARNING, f"host {self.name} cannot start yet: {self._problem}")
             elif not is_reported:
-                self._problem = found
+                self._problem = reason
             self._ending.wait(POLL_SECONDS)
+
         if not self._ending.is_set():
             outage.end()
-        self._problem = before
+        self._problem = previous_problem
 
     def _record(self, etcd: Etcd) -> LeadershipRecord | None:
         """Return the leadership record once etcd responds; None for a new replicated store, or if this host stops.
@@ -299,6 +324,7 @@ class Host:
         self._wait(not_ready_reason, self._etcd_problems)
         if self._own_etcd is not None and not self._ending.is_set():
             self._own_etcd.record_answer()
+
         if not value:
             return None
         record = LeadershipRecord(**value)
@@ -311,16 +337,17 @@ class Host:
         own = self._own_etcd
         if own is None:
             return [f"check --etcd {', '.join(self._urls)} and the ETCDCTL_ variables"]
-        found = [*peer_problems(self.members, self.name), own.problem() or own.last_message()]
-        roles = {name: request_status(one).get("role") for name, one in self.members.items()}
-        old = [name for name, role in roles.items() if role != NEW_HOST]
-        if all(roles.values()) and 0 < 2 * len(old) <= len(roles):
-            found.append(
-                f"etcd has data only on {', '.join(old)}, which is no majority: stop all hosts, remove "
+        problems = [*peer_problems(self.members, self.name), own.problem() or own.last_message()]
+        roles = {name: request_status(member).get("role") for name, member in self.members.items()}
+        with_data = [name for name, role in roles.items() if role != NEW_HOST]
+
+        if all(roles.values()) and 0 < 2 * len(with_data) <= len(roles):
+            problems.append(
+                f"etcd has data only on {', '.join(with_data)}, which is no majority: stop all hosts, remove "
                 f"{own.log_path.parent.name}/ on each, and start them again. If the store has run before, then run "
                 "`kafkalite cluster recover`"
             )
-        return [*filter(None, found), f"etcd uses ports {own.ports}, and its log is {own.log_path}"]
+        return [*filter(None, problems), f"etcd uses ports {own.ports}, and its log is {own.log_path}"]
 
     def _record_or_bootstrap(self, etcd: Etcd) -> LeadershipRecord | None:
         """Like `_record`, but before initializing a replicated store, wait until every peer confirms that it has none.
@@ -334,14 +361,18 @@ class Host:
             record = self._record(etcd)
             if record is not None or not self._is_first or self._stored_epoch():
                 return ""
-            epochs = {name: request_status(one).get("epoch") for name, one in self.members.items() if name != self.name}
-            if older := [name for name, epoch in epochs.items() if epoch]:
+
+            epochs = {
+                name: request_status(member).get("epoch") for name, member in self.members.items() if name != self.name
+            }
+            if with_replica := [name for name, epoch in epochs.items() if epoch]:
                 return (
-                    f"etcd has no record of a replicated store, but the stores of {', '.join(older)} belong to one. "
-                    "If --etcd is right, its data was lost: run `kafkalite cluster recover`"
+                    f"etcd has no record of a replicated store, but the stores of {', '.join(with_replica)} belong to "
+                    "one. If --etcd is right, its data was lost: run `kafkalite cluster recover`"
                 )
-            unknown = [name for name, epoch in epochs.items() if epoch is None]
-            return f"{', '.join(unknown)} must first confirm that they have no replica yet" if unknown else ""
+            if unknown := [name for name, epoch in epochs.items() if epoch is None]:
+                return f"{', '.join(unknown)} must first confirm that they have no replica yet"
+            return ""
 
         self._wait(not_ready_reason, lambda: peer_problems(self.members, self.name))
         return record
@@ -364,6 +395,7 @@ class Host:
                 raise
             self._report_damage(error, record)
             return None
+
         try:
             self._check(store, record, is_first=is_first)
         except BaseException:
@@ -387,14 +419,21 @@ class Host:
                 f"{self.path} is a replica of a different store: start this host with an empty directory, or with the "
                 "--peers and --etcd that belong to that store"
             )
+
         known = () if record is None else map(host_of, (record.leader, *record.in_sync))
         missing = sorted(set(known) - self.members.keys())
         if missing:
             raise ConfigError(
                 f"--peers lacks {', '.join(missing)}, which the record in etcd lists: use the same --peers on all hosts"
             )
+
         if engine.replica.id:
             return
+        self._make_replica(store, is_first=is_first)
+
+    def _make_replica(self, store: Store, *, is_first: bool) -> None:
+        """Turn an ordinary store into the first replica. Raise `ConfigError` if it is not suitable."""
+        engine = engine_of(store)
         if not is_first:
             raise ConfigError(
                 f"{self.path} is not a replica, and only the first host in --peers can start with an existing store. "
@@ -421,46 +460,58 @@ class Host:
 
         If none connects, return: this host's own replica may be eligible to lead.
         """
-        turn, outcome, report = threading.Lock(), Future[None](), Deadline(REPORT_SECONDS)
+        copy_lock = threading.Lock()  # held while a leader is being served
+        outcome: Future[None] = Future()
         self._leader_watch = watch = LeaderWatch()
         watch.expect(0, monotonic())
 
         def on_hello(connection: ReplicationConnection, hello: Message) -> None:
-            if not turn.acquire(blocking=False):
-                if hello.epoch >= watch.epoch and (previous := self._leader):  # its sender has given up, or is deposed
-                    previous.disconnect()
+            if not copy_lock.acquire(blocking=False):
+                previous = self._leader
+                if hello.epoch >= watch.epoch and previous is not None:
+                    previous.disconnect()  # Its leader has given up, or was deposed.
                 if hello.epoch == watch.epoch:
                     watch.hear(hello.epoch, monotonic())
                 connection.send(Message(BUSY))
                 return
+
             try:
                 if not outcome.done() and self._is_copied(connection, hello, etcd):
                     outcome.set_result(None)
             except ConfigError as error:
                 outcome.set_exception(error)
             except (OSError, ValueError, LookupError, TypeError, KafkaliteError) as error:  # also a bad message
-                rarely.warning("%s has not received a copy yet: %s", self.path, str(error))
-                if isinstance(error, KafkaliteError) or not self._problem:  # a lost connection would hide the cause
-                    self._problem = f"it has not received a copy yet: {error}"
-                self._got_damage = self._got_damage or isinstance(error, CorruptRecordError)
+                self._record_copy_failure(error)
             finally:
                 self._role = WAITS_FOR_COPY
-                turn.release()
+                copy_lock.release()
 
         log().warning("%s is waiting for a copy of the leader's store", self.path)
         with self._serving_status(WAITS_FOR_COPY, on_hello):
-            while not wait([outcome], POLL_SECONDS).done and not self._ending.is_set():
-                if watch.is_silent(monotonic(), COPY_SECONDS):
-                    break
-                if report.passed() and not turn.locked():
-                    report = Deadline(None)
-                    found = "; ".join(peer_problems(self.members, self.name))
-                    hint = found or "`kafkalite cluster status` shows the other hosts"
-                    log().warning("host %s cannot start yet: no leader has sent it a copy; %s", self.name, hint)
-            turn.acquire()  # a copy in progress finishes, and no other one begins
+            self._wait_for_copy(outcome, copy_lock)
+            copy_lock.acquire()  # a copy in progress finishes, and no other one begins
         if outcome.done():
             self._problem = ""
             outcome.result()
+
+    def _wait_for_copy(self, outcome: Future[None], copy_lock: threading.Lock) -> None:
+        """Wait until a copy has an outcome, this host stops, or no leader has been heard for `COPY_SECONDS`."""
+        next_report = Deadline(REPORT_SECONDS)
+        while not wait([outcome], POLL_SECONDS).done and not self._ending.is_set():
+            if self._leader_watch.is_silent(monotonic(), COPY_SECONDS):
+                return
+            if next_report.passed() and not copy_lock.locked():
+                next_report = Deadline(None)  # Report only once.
+                problems = "; ".join(peer_problems(self.members, self.name))
+                hint = problems or "`kafkalite cluster status` shows the other hosts"
+                log().warning("host %s cannot start yet: no leader has sent it a copy; %s", self.name, hint)
+
+    def _record_copy_failure(self, error: Exception) -> None:
+        rarely.warning("%s has not received a copy yet: %s", self.path, str(error))
+        if isinstance(error, KafkaliteError) or not self._problem:  # A lost connection would hide the cause.
+            self._problem = f"it has not received a copy yet: {error}"
+        if isinstance(error, CorruptRecordError):
+            self._got_damage = True
 
     def _is_copied(self, connection: ReplicationConnection, hello: Message, etcd: Etcd) -> bool:
         """Serve one leader; return whether this host should open its store again."""
@@ -468,20 +519,28 @@ class Host:
         record = self._record(etcd)
         if record is None or (record.epoch, record.store) != (hello.epoch, hello.json["store"]):
             return False  # etcd knows no such leader
+
         if problem := negotiate(connection, self.name, hello):
             rarely.error("%s", problem)
             self._problem = problem
             return False
         if hello.json.get("is_damaged"):  # the leader cannot help, and may need this replica to commit
             return published is not None
-        boundaries, era = ([], 0) if published is None else ([published.end], published.era)
+
+        boundaries = [] if published is None else [published.end]
+        era = 0 if published is None else published.era
         place = place_at(self.path, is_directory=True)
         tail = json_body(
-            copy="", boundaries=boundaries, published_era=era, got_damage=self._got_damage, versions=own_versions(),
+            copy="",
+            boundaries=boundaries,
+            published_era=era,
+            got_damage=self._got_damage,
+            versions=own_versions(),
             segments=copying.offer(place),
-        )  # fmt: skip
+        )
         self._got_damage = False
         connection.send(Message(TAIL, hello.epoch, body=tail))
+
         connection.socket.settimeout(FREEING_TIMEOUT + copying.TIMEOUT)  # the leader waits for its cleaner first
         self._leader = connection
         try:
@@ -489,7 +548,8 @@ class Host:
             if answer.kind == AHEAD:
                 raise self._ahead_error()
             if answer.kind == COPY:
-                self._role, keeps_old = "receives a copy", published is None and self._has_segments()
+                keeps_old = published is None and self._has_segments()
+                self._role = "receives a copy"
                 connection.on_progress = lambda: self._leader_watch.hear(hello.epoch, monotonic())
                 may_discard = self.name not in map(host_of, record.in_sync) and self._is_superseded(record)
                 copying.receive(connection, place, answer, keeps_old=keeps_old, may_discard=may_discard)
@@ -505,8 +565,12 @@ class Host:
         """
         if self._published is not None:
             return True
-        found = [(one.store_id.hex(), one.era // EPOCHS_AHEAD) for one, _ in copying.segments_in(self.path)]
-        return found[-1:] == [(record.store, record.epoch // EPOCHS_AHEAD)]
+        segments = copying.segments_in(self.path)
+        if not segments:
+            return False
+        last = segments[-1].header
+        # Each recovery adds `EPOCHS_AHEAD` to the epoch, so equal quotients mean that there was none in between.
+        return last.store_id.hex() == record.store and last.era // EPOCHS_AHEAD == record.epoch // EPOCHS_AHEAD
 
     def _ahead_error(self) -> ConfigError:
         return ConfigError(
@@ -521,6 +585,7 @@ class Host:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         descriptors.fill_standard()
         listening = self._open_port(host, port, lambda: socket.create_server((host, port), family=family))
+
         self._is_reachable = not ip_address(listening.getsockname()[0]).is_loopback
         if not self._is_reachable or self._secret is not None or self._is_insecure:
             return listening
@@ -563,13 +628,13 @@ class Host:
     def _participate(self, store: Store, etcd: Etcd) -> bool:
         """Run the node and the server, until this host stops or needs another copy; return whether it needs one."""
         with self._listening() as listening:
-            own = self._own_etcd
-            self._node = node = ReplicationNode(
-                engine_of(store), self.name, self.members, etcd, listening, no_problem if own is None else own.problem,
-                self._probe.counters,
-            )  # fmt: skip
+            etcd_problem = no_problem if self._own_etcd is None else self._own_etcd.problem
+            counters = self._probe.counters
+            node = ReplicationNode(engine_of(store), self.name, self.members, etcd, listening, etcd_problem, counters)
+            self._node = node
             try:
-                with self._make_uploader(store) if self._make_uploader else contextlib.nullcontext() as uploader:
+                uploading = self._make_uploader(store) if self._make_uploader else contextlib.nullcontext()
+                with uploading as uploader:
                     node.backup_problem = lambda: uploader.refusal if uploader else ""
                     while True:
                         node.changed.clear()  # before the check, so that no signal is missed
@@ -578,9 +643,11 @@ class Host:
                         self._serve(store, node)
                 self.lacks_last_upload = uploader is not None and self._ending.is_set() and not uploader.close()
             finally:
-                self._node, self._role = None, "closes its store"
+                self._role = "closes its store"  # `state` reads the role as soon as there is no node.
+                self._node = None
                 self._probe.detach()
                 node.close()
+
         if node.error is not None:
             raise node.error
         if node.is_ahead:
@@ -599,14 +666,27 @@ class Host:
             node.forwarded_handler = answer if is_leading else None
 
         cluster = Replication(
-            is_leading, lambda: _brokers(node), node.forward, on_start, node.scrubber.verify_now, lambda: _online(node),
+            is_leading,
+            lambda: _brokers(node),
+            node.forward,
+            on_start,
+            node.scrubber.verify_now,
+            lambda: _online(node),
             do_nothing if leader is None else leader.verify_leadership,
-        )  # fmt: skip
+        )
+
         tls = None if self._secret is None else self._secret.for_clients
         start = partial(
-            Server, store, me.host, me.port, self._settings, tls, insecure=self._is_insecure, cluster=cluster,
+            Server,
+            store,
+            me.host,
+            me.port,
+            self._settings,
+            tls,
+            insecure=self._is_insecure,
+            cluster=cluster,
             on_start=self._probe.attach,
-        )  # fmt: skip
+        )
         with self._open_port(me.host, me.port, start):
             node.changed.wait()
             node.forwarded_handler = None
@@ -615,8 +695,9 @@ class Host:
 def _brokers(node: ReplicationNode) -> Brokers:
     """Return the brokers to advertise to Kafka clients. A host names itself as leader only while it accepts appends."""
     ids = _node_ids(node)
-    record, is_isolated = node.record, node.is_isolated
-    addresses = {ids[one.name]: (one.host, one.port) for one in node.members.values()}
+    record = node.record
+    is_isolated = node.is_isolated
+    addresses = {ids[member.name]: (member.host, member.port) for member in node.members.values()}
     if record is None or is_isolated:
         return Brokers(addresses, -1, (), node.epoch, is_isolated)
     leader = host_of(record.leader)
@@ -626,8 +707,12 @@ def _brokers(node: ReplicationNode) -> Brokers:
 
 
 def _online(node: ReplicationNode) -> dict[int, bool]:
-    ids, leader = _node_ids(node), node.leader
-    return {} if leader is None else {ids[name]: is_in_sync for name, is_in_sync in leader.online_hosts().items()}
+    """Return whether each broker that responds to this leader is in sync, by node id. A follower knows of none."""
+    ids = _node_ids(node)
+    leader = node.leader
+    if leader is None:
+        return {}
+    return {ids[name]: is_in_sync for name, is_in_sync in leader.online_hosts().items()}
 
 
 def _node_ids(node: ReplicationNode) -> dict[str, int]:

@@ -9,6 +9,9 @@ They use no clock, thread or connection. `Leader` and `ReplicationNode` call the
 
 So the leader waits for every replica that could take over. A replica stops answering before it takes over, which makes
 an answer from all of them a proof that nobody has.
+
+A replica's id, `host:number`, is called `copy`. A commit is published once readers may see it. A read that needs proof
+of leadership begins a new round, and a follower's answer counts for the round in which the leader sent the message.
 """
 
 import math
@@ -48,7 +51,11 @@ class InSync:
 
     def missing(self, position: int, since_round: int = 0) -> list[str]:
         """Return the replicas that are waited for, and have not acknowledged a position in this round or later."""
-        done = {one.copy for one in self.followers.values() if one.position >= position and one.round >= since_round}
+        done = {
+            follower.copy
+            for follower in self.followers.values()
+            if follower.position >= position and follower.round >= since_round
+        }
         return sorted(self.waits_for - done - {self.me})
 
     def _is_confirmed(self, position: int, since_round: int = 0) -> bool:
@@ -72,26 +79,35 @@ class InSync:
 
     def may_discard(self, host: str, intact: Collection[str]) -> bool:
         """Return whether a host may delete its store before it has a copy. `intact` are the undamaged hosts online."""
-        is_needed = host in map(host_of, self.waits_for)
-        return not is_needed and sum(host_of(copy) in intact for copy in self.in_sync) >= MIN_IN_SYNC
+        if host in map(host_of, self.waits_for):
+            return False
+        intact_in_sync = [copy for copy in self.in_sync if host_of(copy) in intact]
+        return len(intact_in_sync) >= MIN_IN_SYNC
 
     def propose(self, caught_up: Collection[str], late: Collection[str]) -> list[str] | None:
         """Return the in-sync replicas to write to etcd; None if nothing has to be written."""
-        wanted = list(self.in_sync)
+        proposed = list(self.in_sync)
         for copy, position, _ in self.followers.values():
-            if copy in caught_up and copy not in wanted:
+            if copy in caught_up and copy not in proposed:
                 self.waits_for.add(copy)
                 if position >= max(self.published.position, self.initial_end.position):
-                    wanted.append(copy)
-        if len(rest := [copy for copy in wanted if copy not in late]) >= MIN_IN_SYNC:
-            wanted = rest  # otherwise this leader may be the one that is cut off, and all should be able to take over
-        is_held_up = any(copy in late for copy in self.waits_for - set(wanted))  # only a write ends that wait
-        return wanted if is_held_up or wanted != list(self.in_sync) else None
+                    proposed.append(copy)
+
+        # If too few would remain, this leader may be the one that is cut off, and all should be able to take over.
+        punctual = [copy for copy in proposed if copy not in late]
+        if len(punctual) >= MIN_IN_SYNC:
+            proposed = punctual
+
+        # Only a write ends the wait for a late replica, even if that replica never got into the record.
+        is_held_up = any(copy in late for copy in self.waits_for - set(proposed))
+        if is_held_up or proposed != list(self.in_sync):
+            return proposed
+        return None
 
     def adopt(self, in_sync: Sequence[str], addresses: Collection[Hashable], *, is_written: bool) -> None:
         """Continue with the record that etcd has. `is_written` says that it is the one that was just requested."""
         self.in_sync = in_sync
-        self.followers = {address: one for address, one in self.followers.items() if address in addresses}
+        self.followers = {address: progress for address, progress in self.followers.items() if address in addresses}
         if is_written:
             self.waits_for = set(in_sync)
         else:  # an earlier request of ours succeeded, or a host was replaced: wait for both sets
@@ -103,18 +119,30 @@ class LeaderWatch:
 
     A replica that misses its leader first asks the other hosts, as in Raft's pre-vote. Otherwise two replicas with a
     broken link between them would depose each other forever.
+
+    Several threads share a watch without a lock. No method makes a call between the assignments of one update, so that
+    the interpreter does not switch threads there.
     """
 
     def __init__(self) -> None:
         self.epoch = 0
         self.dead_epoch = 0
         """The epoch whose leader's port refuses connections."""
-        self._heard_at = self._silent_since = self._bytes_at = self._counts_from = -math.inf
+        self._bytes_at = -math.inf
+        """When bytes last arrived from the leader."""
+        self._counts_from = -math.inf
+        """From when such bytes count as hearing the leader; see `hear`."""
+        self._heard_at = -math.inf
+        self._silent_since = -math.inf
         self._is_postponed = False
+        """Whether the leader has been given one more timeout; see `wins`."""
 
     def expect(self, epoch: int, now: float) -> None:
         """Begin to wait for the leader of an epoch."""
-        self.epoch, self._heard_at, self._silent_since, self._is_postponed = epoch, -math.inf, now, False
+        self.epoch = epoch
+        self._heard_at = -math.inf
+        self._silent_since = now
+        self._is_postponed = False
 
     def hear(self, epoch: int, now: float, timeout: float = math.inf) -> None:
         """Record bytes from a leader, unless it says that it needs etcd and cannot reach it.
@@ -128,9 +156,14 @@ class LeaderWatch:
             self._counts_from = now
         elif now - self._bytes_at > timeout / 2:
             self._counts_from = now + timeout / 2
-        self.epoch, self.dead_epoch, self._bytes_at = epoch, 0, now
+
+        self.epoch = epoch
+        self.dead_epoch = 0
+        self._bytes_at = now
         if now >= self._counts_from:
-            self._heard_at, self._silent_since, self._is_postponed = now, now, False
+            self._heard_at = now
+            self._silent_since = now
+            self._is_postponed = False
 
     def heard_epoch(self, now: float, timeout: float) -> int:
         """Return the answer to a pre-vote: the epoch whose leader this host hears, or 0."""
@@ -154,10 +187,15 @@ class LeaderWatch:
         itself gets one more timeout: this host may have been paused, but the leader may also be unable to connect.
         """
         hearing = {host for host, epoch in answers.items() if epoch >= record.epoch and not _is_vacant(copy, record)}
-        if hearing == {host_of(record.leader)} and not self._is_postponed:
-            self._silent_since, self._is_postponed = now, True
+        leader_host = host_of(record.leader)
+        if hearing == {leader_host} and not self._is_postponed:
+            self._silent_since = now
+            self._is_postponed = True
             return False
-        return bool(answers or record.leader == copy) and not hearing - {host_of(record.leader)}
+
+        if not answers and record.leader != copy:
+            return False
+        return hearing <= {leader_host}
 
 
 def _is_vacant(copy: str, record: LeadershipRecord) -> bool:

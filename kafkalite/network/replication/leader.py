@@ -5,6 +5,11 @@ on disk. `in_sync` has the rules; this module adds the threads, the connections 
 
 If anything fails, or the leader reaches neither etcd nor a follower, it steps down. Commits that are in flight then
 have an unknown outcome, which the next leader decides.
+
+A replica's id, `host:number`, is called `copy`. A boundary is the end of a commit: a position, and the chain, which is
+a checksum over all frames up to there. A segment's era is the epoch in which it was started. To get a fresh answer from
+its followers, the leader begins a new round: each answer counts for the round in which its message was sent. The floor
+is a published position that is recorded in etcd. `connection` describes the messages.
 """
 
 import contextlib
@@ -85,13 +90,21 @@ class Leader:
     """The `Leadership` of the engine, for one epoch. `end` is where the journal ends, with this epoch's segment."""
 
     def __init__(
-        self, engine: Engine, me: str, others: Mapping[str, ClusterMember], found: VersionedValue, end: JournalEnd,
-        published: JournalEnd, poll: Callable[[], object], scrubber: Scrubber, watchdog: Watchdog,
-    ) -> None:  # fmt: skip
+        self,
+        engine: Engine,
+        me: str,
+        others: Mapping[str, ClusterMember],
+        stored: VersionedValue,
+        end: JournalEnd,
+        published: JournalEnd,
+        poll: Callable[[], object],
+        scrubber: Scrubber,
+        watchdog: Watchdog,
+    ) -> None:
         self.engine = engine
         self.me = me
-        self.record = LeadershipRecord(**found.value)
-        self._written = found
+        self.record = LeadershipRecord(**stored.value)
+        self._written = stored
         self.rules = InSync(me, self.record.in_sync, end, published)
         """Changed only under `changed`."""
         self.is_open = False
@@ -103,13 +116,16 @@ class Leader:
         self._watchdog = watchdog
         self.token = disk.random_bytes(16).hex()
         """Only followers learn it. They present it when they forward a request on behalf of a client."""
+
         self._started_at = self.follower_contact_at = clock.monotonic()
         """When a follower last answered."""
         self.progress_at = 0.0
         """When the last commit began, or a follower last advanced."""
-        self._floor = (0.0, 0)
+        self._floor_checked_at = 0.0
+        self._floor_position = 0
         self.requested_segment_bytes = 0
         """During `request_segment`, the size that the followers are asked for."""
+
         self.poll = poll
         """Wakes the node's polling thread."""
         self.changed = threading.Condition()
@@ -118,11 +134,10 @@ class Leader:
 
     def _connect_to(self, others: Mapping[str, ClusterMember]) -> None:
         """Replicate to these hosts at the record's addresses, and no longer to hosts that were replaced."""
-        before = {peer.member: peer for peer in self.peers}
-        self.peers = [
-            before.get(one) or _Peer(self, one) for one in self.record.with_current_addresses(others).values()
-        ]
-        for peer in set(before.values()) - set(self.peers):
+        old_peers = {peer.member: peer for peer in self.peers}
+        members = self.record.with_current_addresses(others).values()
+        self.peers = [old_peers.get(member) or _Peer(self, member) for member in members]
+        for peer in set(old_peers.values()) - set(self.peers):
             peer.disconnect()
         for peer in self.peers:
             if peer.thread.ident is None:
@@ -131,7 +146,7 @@ class Leader:
     # Appending
 
     def check(self) -> None:
-        """See `Leadership`."""
+        """Raise `NotLeaderError` or `NotEnoughReplicasError` if a commit could not be published now."""
         if self.ended:
             raise NotLeaderError(f"this host is no longer the leader: {self.ended}")
         late = list(filter(self._is_silent, self.record.in_sync))
@@ -142,42 +157,63 @@ class Leader:
             )
 
     def request_segment(self, sizes: Sequence[int]) -> int:
-        """See `Leadership`. A commit that no follower can store would keep every later epoch from opening."""
-        with self.changed:
-            followers = {one: one.connection for one in self.peers if one.copy in self.record.in_sync and one.is_live}
-            for size in sizes:
-                self.requested_segment_bytes, self.rules.round = size, (began := self.rules.round + 1)
-                self.changed.notify_all()
+        """Return the first of these segment sizes that a follower has room for; 0 if there is none.
 
-                while not any(answers := [peer.state != FULL for peer in followers if peer.round >= began]):
-                    busy = [one for one, asked in followers.items() if one.round < began and one.connection is asked]
-                    if self.ended or all(self._is_silent(peer.copy) for peer in busy):
-                        break
-                    self.changed.wait(HEARTBEAT_SECONDS)  # a follower may have to clean first
-                    self._watchdog.record_progress()
-                self.requested_segment_bytes = 0
+        A commit that no follower can store would keep every later epoch from opening.
+        """
+        with self.changed:
+            in_sync = self.record.in_sync
+            followers = {peer: peer.connection for peer in self.peers if peer.copy in in_sync and peer.is_live}
+            for size in sizes:
+                answers = self._ask_for_room(followers, size)
                 self.check()
                 if any(answers) or not answers:  # `confirm` deals with followers that fail
                     return size
         return 0
 
+    def _ask_for_room(self, followers: Mapping["_Peer", ReplicationConnection | None], size: int) -> list[bool]:
+        """Return whether each follower that answers has room for a segment. The caller holds `changed`.
+
+        This waits until one has room, or until each has answered, fallen silent, or lost its connection.
+        """
+        this_round = self.rules.round + 1
+        self.requested_segment_bytes = size
+        self.rules.round = this_round
+        self.changed.notify_all()
+
+        while True:
+            answers = [peer.state != FULL for peer in followers if peer.round >= this_round]
+            if any(answers):
+                break
+            awaited = [
+                peer
+                for peer, connection in followers.items()
+                if peer.round < this_round and peer.connection is connection
+            ]
+            if self.ended or all(self._is_silent(peer.copy) for peer in awaited):
+                break
+            self.changed.wait(HEARTBEAT_SECONDS)  # a follower may have to clean first
+            self._watchdog.record_progress()
+
+        self.requested_segment_bytes = 0
+        return answers
+
     def confirm(self, end: int, chain: int) -> None:
-        """See `Leadership`."""
-        rules, self.progress_at = self.rules, clock.monotonic()
+        """Flush the commit that ends here, and wait until it is published. Raises `OutcomeUnknownError`."""
+        rules = self.rules
+        self.progress_at = clock.monotonic()
         try:
             start = rules.end.position
             with self.changed:
                 rules.end = JournalEnd(end, chain)
                 self.changed.notify_all()
             self.engine.journal.flush(start, end)
+
             with self.changed:
                 self._watchdog.record_progress()
                 while self.ended or not rules.publish(rules.end):
                     if self.ended or clock.monotonic() - self.progress_at > CONFIRM_TIMEOUT:
-                        raise OutcomeUnknownError(
-                            f"the commit was appended, but {', '.join(rules.missing(end)) or 'etcd'} did not confirm "
-                            f"it{': ' + self.ended if self.ended else ''}; the next leader decides its outcome"
-                        )
+                        raise self._unconfirmed_error(end)
                     self.changed.wait(HEARTBEAT_SECONDS)
                     self._watchdog.record_progress()  # a slow follower is no fault of this disk
                 self.changed.notify_all()
@@ -187,29 +223,37 @@ class Leader:
                 raise
             raise OutcomeUnknownError(f"the commit was appended, but not confirmed: {error}") from error
 
+    def _unconfirmed_error(self, end: int) -> OutcomeUnknownError:
+        missing = ", ".join(self.rules.missing(end)) or "etcd"
+        reason = f": {self.ended}" if self.ended else ""
+        return OutcomeUnknownError(
+            f"the commit was appended, but {missing} did not confirm it{reason}; the next leader decides its outcome"
+        )
+
     def fail(self, error: BaseException) -> OutcomeUnknownError:
-        """See `Leadership`."""
+        """Step down because a confirmed commit could not be indexed, and return the error for its sender."""
         self.stop(f"a commit is not in the index: {error}")
         return OutcomeUnknownError(
             f"the commit was appended, and will be visible soon; this host could not write it into its index: {error}"
         )
 
     def wait_for_purge(self, number: int) -> Sequence[str]:
-        """See `Leadership`."""
+        """Wait until the followers that are online have completed this purge. Return where purged data may remain."""
 
         def late() -> list[_Peer]:
             return [peer for peer in self.peers if peer.purged < number]
 
         with self.changed:
             self.changed.wait_for(lambda: self.ended or not any(peer.is_online for peer in late()), PURGE_TIMEOUT)
+
         problems = []
         for peer in self.peers:
-            name, status = peer.member.name, request_status(peer.member) if peer.purged >= number else {}
+            name = peer.member.name
+            status = request_status(peer.member) if peer.purged >= number else {}
             if not status:
                 problems.append(LATE_HOST.format(name))
-            problems += [
-                DAMAGED_ORIGINAL.format(f"{one} on host {name}") for one in status.get("damaged_originals", ())
-            ]
+            originals = status.get("damaged_originals", ())
+            problems += [DAMAGED_ORIGINAL.format(f"{original} on host {name}") for original in originals]
         return problems
 
     def verify_leadership(self) -> None:
@@ -218,22 +262,25 @@ class Leader:
         That takes one round trip to the followers. If one of them is slow, `manage` asks etcd instead.
         """
         with self.changed:
-            self.rules.round = wanted = self.rules.round + 1
+            this_round = self.rules.round + 1
+            self.rules.round = this_round
             self.changed.notify_all()
-            self.changed.wait_for(lambda: self.ended or self.rules.is_leadership_verified(wanted), ISOLATION_SECONDS)
-            if self.ended or not self.rules.is_leadership_verified(wanted):
+            self.changed.wait_for(
+                lambda: self.ended or self.rules.is_leadership_verified(this_round), ISOLATION_SECONDS
+            )
+            if self.ended or not self.rules.is_leadership_verified(this_round):
                 why = self.ended or "neither its followers nor etcd answer"
                 raise NotLeaderError(f"this host may no longer be the leader: {why}")
 
     def _is_silent(self, name: str) -> bool:
         """Return whether a replica has neither answered nor made progress for too long."""
-        seen = max((peer.heard_at for peer in self.peers if peer.copy == name), default=self._started_at)
-        return name != self.me and clock.monotonic() - seen > REPLICA_TIMEOUT
+        heard_at = max((peer.heard_at for peer in self.peers if peer.copy == name), default=self._started_at)
+        return name != self.me and clock.monotonic() - heard_at > REPLICA_TIMEOUT
 
     def _is_lagging(self, name: str) -> bool:
         """Return whether a replica is silent, or still lacks what a live follower has had for too long."""
-        before = clock.monotonic() - REPLICA_TIMEOUT
-        best = max((peer.acknowledged for peer in self.peers if peer.advanced_at < before < peer.heard_at), default=0)
+        cutoff = clock.monotonic() - REPLICA_TIMEOUT
+        best = max((peer.acknowledged for peer in self.peers if peer.advanced_at < cutoff < peer.heard_at), default=0)
         return self._is_silent(name) or any(peer.copy == name and peer.acknowledged < best for peer in self.peers)
 
     def stop(self, why: str) -> None:
@@ -267,8 +314,11 @@ class Leader:
         in_sync = self.in_sync_now()
         if self.scrubber.damage and any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers):
             return f"its journal is damaged: {self.scrubber.damage}"
-        able = {peer.copy for peer in self.peers if peer.is_live and not peer.state and peer.was_caught_up}
-        return self._watchdog.problem if len(able) >= MIN_IN_SYNC and able.intersection(in_sync) else ""
+
+        writable = {peer.copy for peer in self.peers if peer.is_live and not peer.state and peer.was_caught_up}
+        if len(writable) >= MIN_IN_SYNC and writable.intersection(in_sync):
+            return self._watchdog.problem
+        return ""
 
     def open_if_confirmed(self) -> bool:
         """Return True once: when all in-sync replicas have this leader's initial journal."""
@@ -279,30 +329,36 @@ class Leader:
         """Bring etcd's record up to date. It contacts etcd at least once a second. Raises `EtcdUnavailableError`."""
         with self.changed:
             caught_up = [peer.copy for peer in self.peers if peer.is_live and self._has_caught_up(peer)]
-            wanted = self.rules.propose(caught_up, set(filter(self._is_lagging, self.rules.waits_for)))
-        if wanted is None:
+            lagging = set(filter(self._is_lagging, self.rules.waits_for))
+            proposed = self.rules.propose(caught_up, lagging)
+
+        if proposed is None:
             self.is_blocked = False
             self._check_etcd(etcd)
             return
+
+        value = self.record._replace(in_sync=proposed).to_write()
         try:
-            is_written, found = etcd.replace(RECORD, self._written, self.record._replace(in_sync=wanted).to_write())
+            is_written, stored = etcd.replace(RECORD, self._written, value)
         except EtcdUnavailableError:  # it may still take effect: keep waiting for both sets
             self.is_blocked = any(map(self._is_lagging, self.rules.waits_for))
             raise
         self.is_blocked = False
-        self._adopt(found, is_written=is_written)
+        self._adopt(stored, is_written=is_written)
 
-    def _adopt(self, found: VersionedValue, *, is_written: bool) -> None:
+    def _adopt(self, stored: VersionedValue, *, is_written: bool) -> None:
         """Continue with the record that etcd has. `is_written` says that it is the one that was just requested."""
-        record = LeadershipRecord(**found.value) if found.value else None
+        record = LeadershipRecord(**stored.value) if stored.value else None
         if record is None or record.term != self.record.term:
             self.stop(f"etcd names another leader: {record}")
             return
         if self.me not in record.in_sync:
             self.stop("its host was replaced")
             return
+
         with self.changed:
-            self.record, self._written = record, found
+            self.record = record
+            self._written = stored
             self._connect_to({peer.member.name: peer.member for peer in self.peers})
             self.rules.adopt(record.in_sync, self.peers, is_written=is_written)
             self.changed.notify_all()
@@ -318,24 +374,29 @@ class Leader:
         hurries this.
         """
         with self.changed:
-            now, published, began = clock.monotonic(), self.rules.published, self.rules.round
-            is_awaited = began and not self.rules.is_leadership_verified(began)
-        recorded_at, position = self._floor
-        is_due = now - recorded_at > FLOOR_SECONDS
-        if is_awaited or is_due:
-            (found,) = etcd.get(RECORD)
-            if found.value and found.value["term"] == self.record.term:
-                with self.changed:
-                    self.rules.round_in_etcd = began
-                    self.changed.notify_all()
-            if found.value and found.value["epoch"] > self.record.epoch:
-                self.stop(f"etcd names another leader: {found.value['leader']}")
-            elif found.value and found.value.get("moved", {}) != self.record.moved:
-                self._adopt(found, is_written=False)
-            elif is_due and self.is_open and position != published.position:
-                etcd.put(FLOOR, list(published))
-                position = published.position
-            self._floor = now if is_due else recorded_at, position
+            now = clock.monotonic()
+            published = self.rules.published
+            this_round = self.rules.round
+            is_awaited = this_round > 0 and not self.rules.is_leadership_verified(this_round)
+        is_due = now - self._floor_checked_at > FLOOR_SECONDS
+        if not is_awaited and not is_due:
+            return
+
+        (stored,) = etcd.get(RECORD)
+        if stored.value and stored.value["term"] == self.record.term:
+            with self.changed:
+                self.rules.round_in_etcd = this_round
+                self.changed.notify_all()
+
+        if stored.value and stored.value["epoch"] > self.record.epoch:
+            self.stop(f"etcd names another leader: {stored.value['leader']}")
+        elif stored.value and stored.value.get("moved", {}) != self.record.moved:
+            self._adopt(stored, is_written=False)
+        elif is_due and self.is_open and self._floor_position != published.position:
+            etcd.put(FLOOR, list(published))
+            self._floor_position = published.position
+        if is_due:
+            self._floor_checked_at = now
 
 
 class _Retention:
@@ -344,15 +405,19 @@ class _Retention:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._first = 0
+        """The number of the first retained segment."""
         self._deadline: Deadline | None = None
+        """When the segments are released unless the replica advances; None while none are retained."""
         self._min_lag: int | None = None
 
     def begin(self, position: int, timeout: float) -> None:
         """Retain the journal from a position on; raise `StoreBusyError` if a part is being freed until the timeout."""
         if self._deadline is None:
-            self._locks, self._first = SegmentLocks(self._engine.current_location().file), segment.number_of(position)
+            self._locks = SegmentLocks(self._engine.current_location().file)
+            self._first = segment.number_of(position)
             self._locks.retain(self._first, timeout=timeout)
-            self._deadline, self._min_lag = Deadline(RETAIN_SECONDS), None
+            self._deadline = Deadline(RETAIN_SECONDS)
+            self._min_lag = None
 
     def advance(self, position: int) -> None:
         """Release the segments before the one in which the replica now ends."""
@@ -401,12 +466,18 @@ class _Peer:
         """The body of its last ACK; empty if it can write."""
         self.purged = 0
         """The last purge that it has completed."""
+
         self._retention = _Retention(leader.engine)
         self._is_copying = False
         """Whether the host was sent a copy, and has not followed since."""
-        self._copy_attempt, self._offered = 1, list[Any]()
+        self._copy_attempt = 1
+        self._offered: list[Any] = []
+        """The segments that the host already had when the last copy began."""
         self._outage = Outage(f"replicating to {member.name}")
-        self._announced = self.round = 0
+        self._announced = 0
+        """The published position that it was last sent."""
+        self.round = 0
+        """The round of its last answer."""
         self.thread = threading.Thread(target=self._run, name=f"kafkalite-replication-to-{member.name}", daemon=True)
 
     @property
@@ -419,7 +490,9 @@ class _Peer:
         return clock.monotonic() - self._caught_up_at <= REPLICA_TIMEOUT
 
     def _record_progress(self) -> None:
-        self._leader.progress_at = self._leader.follower_contact_at = now = clock.monotonic()
+        now = clock.monotonic()
+        self._leader.progress_at = now
+        self._leader.follower_contact_at = now
         if self.is_live:
             self.heard_at = now
 
@@ -457,15 +530,22 @@ class _Peer:
 
     def _replicate(self, connection: ReplicationConnection) -> None:
         leader = self._leader
-        epoch, is_damaged = leader.record.epoch, bool(leader.scrubber.damage)
+        epoch = leader.record.epoch
+        is_damaged = bool(leader.scrubber.damage)
         greeting = json_body(
-            leader=leader.me, store=leader.record.store, token=leader.token, is_damaged=is_damaged,
+            leader=leader.me,
+            store=leader.record.store,
+            token=leader.token,
+            is_damaged=is_damaged,
             versions=own_versions(),
-        )  # fmt: skip
+        )
+
         connection.send(Message(HELLO, epoch, body=greeting))
         answer = connection.receive()
-        self.is_online, connection.on_progress = True, self._record_progress
+        self.is_online = True
+        connection.on_progress = self._record_progress
         connection.socket.settimeout(IDLE_TIMEOUT)
+
         if answer.body and (problem := refusal(host_of(leader.me), self.member.name, answer.json)):
             self._outage.fail(problem, ERROR)
         elif answer.kind == REFUSED:
@@ -482,12 +562,17 @@ class _Peer:
     def _start(self, connection: ReplicationConnection, tail: Mapping[str, Any]) -> bool:
         """Reply to TAIL; return whether the replica can follow from here on."""
         leader = self._leader
-        epoch, copy, boundaries = leader.record.epoch, tail["copy"], [JournalEnd(*one) for one in tail["boundaries"]]
+        epoch = leader.record.epoch
+        copy = tail["copy"]
+        boundaries = [JournalEnd(*boundary) for boundary in tail["boundaries"]]
         if tail.get("got_damage"):
             leader.scrubber.verify_now()
         with leader.changed:
-            end, published = leader.rules.end, leader.rules.published
-        common = next((one for one in boundaries[::-1] if self._has_position(one, end)), None)
+            end = leader.rules.end
+            published = leader.rules.published
+
+        # The follower continues from the last of its boundaries that this journal has too.
+        common = next((boundary for boundary in reversed(boundaries) if self._has_position(boundary, end)), None)
         if common is None and boundaries and self._lacks(boundaries[0], tail["published_era"], end):
             connection.send(Message(AHEAD, epoch))
             return False
@@ -497,23 +582,31 @@ class _Peer:
         if leader.rules.has_lost_data(copy, common.position):
             connection.send(Message(NEW, epoch))
             return False
+
         if copy not in leader.record.in_sync and not leader.scrubber.damage:
             with contextlib.suppress(StoreBusyError):
                 self._retention.begin(common.position, 0)
         connection.send(Message(START, epoch, published.position, common.position))
         self._check_ack(connection.receive(), common.position)
+
+        is_damaged = bool(tail.get("is_damaged"))
         with leader.changed:
-            self.copy, self._announced = copy, 0
+            self.copy = copy
+            self._announced = 0
             self._record_answer(common.position, end.position, 0)
-            self.is_live, self.is_damaged = True, bool(tail.get("is_damaged"))
-        self._is_copying, self._copy_attempt = False, 1
+            self.is_damaged = is_damaged
+            self.is_live = True
+        self._is_copying = False
+        self._copy_attempt = 1
         return True
 
     def _replace(self, connection: ReplicationConnection, tail: Mapping[str, Any]) -> None:
         """Have the host close its store, or send it this one if it has done so. A damaged leader has none to send."""
-        leader, offered = self._leader, tail.get("segments", [])
+        leader = self._leader
+        offered = tail.get("segments", [])
         if leader.scrubber.damage:
             return
+
         if tail["copy"]:
             connection.send(Message(COPY, leader.record.epoch))
         elif self._is_copying and offered == self._offered:  # the last copy achieved nothing, as on a full disk
@@ -526,8 +619,11 @@ class _Peer:
         else:
             log().info("%s is receiving a full copy", self.member.name)
             self._retention.begin(leader.rules.published.position, FREEING_TIMEOUT)
-            self._copy_attempt = self._copy_attempt if offered == self._offered else 1
-            self._is_copying, self._offered = True, offered
+            if offered != self._offered:
+                self._copy_attempt = 1
+            self._is_copying = True
+            self._offered = offered
+
             with leader.changed:
                 intact = [host for host, is_intact in leader.online_hosts().items() if is_intact]
                 may_discard = leader.rules.may_discard(self.member.name, intact)
@@ -541,8 +637,9 @@ class _Peer:
             return False
 
     def _can_continue(self, boundary: JournalEnd, published: JournalEnd) -> bool:
-        """Return whether the cleaner has freed nothing after a boundary. A freed segment's first frames may still
-        verify.
+        """Return whether the cleaner has freed nothing after a boundary.
+
+        That the boundary verifies is no proof, because the first frames of a freed segment may still do so.
         """
         if segment.number_of(boundary.position) >= segment.number_of(published.position):
             return True
@@ -550,66 +647,77 @@ class _Peer:
         return not any(header.link and header.predecessor > boundary.position for header in headers)
 
     def _lacks(self, boundary: JournalEnd, era: int, end: JournalEnd) -> bool:
-        """Return whether this journal never had a boundary that it does not have now. `era` is that of the boundary's
-        segment.
+        """Return whether a boundary that is not in this journal never was. `era` is that of the boundary's segment.
 
         If the cleaner has freed the segment, the headers around it decide: an era has only one leader, and so only one
         history. Raises `CorruptRecordError` if the boundary is missing because this journal is damaged.
         """
-        engine, number = self._leader.engine, segment.number_of(boundary.position)
+        engine = self._leader.engine
+        number = segment.number_of(boundary.position)
         headers = whole_path(engine.journal, end.position).headers
         for before, following in zip([None, *headers], headers, strict=False):
             if following.skips(number):
-                is_of_era = (before.era if before else 0) <= era <= following.era
+                first_era = before.era if before else 0
+                is_of_era = first_era <= era <= following.era
                 return not is_of_era or boundary.position > following.predecessor
         if number < headers[0].number:
             return era > headers[0].era
-        sum(verify(engine, number))
+        sum(verify(engine, number))  # This reads the whole segment, and raises if it is damaged.
         return True
 
     def _send_next(self, connection: ReplicationConnection) -> None:
         """Send the next commits, a new published position, or a heartbeat. Each answer confirms the leadership."""
-        leader, rules = self._leader, self._leader.rules
+        leader = self._leader
+        rules = leader.rules
         with leader.changed:
             pause = ANNOUNCE_SECONDS if self._announced < rules.published.position else HEARTBEAT_SECONDS
             leader.changed.wait_for(
                 lambda: leader.ended or self.acknowledged < rules.end.position or self.round < rules.round, pause
             )
-            end, published = rules.end.position, rules.published.position
-            began, room = rules.round, leader.requested_segment_bytes
-        epoch, at = leader.record.epoch, self.acknowledged
-        if at < end:
-            start, data, at = leader.engine.journal.commits(at, end, PIECE_BYTES)
+            end = rules.end.position
+            published = rules.published.position
+            this_round = rules.round
+            segment_bytes = leader.requested_segment_bytes
+
+        epoch = leader.record.epoch
+        position = self.acknowledged
+        if position < end:
+            start, data, position = leader.engine.journal.commits(position, end, PIECE_BYTES)
             connection.send(Message(DATA, epoch, published, start, data))
         elif reason := leader.reason_to_hand_over():  # the node's thread may be waiting for the disk
             leader.stop(reason)
             return
         else:
-            connection.send(Message(BLOCKED if leader.is_blocked else PING, epoch, published, room))
+            connection.send(Message(BLOCKED if leader.is_blocked else PING, epoch, published, segment_bytes))
+
         self._announced = published
-        self._check_ack(connection.receive(), at)
+        self._check_ack(connection.receive(), position)
         with leader.changed:
-            self._record_answer(at, end, began)
+            self._record_answer(position, end, this_round)
             self.heard_at = leader.follower_contact_at = clock.monotonic()
             leader.changed.notify_all()
-        self._retention.update(end - at)
-        self._retention.advance(at)
+
+        self._retention.update(end - position)
+        self._retention.advance(position)
         if not leader.is_open:
             leader.poll()
 
-    def _record_answer(self, position: int, end: int, began: int) -> None:
+    def _record_answer(self, position: int, end: int, answered_round: int) -> None:
+        """Record that the follower has the journal up to `position`, out of `end`. The caller holds `changed`."""
         if position >= end:
             self._caught_up_at = self.heard_at = clock.monotonic()
         if position > self.acknowledged:
             self.advanced_at = self._leader.progress_at = clock.monotonic()
-        self.acknowledged, self.round = position, began
+        self.acknowledged = position
+        self.round = answered_round
         if self._is_wanted:
-            self._leader.rules.followers[self] = FollowerProgress(self.copy, position, began)
+            self._leader.rules.followers[self] = FollowerProgress(self.copy, position, answered_round)
 
     def _check_ack(self, answer: Message, position: int) -> None:
         if (answer.kind, answer.epoch, answer.position) != (ACK, self._leader.record.epoch, position):
             raise ConnectionError(f"{self.member.name} answered {answer[:4]}, but {position:#x} was expected")
-        self.state, self.purged = answer.body, answer.published
+        self.state = answer.body
+        self.purged = answer.published  # An ACK uses this field for the last purge.
 
 
 def new_term() -> str:

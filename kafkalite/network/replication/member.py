@@ -37,7 +37,8 @@ class ClusterMember(NamedTuple):
     def resolved(self) -> "ClusterMember":
         """Return the same host with an IP address, on which it listens. Raises `OSError` for an unknown name."""
         family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
-        return self._replace(host=str(socket.getaddrinfo(self.host, None, family)[0][4][0]))
+        *_, socket_address = socket.getaddrinfo(self.host, None, family)[0]
+        return self._replace(host=str(socket_address[0]))
 
     def at(self, address: Sequence[Any]) -> "ClusterMember":
         """Return the same host at another address: a host and a port."""
@@ -53,8 +54,9 @@ class ClusterMember(NamedTuple):
         """The peer URL of the host's etcd."""
         return self._url(3)
 
-    def _url(self, number: int) -> str:
-        return f"http{'s' if self.secret else ''}://{host_and_port(self.host, self.port + number)}"
+    def _url(self, port_offset: int) -> str:
+        scheme = "https" if self.secret else "http"
+        return f"{scheme}://{host_and_port(self.host, self.port + port_offset)}"
 
 
 def parse_peers(text: str, secret: Secret | None = None) -> dict[str, ClusterMember]:
@@ -64,9 +66,11 @@ def parse_peers(text: str, secret: Secret | None = None) -> dict[str, ClusterMem
         name, _, address = part.strip().partition("=")
         try:
             parts = urlsplit(f"//{address}")
-            host, port = parts.hostname, PORT if parts.port is None else parts.port
+            host = parts.hostname
+            port = PORT if parts.port is None else parts.port
         except ValueError:
-            host, port = None, 0
+            host = None
+            port = 0
         if not name.isidentifier() or not host or not 0 < port <= MAX_PORT:
             raise ConfigError(
                 f"{part.strip()!r} in --peers={text!r} is not valid: name each host with its address, such as "
@@ -75,7 +79,8 @@ def parse_peers(text: str, secret: Secret | None = None) -> dict[str, ClusterMem
         if name in members:
             raise ConfigError(f"--peers={text!r} names {name!r} twice: use a unique name for each host")
         members[name] = ClusterMember(name, host, port, secret)
-    taken = [(one.host, port) for one in members.values() for port in range(one.port, one.port + PORTS)]
+
+    taken = [(member.host, port) for member in members.values() for port in range(member.port, member.port + PORTS)]
     if len(set(taken)) < len(taken):
         raise ConfigError(
             f"--peers={text!r} has two hosts whose ports overlap: each uses {PORTS} consecutive ports, so keep them "
@@ -86,4 +91,4 @@ def parse_peers(text: str, secret: Secret | None = None) -> dict[str, ClusterMem
 
 def addresses(members: Mapping[str, ClusterMember]) -> dict[str, tuple[str, int]]:
     """Return the host and port of each member, for a message."""
-    return {name: (one.host, one.port) for name, one in members.items()}
+    return {name: (member.host, member.port) for name, member in members.items()}

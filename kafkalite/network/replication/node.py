@@ -5,6 +5,9 @@ when it tries, and etcd's compare-and-set decides whether it succeeds. A `Port` 
 `_role_lock` is held for each follower step and each role change.
 
 etcd holds one record: the leader and the in-sync replicas. Journal bytes go directly from the leader to its followers.
+A commit is published once readers may see it. The journal's chain is a checksum over all frames up to a position, and a
+segment's era is the epoch in which it was started. A replica's id, `host:number`, is called `copy` in the code.
+
 Time decides when something is tried, never what is allowed. The rules:
 
 1. Publish. A commit is published when all in-sync replicas, at least two and including the leader, have it on disk.
@@ -47,7 +50,7 @@ import hmac
 import math
 import socket
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
 from typing import Any, Final
 
@@ -121,9 +124,15 @@ class ReplicationNode:
     """The replication role of an open replica."""
 
     def __init__(
-        self, engine: Engine, name: str, members: Mapping[str, ClusterMember], etcd: Etcd, listening: socket.socket,
-        etcd_problem: Callable[[], str] = no_problem, counters: Counters | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        engine: Engine,
+        name: str,
+        members: Mapping[str, ClusterMember],
+        etcd: Etcd,
+        listening: socket.socket,
+        etcd_problem: Callable[[], str] = no_problem,
+        counters: Counters | None = None,
+    ) -> None:
         self.engine = engine
         self.name = name
         self.members = members
@@ -142,6 +151,7 @@ class ReplicationNode:
         self.ended = threading.Event()
         self.changed = threading.Event()
         """Set when this host gains or loses leadership."""
+
         self._counters = counters or Counters()
         self._elected_at = 0.0
         self._etcd = etcd
@@ -151,8 +161,9 @@ class ReplicationNode:
         self._etcd_outage = Outage("reaching etcd")
         self._contact_at = clock.monotonic()
         """When etcd or a leader was last heard from."""
+
         self._token = ""
-        """See `Leader.token`."""
+        """The token of the current leader, which a follower presents when it forwards a request."""
         self._got_damage = False
         """Whether the last bytes from a leader failed verification."""
         self._role_lock = threading.RLock()
@@ -163,6 +174,7 @@ class ReplicationNode:
         self._is_lost = False
         """Whether it was logged that etcd does not know this store."""
         self.backup_problem: Callable[[], str] = no_problem
+
         self._follower = FollowerJournal(engine, self._record_progress)
         self.scrubber = Scrubber(engine, self._leave_session)
         self.scrubber.has_verified.wait(VERIFY_SECONDS)
@@ -226,7 +238,8 @@ class ReplicationNode:
 
     def _serve(self, connection: ReplicationConnection, hello: Message) -> None:
         """Serve one leader, until another one connects."""
-        leader, epoch = "", 0
+        leader = ""
+        epoch = 0
         try:
             if hello.kind == STATUS:
                 connection.send(Message(STATUS, body=json_body(**self.status())))
@@ -235,7 +248,9 @@ class ReplicationNode:
                 self._answer_forwarded(connection, hello)
             if hello.kind != HELLO:
                 return
-            leader, epoch = host_of(hello.json["leader"]), hello.epoch
+
+            leader = host_of(hello.json["leader"])
+            epoch = hello.epoch
             if self._accepts(connection, hello):
                 self._follow(connection, hello.epoch)
         except (OSError, ValueError, LookupError, TypeError):  # a lost connection, or a malformed message
@@ -251,16 +266,20 @@ class ReplicationNode:
         """Reply to HELLO. From then on this replica rejects earlier epochs."""
         store = self.engine.journal.store_id.hex()
         with self._role_lock:
-            if refusal := negotiate(connection, self.name, hello):
-                rarely.error("%s", refusal)
+            if version_problem := negotiate(connection, self.name, hello):
+                rarely.error("%s", version_problem)
                 return False
             if hello.json["store"] != store:
                 rarely.error(
                     "%s is a replica of store %s, and %s leads store %s: start this host with an empty directory, or "
                     "with the right --peers",
-                    self.engine.place.path, store, hello.json["leader"], hello.json["store"],
-                )  # fmt: skip
+                    self.engine.place.path,
+                    store,
+                    hello.json["leader"],
+                    hello.json["store"],
+                )
                 return False
+
             if not self._is_plausible_epoch(hello.epoch):
                 rarely.info("%s leads epoch %d, which etcd has not confirmed yet", hello.json["leader"], hello.epoch)
                 self._poll_now.set()
@@ -269,6 +288,7 @@ class ReplicationNode:
             if is_old or self.ended.is_set():
                 connection.send(Message(REFUSED, self.epoch))
                 return False
+
             if self.leader is not None:
                 self._step_down(f"{hello.json['leader']} leads epoch {hello.epoch}")
             self._raise_epoch(hello.epoch)
@@ -277,19 +297,25 @@ class ReplicationNode:
             if self.scrubber.damage and not hello.json.get("is_damaged", True):
                 self._end("this replica is damaged, and is being replaced", needs_copy=True)
                 return False
+
             self._session = connection
             tail = json_body(
-                copy=self.copy, boundaries=self._follower.boundaries(), era=self._follower.era,
-                published_era=self.engine.positions().era, is_damaged=bool(self.scrubber.damage),
-                got_damage=self._got_damage, versions=own_versions(),
-            )  # fmt: skip
+                copy=self.copy,
+                boundaries=self._follower.boundaries(),
+                era=self._follower.era,
+                published_era=self.engine.positions().era,
+                is_damaged=bool(self.scrubber.damage),
+                got_damage=self._got_damage,
+                versions=own_versions(),
+            )
             self._got_damage = False
             connection.send(Message(TAIL, hello.epoch, body=tail))
         return True
 
     def _learn_leader(self, hello: Message) -> None:
         """Record the new leader, so that clients learn of it even if this host cannot reach etcd."""
-        record, leader = self.record, hello.json["leader"]
+        record = self.record
+        leader = hello.json["leader"]
         self._token = hello.json.get("token", "")
         if record is not None and record.epoch < hello.epoch and host_of(leader) in self.others:
             self.record = record._replace(epoch=hello.epoch, leader=leader, in_sync=sorted({*record.in_sync, leader}))
@@ -301,19 +327,25 @@ class ReplicationNode:
         leader could ever be elected again.
         """
         record = self.record
-        return epoch <= max(self.epoch, 0 if record is None else record.epoch) + 1
+        recorded_epoch = 0 if record is None else record.epoch
+        return epoch <= max(self.epoch, recorded_epoch) + 1
 
     def _follow(self, connection: ReplicationConnection, epoch: int) -> None:
+        """Apply and acknowledge the leader's messages, until the session ends."""
+
         def hear(*, was_waiting: bool = True) -> None:
             self._contact_at = clock.monotonic()
             if not is_blocked:
                 self._leader_watch.hear(epoch, self._contact_at, LEADER_TIMEOUT if was_waiting else math.inf)
 
-        is_blocked, connection.on_progress = False, hear
+        is_blocked = False
+        connection.on_progress = hear
+
         while True:
             message = connection.receive()
             is_blocked = message.kind == BLOCKED
             hear()
+
             with self._role_lock:
                 if self._session is not connection or self.ended.is_set():
                     return
@@ -327,11 +359,13 @@ class ReplicationNode:
                 if message.kind == NEW:
                     self.engine.set_replica(new_replica_id(), self.epoch)
                     return
+
                 if message.kind == START:
                     self._follower.cut(message.position)
                     disk.remove_files(self.engine.place.received)  # an unfinished copy is no longer needed
                 elif message.kind == DATA and not self._append(message):
                     return
+
                 state = self._disk_state(message)
                 connection.send(Message(ACK, epoch, self.watchdog.purged, self._follower.end.position, state))
                 self._follower.publish(message.published)
@@ -367,23 +401,30 @@ class ReplicationNode:
         This continues until a leader connects or `LEADER_TIMEOUT` applies: the process may stop at any time until then,
         and a port that is being closed resets a connection instead of refusing it.
         """
-        lost, deadline, refusals = self._session, clock.Deadline(LEADER_TIMEOUT), 0
-        while leader in self.others and self._session is lost and not deadline.passed():
+        lost_session = self._session
+        deadline = clock.Deadline(LEADER_TIMEOUT)
+        refusals = 0
+        while leader in self.others and self._session is lost_session and not deadline.passed():
             try:
                 connect(self.others[leader].replication, REPLICA_TIMEOUT).close()
-            except OSError as error:
-                refusals = refusals + 1 if isinstance(error, ConnectionRefusedError) else 0
+            except ConnectionRefusedError:
+                refusals += 1
+            except OSError:
+                refusals = 0
             else:
                 refusals = 0
+
             if refusals == MAX_REFUSED_CONNECTIONS:
                 self._leader_watch.dead_epoch = epoch
                 self._poll_now.set()
-            if refusals == MAX_REFUSED_CONNECTIONS or self.ended.wait(MANAGE_SECONDS):
+                return
+            if self.ended.wait(MANAGE_SECONDS):
                 return
 
     # Leading
 
     def _watch(self) -> None:
+        """Run the node's thread: poll etcd as a follower, or do the leader's periodic work."""
         while not self.ended.is_set():
             leader = self.leader
             try:
@@ -398,14 +439,9 @@ class ReplicationNode:
                     if reason := leader.reason_to_hand_over():
                         leader.stop(reason)
                         continue
-                    before = leader.record.in_sync
-                    leader.manage(self._etcd)
-                    self._counters.record_in_sync(before, leader.record.in_sync)
-                    self.record, self.members = leader.record, leader.record.with_current_addresses(self.members)
-                    self._record_etcd_contact()
+                    self._manage_in_sync(leader)
             except EtcdUnavailableError as error:
-                self._etcd_error = self._etcd_error or str(error)  # the reasons alternate, and each would be logged
-                self._etcd_outage.fail(self._etcd_error)
+                self._record_etcd_failure(error)
                 if leader is not None and self.is_isolated:
                     leader.stop(f"it has reached neither etcd nor a follower for {ISOLATION_SECONDS:g} seconds")
             except ConfigError as error:
@@ -419,41 +455,69 @@ class ReplicationNode:
                 if leader is not None and not leader.ended:
                     leader.stop(str(error))
                 self.ended.wait(POLL_SECONDS)
+
             self._poll_now.wait(POLL_SECONDS if self.leader is None else MANAGE_SECONDS)
             self._poll_now.clear()
 
+    def _manage_in_sync(self, leader: Leader) -> None:
+        """Have the leader update the record in etcd, and adopt the result."""
+        in_sync_before = leader.record.in_sync
+        leader.manage(self._etcd)
+        self._counters.record_in_sync(in_sync_before, leader.record.in_sync)
+        self._adopt_record(leader.record)
+        self._record_etcd_contact()
+
+    def _adopt_record(self, record: LeadershipRecord) -> None:
+        members = record.with_current_addresses(self.members)
+        # Other threads read both attributes, so no call comes between the assignments.
+        self.record = record
+        self.members = members
+
     def _record_etcd_contact(self) -> None:
-        self._contact_at, self._etcd_error = clock.monotonic(), ""
+        self._contact_at = clock.monotonic()
+        self._etcd_error = ""
         self._etcd_outage.end()
+
+    def _record_etcd_failure(self, error: EtcdUnavailableError) -> None:
+        if not self._etcd_error:  # Keep the first reason: the reasons alternate, and each change would be logged.
+            self._etcd_error = str(error)
+        self._etcd_outage.fail(self._etcd_error)
 
     def _poll(self) -> None:
         """As a follower: learn who leads, and take over if that is this replica's turn."""
-        found, floor = self._etcd.get(RECORD, FLOOR)
+        stored, floor = self._etcd.get(RECORD, FLOOR)
         self._record_etcd_contact()
-        if found.value is None:
-            self._initialize_cluster(found)
+        if stored.value is None:
+            self._initialize_cluster(stored)
             return
-        record, self._is_lost = LeadershipRecord(**found.value), False
+
+        record = LeadershipRecord(**stored.value)
+        self._is_lost = False
         if record != self.record:
             record.check_address(self.members[self.name])
-            self.record, self.members = record, record.with_current_addresses(self.members)
+            self._adopt_record(record)
             self._write_leader(host_of(record.leader))
+
         if not self._is_due(record):
             return
-        leader_first = sorted(self.others.values(), key=lambda one: one.name != host_of(record.leader))
-        statuses = {one.name: request_status(one, PRE_VOTE_TIMEOUT) for one in leader_first}  # it may take the longest
+
+        # The pre-vote. The leader is asked first: it may take the longest, and the other answers should be recent.
+        leader_first = sorted(self.others.values(), key=lambda member: member.name != host_of(record.leader))
+        statuses = {member.name: request_status(member, PRE_VOTE_TIMEOUT) for member in leader_first}
         answers = {name: status.get("heard_epoch", 0) for name, status in statuses.items() if status}
         if self._is_due(record) and self._leader_watch.wins(self.copy, record, answers, clock.monotonic()):
-            self._take_over(record, found, floor)
+            self._take_over(record, stored, floor)
 
     def _is_due(self, record: LeadershipRecord) -> bool:
+        """Return whether this replica should try to take over now."""
         with self._role_lock:  # not during a follower step
-            now, watch = clock.monotonic(), self._leader_watch
+            now = clock.monotonic()
+            watch = self._leader_watch
             is_due = watch.is_due(self.copy, record, now, LEADER_TIMEOUT) and now >= self._backoff_until
             is_impaired = self.scrubber.damage or self.watchdog.problem  # it leads only if no healthy replica does
             return is_due and (not is_impaired or watch.is_silent(now, TAKEOVER_BACKOFF))
 
-    def _initialize_cluster(self, found: VersionedValue) -> None:
+    def _initialize_cluster(self, stored: VersionedValue) -> None:
         """Initialize replication from the store of the first host in `--peers`. `Host` checked that no peer has one."""
         if self.epoch or self.record is not None:
             if self._is_lost:
@@ -462,52 +526,66 @@ class ReplicationNode:
             log().error(
                 "%s participated in epoch %d, but etcd has no record of this store. If --etcd is right, its data was "
                 "lost: run `kafkalite cluster recover`",
-                self.engine.place.path, self.epoch,
-            )  # fmt: skip
+                self.engine.place.path,
+                self.epoch,
+            )
         elif self.name == next(iter(self.members)):
-            store, era = self.engine.journal.store_id.hex(), self._follower.era
-            self._take_over(LeadershipRecord(era, "", [self.copy], "", store), found, VersionedValue(None, 0))
+            store = self.engine.journal.store_id.hex()
+            record = LeadershipRecord(epoch=self._follower.era, leader="", in_sync=[self.copy], term="", store=store)
+            self._take_over(record, stored, floor=VersionedValue(None, 0))
 
-    def _take_over(self, record: LeadershipRecord, found: VersionedValue, floor: VersionedValue) -> None:
+    def _take_over(self, record: LeadershipRecord, stored: VersionedValue, floor: VersionedValue) -> None:
+        """Try to lead the epoch after `record`, which etcd has as `stored`. `floor` is a known published position."""
         with self._role_lock:  # this replica acknowledges nothing from here on
             in_sync = after_takeover(self.copy, record.leader, record.in_sync)
             if in_sync is None or self.ended.is_set() or self.leader is not None or record.epoch < self.epoch:
                 return
             self._leave_session()
+
             if floor.value and not self._has_position(*floor.value):
                 log().error(
                     "%s lacks %#x, which was published: it continues as a new replica", self.copy, floor.value[0]
                 )
                 self.engine.set_replica(new_replica_id(), self.epoch)
                 return
-            wanted = record._replace(epoch=record.epoch + 1, leader=self.copy, in_sync=in_sync, term=new_term())
-            won = self._replace(found, wanted)
-            if won is None:
+
+            proposed = record._replace(epoch=record.epoch + 1, leader=self.copy, in_sync=in_sync, term=new_term())
+            written = self._replace(stored, proposed)
+            if written is None:
                 return
+
             self._elected_at = clock.monotonic()
             self._counters.record_in_sync(record.in_sync, in_sync)
-            self._raise_epoch(wanted.epoch)
+            self._raise_epoch(proposed.epoch)
             published = self._follower.published
-            self._follower.begin(wanted.epoch)
+            self._follower.begin(proposed.epoch)
             self.leader = Leader(
-                self.engine, self.copy, self.others, won, self._follower.end, published, self._poll_now.set,
-                self.scrubber, self.watchdog,
-            )  # fmt: skip
+                self.engine,
+                self.copy,
+                self.others,
+                written,
+                self._follower.end,
+                published,
+                self._poll_now.set,
+                self.scrubber,
+                self.watchdog,
+            )
             self.record = self.leader.record
             self.engine.committer.leadership = self.leader  # it refuses appends until it is open
-        log().warning("%s takes over in epoch %d", self.copy, wanted.epoch)
+        log().warning("%s takes over in epoch %d", self.copy, proposed.epoch)
 
-    def _replace(self, found: VersionedValue, wanted: LeadershipRecord) -> VersionedValue | None:
+    def _replace(self, stored: VersionedValue, proposed: LeadershipRecord) -> VersionedValue | None:
         """Write the record; return None if another host won, or etcd did not respond in time.
 
         After a timeout the record may still be written. This replica is then the leader in name only, and takes over
         again.
         """
-        value, deadline = wanted.to_write(), clock.Deadline(TAKEOVER_TIMEOUT)
+        value = proposed.to_write()
+        deadline = clock.Deadline(TAKEOVER_TIMEOUT)
         while not deadline.passed():
             with contextlib.suppress(EtcdUnavailableError):
-                is_written, now = self._etcd.replace(RECORD, found, value)
-                return now if is_written else None
+                is_written, current = self._etcd.replace(RECORD, stored, value)
+                return current if is_written else None
         return None
 
     def _has_position(self, position: int, chain: int) -> bool:
@@ -534,21 +612,23 @@ class ReplicationNode:
         self._write_leader(self.name)
 
     def _write_leader(self, name: str) -> None:
-        if (run := self.engine.run_directory) is not None:
-            with contextlib.suppress(
-                KafkaliteError, OSError
-            ):  # it serves only error messages, and the disk may be full
-                write_leader(run, self.members[name].bootstrap)
+        """Write the leader's address to the run directory, for the error messages of other processes."""
+        run_directory = self.engine.run_directory
+        if run_directory is not None:
+            with contextlib.suppress(KafkaliteError, OSError):  # The disk may be full.
+                write_leader(run_directory, self.members[name].bootstrap)
 
     def _step_down(self, why: str) -> None:
-        """Follow again. Under `_role_lock`."""
+        """Become a follower again. The caller holds `_role_lock`."""
         leader = self.leader
         if leader is None:
             return
+
         leader.stop(why)
         if leader.is_open:
             leader.is_open = False
             self.changed.set()  # first, so that clients leave even if a commit hangs
+
         self.engine.locks.write.holding(DEFAULT_TIMEOUT, self.engine.follow)  # let a commit in progress finish first
         # If this fails, it is tried again: the old follower lacks this epoch's commits.
         self._follower = FollowerJournal(self.engine, self._record_progress)
@@ -559,14 +639,15 @@ class ReplicationNode:
 
     def forward(self, envelope: ForwardedRequest) -> bytes | None:
         """Send a client's request to the leader; see `Replication.forward`."""
-        record, is_heard = self.record, not self._leader_watch.is_silent(clock.monotonic(), REPLICA_TIMEOUT)
+        record = self.record
+        is_heard = not self._leader_watch.is_silent(clock.monotonic(), REPLICA_TIMEOUT)
         leader = None if record is None else self.others.get(host_of(record.leader))
         if leader is None or not is_heard or len(envelope.body) > MAX_FORWARDED_BYTES:
             return None
+
         try:
-            with contextlib.closing(
-                connect_to_trusted(leader.replication, 2 * REPLICA_TIMEOUT, leader.secret)
-            ) as connection:
+            connection = connect_to_trusted(leader.replication, 2 * REPLICA_TIMEOUT, leader.secret)
+            with contextlib.closing(connection):
                 connection.send(Message(FORWARD, body=json_body(token=self._token)))
                 connection.send(Message(DATA, body=json_body(sender=envelope[:-1])))
                 connection.send(Message(DATA, body=envelope.body))
@@ -576,15 +657,18 @@ class ReplicationNode:
             return None
 
     def _answer_forwarded(self, connection: ReplicationConnection, greeting: Message) -> None:
-        leader, answer = self.leader, self.forwarded_handler
-        if leader is None or answer is None or not hmac.compare_digest(greeting.json["token"], leader.token):
+        leader = self.leader
+        handler = self.forwarded_handler
+        if leader is None or handler is None or not hmac.compare_digest(greeting.json["token"], leader.token):
             return
+
         api_key, version, client_id, principal, host = connection.receive(MAX_FORWARDED_BYTES).json["sender"]
-        envelope = ForwardedRequest(
-            api_key, version, client_id, principal, host, connection.receive(MAX_FORWARDED_BYTES).body
-        )
+        body = connection.receive(MAX_FORWARDED_BYTES).body
+        envelope = ForwardedRequest(api_key, version, client_id, principal, host, body)
+
         with contextlib.suppress(RuntimeError, CancelledError, KafkaliteError):  # the server is closing
-            connection.send(Message(DATA, body=answer(envelope).result(2 * REPLICA_TIMEOUT)))
+            response = handler(envelope).result(2 * REPLICA_TIMEOUT)
+            connection.send(Message(DATA, body=response))
 
     # Status
 
@@ -592,8 +676,10 @@ class ReplicationNode:
     def is_isolated(self) -> bool:
         """Whether this host has lost contact with etcd and with the other hosts, so that any of them may lead now."""
         leader = self.leader
-        reached = self._contact_at if leader is None else max(self._contact_at, leader.follower_contact_at)
-        return bool(self._etcd_error) and clock.monotonic() - reached > ISOLATION_SECONDS
+        contact_at = self._contact_at
+        if leader is not None:
+            contact_at = max(contact_at, leader.follower_contact_at)
+        return bool(self._etcd_error) and clock.monotonic() - contact_at > ISOLATION_SECONDS
 
     @property
     def is_leading(self) -> bool:
@@ -613,7 +699,9 @@ class ReplicationNode:
         """Return the answer to a pre-vote. A leader answers for itself."""
         if (leader := self.leader) is None:
             return self._leader_watch.heard_epoch(clock.monotonic(), LEADER_TIMEOUT)
-        return 0 if leader.ended or leader.is_blocked else leader.record.epoch
+        if leader.ended or leader.is_blocked:
+            return 0
+        return leader.record.epoch
 
     def failure(self) -> str:
         """Return why this host is not healthy, whatever the others do, without names or addresses."""
@@ -624,7 +712,8 @@ class ReplicationNode:
 
         A leader is ready if it accepts appends. A follower is ready if it could take over.
         """
-        record, leader = self.record, self.leader
+        record = self.record
+        leader = self.leader
         if self.scrubber.damage:
             return "this replica is damaged"
         if record is None or not self.has_leader:
@@ -637,8 +726,23 @@ class ReplicationNode:
 
     def status(self) -> dict[str, Any]:
         """Return this host's status."""
-        record, leader, positions = self.record, self.leader, self.engine.positions()
-        in_sync = leader.in_sync_now() if leader is not None else () if record is None else record.in_sync
+        record = self.record
+        leader = self.leader
+        positions = self.engine.positions()
+
+        in_sync: Sequence[str] = ()
+        if leader is not None:
+            in_sync = leader.in_sync_now()
+        elif record is not None:
+            in_sync = record.in_sync
+
+        if self.is_leading:
+            role = "leader"
+        elif leader is None:
+            role = "follower"
+        else:
+            role = "taking over"
+
         damage = self.scrubber.damage
         lost = "etcd has no record of this store: run `kafkalite cluster recover`" if self._is_lost else ""
         backup = self.backup_problem()
@@ -647,7 +751,7 @@ class ReplicationNode:
             "versions": own_versions(),
             "copy": self.copy,
             "store": self.engine.journal.store_id.hex(),
-            "role": "leader" if self.is_leading else "follower" if leader is None else "taking over",
+            "role": role,
             "epoch": self.epoch,
             "heard_epoch": self._heard_epoch(),
             "published": positions.published,
@@ -656,7 +760,7 @@ class ReplicationNode:
             "in_sync": list(map(host_of, in_sync)),
             "copies_in_sync": list(in_sync),
             "is_damaged": bool(damage),
-            "damaged_originals": [one.name for one in self.engine.place.damaged_originals()],
+            "damaged_originals": [path.name for path in self.engine.place.damaged_originals()],
             "problem": damage or self.failure() or lost or backup or self._etcd_problem() or self._etcd_error,
         }
 

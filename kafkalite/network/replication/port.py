@@ -1,7 +1,7 @@
 """Port: accepts connections on the replication port, and authenticates them.
 
 Each connection has a thread. Anyone may connect, so only a few may be waiting to prove the secret and send a greeting.
-At that limit, a new one replaces the oldest from the address that has the most.
+At that limit, a new one replaces the oldest from the address that has the most. A greeting is the first message.
 """
 
 import contextlib
@@ -27,9 +27,12 @@ class Port:
     """Calls `serve(connection, greeting)` in each connection's thread, until `close`. That closes `listening` too."""
 
     def __init__(
-        self, listening: socket.socket, secret: Secret | None, timeout: float,
+        self,
+        listening: socket.socket,
+        secret: Secret | None,
+        timeout: float,
         serve: Callable[[ReplicationConnection, Message], object],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._listening = listening
         self._secret = secret
         self._timeout = timeout
@@ -39,6 +42,7 @@ class Port:
         """A duplicate of each socket, because TLS detaches the original, with the peer's address; oldest first."""
         self._closing: set[socket.socket] = set()
         self._is_closed = threading.Event()
+
         listening.settimeout(POLL_SECONDS)
         self._thread = threading.Thread(target=self._listen, name="kafkalite-replication-port", daemon=True)
         self._thread.start()
@@ -51,8 +55,8 @@ class Port:
         self._thread.join()
         self._listening.close()
         with self._lock:
-            for one in list(self._unauthenticated):
-                self._disconnect(one)
+            for duplicate in list(self._unauthenticated):
+                self._disconnect(duplicate)
 
     def _listen(self) -> None:
         while not self._is_closed.is_set():
@@ -66,13 +70,16 @@ class Port:
                 self._is_closed.wait(POLL_SECONDS)
 
     def _admit(self, accepted: socket.socket, address: str) -> None:
+        """Start a thread for a new connection, or close it if too many are waiting."""
         with self._lock, contextlib.ExitStack() as refusing:
             refusing.enter_context(accepted)
             if len(self._unauthenticated) >= MAX_UNAUTHENTICATED:
                 if len(self._closing) >= MAX_CLOSING:
                     return
                 counts = Counter(self._unauthenticated.values())
-                self._disconnect(max(self._unauthenticated, key=lambda one: counts[self._unauthenticated[one]]))
+                evicted = max(self._unauthenticated, key=lambda waiting: counts[self._unauthenticated[waiting]])
+                self._disconnect(evicted)
+
             duplicate = refusing.enter_context(accepted.dup())
             threading.Thread(target=self._run, args=(accepted, duplicate), name="kafkalite-peer", daemon=True).start()
             self._unauthenticated[duplicate] = address
@@ -110,5 +117,6 @@ def _greeting(connection: ReplicationConnection, deadline: Deadline) -> Message:
             raise TimeoutError("the peer's greeting is too slow")
 
     connection.on_progress = check
-    greeting, connection.on_progress = connection.receive(MAX_GREETING_BYTES), None
+    greeting = connection.receive(MAX_GREETING_BYTES)
+    connection.on_progress = None
     return greeting

@@ -10,7 +10,7 @@ from kafkalite.system import disk
 
 RECORD: Final = "record"
 FLOOR: Final = "published"
-"""A position that was published, and the chain there: a replica that lacks it may not lead."""
+"""The key of a published position, with the journal's checksum up to there: a replica that lacks it may not lead."""
 MIN_IN_SYNC: Final = 2
 """Nothing is published while fewer replicas are in sync."""
 EPOCHS_AHEAD: Final = 1 << 20
@@ -37,16 +37,20 @@ class LeadershipRecord(NamedTuple):
 
     def with_current_addresses(self, members: Mapping[str, ClusterMember]) -> dict[str, ClusterMember]:
         """Return the members at their current addresses."""
-        return {name: one.at(self.moved[name]) if name in self.moved else one for name, one in members.items()}
+        current = dict(members)
+        for name, member in members.items():
+            if name in self.moved:
+                current[name] = member.at(self.moved[name])
+        return current
 
     def check_address(self, me: ClusterMember) -> None:
         """Raise `ConfigError` if another machine has this host's name."""
-        now = self.with_current_addresses({me.name: me})[me.name]
-        if now != me:
+        current = self.with_current_addresses({me.name: me})[me.name]
+        if current != me:
             raise ConfigError(
-                f"host {me.name} was replaced: its address is {now.bootstrap}, so this one at {me.bootstrap} stops. "
-                "Its store is unchanged, and no longer needed. To use this machine instead, run `kafkalite cluster "
-                "replace` and start it with an empty directory"
+                f"host {me.name} was replaced: its address is {current.bootstrap}, so this one at {me.bootstrap} "
+                "stops. Its store is unchanged, and no longer needed. To use this machine instead, run `kafkalite "
+                "cluster replace` and start it with an empty directory"
             )
 
 

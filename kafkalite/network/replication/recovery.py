@@ -34,9 +34,11 @@ class _Tail(NamedTuple):
     """How far a host's journal reaches. The greatest one has every acknowledged record."""
 
     era: int
+    """The epoch in which its last segment was started."""
     end: int
     name: str
     copy: str
+    """The id of its replica."""
 
 
 def recover(members: Mapping[str, ClusterMember], etcd: Etcd, *, force: bool) -> str:
@@ -46,19 +48,23 @@ def recover(members: Mapping[str, ClusterMember], etcd: Etcd, *, force: bool) ->
     `NotEnoughReplicasError` if a record may exist only on missing hosts. `force` overrides the first and the last case.
     """
     try:
-        (found,) = etcd.get(RECORD)
-        if found.value:
-            members = LeadershipRecord(**found.value).with_current_addresses(members)
-        answers = {name: answer for name, member in members.items() if "copy" in (answer := request_status(member))}
+        (stored,) = etcd.get(RECORD)
+        if stored.value:
+            members = LeadershipRecord(**stored.value).with_current_addresses(members)
+        statuses = {name: request_status(member) for name, member in members.items()}
+        answers = {name: status for name, status in statuses.items() if "copy" in status}  # the hosts with a replica
         _check_present(members, answers, force=force)
-        wanted = _frozen(found, answers, force=force)
+
+        leaderless = _frozen(stored, answers, force=force)
         _check_addresses(members, answers)
-        frozen = _write(etcd, found, wanted)
-        tails = [tail for name in answers if (tail := _tail(members[name], wanted)) is not None]
+        frozen = _write(etcd, stored, leaderless)
+
+        tails = [tail for name in answers if (tail := _tail(members[name], leaderless)) is not None]
         _check_present(members, [tail.name for tail in tails], force=force)
+
         best = max(tails)
         etcd.put(FLOOR, None)
-        _write(etcd, frozen, wanted._replace(leader=best.copy, in_sync=[best.copy]))
+        _write(etcd, frozen, leaderless._replace(leader=best.copy, in_sync=[best.copy]))
     except EtcdUnavailableError as error:
         raise KafkaTimeoutError(f"{error}: start the hosts first, or check --etcd; then try again") from None
     return best.name
@@ -75,42 +81,47 @@ def _check_present(members: Mapping[str, ClusterMember], present: Collection[str
 
 def _check_addresses(members: Mapping[str, ClusterMember], answers: Mapping[str, Mapping[str, Any]]) -> None:
     """Raise `ConfigError` if the hosts disagree on the addresses: a replaced host must not count as present."""
-    expected = {name: [one.host, one.port] for name, one in members.items()}
+    expected = {name: [member.host, member.port] for name, member in members.items()}
     if different := [name for name, answer in answers.items() if answer["members"] != expected]:
         raise ConfigError(
             f"{', '.join(different)} run with different --peers: use the current addresses here and on all hosts"
         )
 
 
-def _frozen(found: VersionedValue, answers: Mapping[str, Mapping[str, Any]], *, force: bool) -> LeadershipRecord:
+def _frozen(stored: VersionedValue, answers: Mapping[str, Mapping[str, Any]], *, force: bool) -> LeadershipRecord:
     """Return a record of a new epoch, in which nobody leads."""
     stores = {name: answer["store"] for name, answer in answers.items()}
     if len(set(stores.values())) > 1:
+        listing = ", ".join(f"{name}: {store}" for name, store in stores.items())
         raise ConfigError(
-            f"the hosts have different stores ({', '.join(f'{name}: {store}' for name, store in stores.items())}): "
+            f"the hosts have different stores ({listing}): "
             "stop those with the wrong one, move their directories away, and start them again"
         )
-    store, epoch = next(iter(stores.values())), max(answer["epoch"] for answer in answers.values())
+
+    store = next(iter(stores.values()))
+    epoch = max(answer["epoch"] for answer in answers.values())
     moved: Mapping[str, Any] = {}
-    if found.value:
-        record = LeadershipRecord(**found.value)
+    if stored.value:
+        record = LeadershipRecord(**stored.value)
         if record.store == store and record.epoch >= epoch and record.in_sync and not force:
             raise ConfigError(
                 f"there is nothing to recover: etcd knows this store, and {' or '.join(record.in_sync)} may lead. If "
                 "their disks are lost, --force lets another host lead; records that only they had are lost as well"
             )
-        epoch, moved = max(epoch, record.epoch), record.moved
+        epoch = max(epoch, record.epoch)
+        moved = record.moved
+
     leader = next(iter(answers.values()))["copy"]
     return LeadershipRecord(epoch + EPOCHS_AHEAD, leader, [], new_term(), store, moved=moved)
 
 
-def _write(etcd: Etcd, found: VersionedValue, record: LeadershipRecord) -> VersionedValue:
-    is_written, now = etcd.replace(RECORD, found, record.to_write())
+def _write(etcd: Etcd, stored: VersionedValue, record: LeadershipRecord) -> VersionedValue:
+    is_written, written = etcd.replace(RECORD, stored, record.to_write())
     if not is_written:
         raise ConfigError(
             "another process changed the record in etcd concurrently: check `kafkalite cluster status`, and try again"
         )
-    return now
+    return written
 
 
 def _tail(member: ClusterMember, record: LeadershipRecord) -> _Tail | None:
@@ -127,6 +138,8 @@ def _tail(member: ClusterMember, record: LeadershipRecord) -> _Tail | None:
             connection.send(greeting)
             answer = connection.receive()
             if answer.kind == TAIL and answer.json["copy"]:
-                return _Tail(answer.json["era"], answer.json["boundaries"][-1][0], member.name, answer.json["copy"])
+                tail = answer.json
+                end_position = tail["boundaries"][-1][0]
+                return _Tail(tail["era"], end_position, member.name, tail["copy"])
         clock.sleep(POLL_SECONDS)
     return None

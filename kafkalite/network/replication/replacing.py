@@ -36,6 +36,7 @@ def replace_host(members: Mapping[str, ClusterMember], name: str, etcd: Etcd, *,
             f"{new.secret.path} was not created for {new.host}: create a file that is, with `kafkalite cluster secret "
             f"FILE --peers … --from {new.secret.path}`, and pass that one"
         )
+
     _repeat(lambda: _move(members, new, etcd), "the record in etcd keeps changing")
     if is_own_etcd:  # a takeover must not have to wait for an election in etcd
         _repeat(lambda: _is_led_by_others(name, etcd), f"no other host has taken over from {name}")
@@ -43,6 +44,7 @@ def replace_host(members: Mapping[str, ClusterMember], name: str, etcd: Etcd, *,
 
 
 def _repeat(step: Callable[[], bool], problem: str) -> None:
+    """Call `step` until it returns True. After `STEP_TIMEOUT`, raise `KafkaTimeoutError` with `problem`."""
     deadline = Deadline(STEP_TIMEOUT)
     while not deadline.passed():
         try:
@@ -55,53 +57,62 @@ def _repeat(step: Callable[[], bool], problem: str) -> None:
 
 
 def _move(members: Mapping[str, ClusterMember], new: ClusterMember, etcd: Etcd) -> bool:
-    (found,) = etcd.get(RECORD)
-    if found.value is None:
+    """Record the host's new address in etcd. Return False if another process changed the record first."""
+    (stored,) = etcd.get(RECORD)
+    if stored.value is None:
         raise ConfigError("etcd has no record of a replicated store: check --peers and --etcd")
-    record = LeadershipRecord(**found.value)
+    record = LeadershipRecord(**stored.value)
     if record.moved.get(new.name) == [new.host, new.port]:
         return True
+
     rest = [copy for copy in record.in_sync if host_of(copy) != new.name]
     answers = {name: request_status(member) for name, member in members.items() if name != new.name}
-    live = [
-        copy for copy in rest if (one := answers.get(host_of(copy), {})).get("copy") == copy and not one["is_damaged"]
-    ]
+    live = []
+    for copy in rest:
+        answer = answers.get(host_of(copy), {})
+        if answer.get("copy") == copy and not answer["is_damaged"]:
+            live.append(copy)
     if len(live) < MIN_IN_SYNC:
         raise NotEnoughReplicasError(
             f"without {new.name}, the intact in-sync replicas that answer are {', '.join(live) or 'none'}, and "
             f"{MIN_IN_SYNC} are needed: start the other hosts, and wait until `kafkalite cluster status` shows them in "
             "sync. If another host is lost too, replace that one first"
         )
+
     running = answers[host_of(live[0])]["members"]
     _check_addresses(members, new, running)
-    wanted = record._replace(in_sync=rest, moved={**record.moved, new.name: [new.host, new.port]})
-    return etcd.replace(RECORD, found, wanted.to_write())[0]
+    updated = record._replace(in_sync=rest, moved={**record.moved, new.name: [new.host, new.port]})
+    is_written, _ = etcd.replace(RECORD, stored, updated.to_write())
+    return is_written
 
 
 def _check_addresses(
     members: Mapping[str, ClusterMember], new: ClusterMember, running: Mapping[str, list[object]]
 ) -> None:
     """Raise `ConfigError` unless the address of `new` is the only difference from the hosts that are `running`."""
-    changed = {name for name, one in members.items() if running.get(name) != [one.host, one.port]}
+    changed = {name for name, member in members.items() if running.get(name) != [member.host, member.port]}
     if changed != {new.name} or members.keys() != running.keys():
-        now = ",".join(f"{name}={host}:{port}" for name, (host, port) in running.items())
+        peers = ",".join(f"{name}={host}:{port}" for name, (host, port) in running.items())
         raise ConfigError(
-            f"the hosts are {now}: in --peers, change the address of {new.name} and nothing else. A machine at the "
+            f"the hosts are {peers}: in --peers, change the address of {new.name} and nothing else. A machine at the "
             "same address needs no command: start it with an empty directory"
         )
 
 
+def _read_record(etcd: Etcd) -> LeadershipRecord:
+    (stored,) = etcd.get(RECORD)
+    return LeadershipRecord(**stored.value)
+
+
 def _is_led_by_others(name: str, etcd: Etcd) -> bool:
-    record = LeadershipRecord(**etcd.get(RECORD)[0].value)
+    record = _read_record(etcd)
     return host_of(record.leader) != name or record.leader in record.in_sync  # the new host may lead by now
 
 
 def _remove_from_etcd(members: Mapping[str, ClusterMember], name: str, etcd: Etcd) -> bool:
     """Remove the old host's member. One that was added but has never run has no name."""
-    current = {
-        one.etcd_peer for one in LeadershipRecord(**etcd.get(RECORD)[0].value).with_current_addresses(members).values()
-    }
+    current_urls = {host.etcd_peer for host in _read_record(etcd).with_current_addresses(members).values()}
     for member in etcd.call("cluster/member/list", {})["members"]:
-        if member.get("name", name) == name and current.isdisjoint(member["peerURLs"]):
+        if member.get("name", name) == name and current_urls.isdisjoint(member["peerURLs"]):
             etcd.call("cluster/member/remove", {"ID": member["ID"]})
     return True

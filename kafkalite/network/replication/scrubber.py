@@ -2,6 +2,8 @@
 
 A follower never reads what it has written, so damage would otherwise stay unnoticed until that replica leads. The first
 pass runs at full speed, and so does one after `verify_now`. All others are throttled.
+
+A segment consists of frames. Each frame has the chain, or running checksum, of the frame before it.
 """
 
 import threading
@@ -69,7 +71,8 @@ class Scrubber:
                 if not is_urgent:
                     self._wakeup.wait(size / BYTES_PER_SECOND)
         except CorruptRecordError as error:
-            is_new, self.damage = not self.damage, str(error)
+            is_new = not self.damage
+            self.damage = str(error)
             if is_new:
                 log().error("%s is damaged: %s", self._engine.place.path, self.damage, exc_info=error)
                 self._on_damage()
@@ -88,41 +91,56 @@ def verify(engine: Engine, only: int | None = None) -> Iterator[int]:
     with engine.current_location().journal(engine.journal.store_id) as journal:  # no file is cached
         parts = partial(current_parts, engine.positions, engine.journal)
         for part in parts():
+            if only is not None and part.header.number != only:
+                continue
             try:
-                yield from _verify_segment(journal, part) if only in (None, part.header.number) else ()
+                yield from _verify_segment(journal, part)
             except CorruptRecordError:
                 try:
                     sum(_verify_segment(journal, part))
                 except CorruptRecordError:
-                    if any(one.header.number == part.header.number for one in parts()):
+                    if any(current.header.number == part.header.number for current in parts()):
                         raise
 
 
 def _verify_segment(journal: Journal, part: SegmentToCopy) -> Iterator[int]:
     """Follow the chain of a segment's frames. It uses no memory map, where a read error would kill the process."""
     header = part.header
-    at, chain, data, start = segment.HEADER_SIZE, header.checksum, b"", 0
     try:
         fd, _, _held = journal.segments.open(header.number, write=False)
     except FileNotFoundError:
         raise CorruptRecordError(f"segment {header.number} is missing") from None
-    while at < part.end:
-        position = segment.position_of(header.number, at)
-        found = frame.decode(data, at - start, position)
-        if found is None:
-            data, start = _read_frames(fd, at, part.end), at
-            found = frame.decode(data, 0, position)
-            yield len(data)
-        if found is None or found.previous != chain:
-            raise CorruptRecordError(f"the frame at byte {at} of segment {header.number} cannot be read or verified")
-        at, chain = at + found.end - position, found.chain
+
+    offset = segment.HEADER_SIZE
+    chain = header.checksum
+    chunk = b""
+    chunk_offset = 0
+    while offset < part.end:
+        position = segment.position_of(header.number, offset)
+        decoded = frame.decode(chunk, offset - chunk_offset, position)
+        if decoded is None:
+            chunk = _read_frames(fd, offset, part.end)
+            chunk_offset = offset
+            decoded = frame.decode(chunk, 0, position)
+            yield len(chunk)
+        if decoded is None or decoded.previous != chain:
+            raise CorruptRecordError(
+                f"the frame at byte {offset} of segment {header.number} cannot be read or verified"
+            )
+        offset += decoded.end - position
+        chain = decoded.chain
 
 
-def _read_frames(fd: int, at: int, end: int) -> bytes:
-    """Return a chunk that includes the whole frame at byte `at`; empty if the disk cannot read it."""
+def _read_frames(fd: int, offset: int, end: int) -> bytes:
+    """Return a chunk that includes the whole frame at `offset`; empty if the disk cannot read it."""
     try:
-        data = disk.read(fd, min(CHUNK_BYTES, end - at), at)
-        size = frame.padded_size(frame.HEAD.unpack_from(data)[5]) if len(data) >= frame.HEAD.size else 0
-        return disk.read(fd, size, at) if len(data) < size <= end - at else data
+        chunk = disk.read(fd, min(CHUNK_BYTES, end - offset), offset)
+        if len(chunk) < frame.HEAD.size:
+            return chunk
+        *_, batch_length, _durable, _previous = frame.HEAD.unpack_from(chunk)
+        frame_size = frame.padded_size(batch_length)
+        if len(chunk) < frame_size <= end - offset:
+            return disk.read(fd, frame_size, offset)
     except StoreFailedError:
         return b""
+    return chunk

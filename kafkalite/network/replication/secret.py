@@ -29,9 +29,15 @@ DAYS: Final = 36_500
 BEGIN: Final = "-----BEGIN CERTIFICATE-----"
 _CERTIFICATE: Final = re.compile(rf"{BEGIN}[^-]*-----END CERTIFICATE-----\s*")
 _NEW_AUTHORITY: Final = (
-    "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", str(DAYS),
-    "-subj", "/CN=kafkalite authority", "-addext", "keyUsage=critical,keyCertSign",
-    "-addext", "basicConstraints=critical,CA:TRUE,pathlen:0", "-addext", "subjectKeyIdentifier=hash",
+    "req", "-x509",
+    "-newkey", "ec",
+    "-pkeyopt", "ec_paramgen_curve:P-256",
+    "-nodes",
+    "-days", str(DAYS),
+    "-subj", "/CN=kafkalite authority",
+    "-addext", "keyUsage=critical,keyCertSign",
+    "-addext", "basicConstraints=critical,CA:TRUE,pathlen:0",
+    "-addext", "subjectKeyIdentifier=hash",
 )  # fmt: skip
 _EXTENSIONS: Final = (
     "keyUsage=critical,digitalSignature\nbasicConstraints=critical,CA:FALSE\nauthorityKeyIdentifier=keyid:always\n"
@@ -87,7 +93,10 @@ class Secret:
         """Return whether the certificate names this address, which etcd and Kafka clients check when they connect."""
         checking = ssl.create_default_context(cadata=self.certificate)
         checking.verify_flags = ssl.VERIFY_DEFAULT
-        to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+
+        # A handshake in memory has OpenSSL compare the names, exactly as it does for a real client.
+        to_client = ssl.MemoryBIO()
+        to_server = ssl.MemoryBIO()
         client = checking.wrap_bio(to_client, to_server, server_hostname=host)
         server = self.for_clients().wrap_bio(to_server, to_client, server_side=True)
         try:
@@ -108,43 +117,55 @@ def make_secret(name: str, hosts: Iterable[str], source: Secret | None = None) -
     path = Path(name)
     if path.exists():
         raise ConfigError(f"{path} exists: copy it to the other hosts, or choose another name for the new secret")
+
     names = ",".join(sorted({f"{_kind(host)}:{host}" for host in hosts}))
     with tempfile.TemporaryDirectory(dir=path.parent) as directory:
-        key, authority, extensions = (Path(directory, one) for one in ("key", "authority", "extensions"))
+        key = Path(directory, "key")
+        authority = Path(directory, "authority")
+        extensions = Path(directory, "extensions")
         if source is None:
             _openssl(path, *_NEW_AUTHORITY, "-keyout", str(key), "-out", str(authority))
         else:
             key.write_text(source.path.read_text(encoding="ascii").partition(BEGIN)[0], encoding="ascii")
             authority.write_text(BEGIN + source.certificate.rpartition(BEGIN)[2], encoding="ascii")
+
         extensions.write_text(f"subjectAltName={names}\n{_EXTENSIONS}", encoding="utf-8")
         request = _openssl(path, "req", "-new", "-key", str(key), "-subj", "/CN=kafkalite")
         signed = _openssl(
-            path, "x509", "-req", "-sha256", "-CA", str(authority), "-CAkey", str(key), "-days", str(DAYS),
-            "-set_serial", f"0x01{disk.random_bytes(8).hex()}", "-extfile", str(extensions), given=request,
+            path, "x509", "-req", "-sha256",
+            "-CA", str(authority),
+            "-CAkey", str(key),
+            "-days", str(DAYS),
+            "-set_serial", f"0x01{disk.random_bytes(8).hex()}",
+            "-extfile", str(extensions),
+            stdin=request,
         )  # fmt: skip
+
         key.chmod(0o600)
         with key.open("a", encoding="ascii") as file:
             file.write(signed + authority.read_text(encoding="ascii"))
         key.rename(path)
+
     certificate = path.with_name(f"{path.stem}-certificate.pem")
     certificate.unlink(missing_ok=True)  # it may be a link
     certificate.write_text(Secret(path).certificate, encoding="ascii")
     return certificate
 
 
-def _openssl(path: Path, *arguments: str, given: str = "") -> str:
+def _openssl(path: Path, *arguments: str, stdin: str = "") -> str:
     """Run one step of the creation of `path`, and return its output."""
     program = shutil.which("openssl")
     if program is None:
         raise ConfigError("`openssl`, which creates the secret, is not installed: install it, or use another machine")
     command = [program, *arguments]
-    done = subprocess.run(command, input=given, capture_output=True, text=True, check=False)  # noqa: S603  (no shell)
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)  # noqa: S603  (no shell)
     if done.returncode:
         raise ConfigError(f"openssl could not create {path}: {' '.join(done.stderr.split())}")
     return done.stdout
 
 
 def _kind(host: str) -> str:
+    """Return the type of an address in a certificate's subjectAltName."""
     try:
         ip_address(host)
     except ValueError:

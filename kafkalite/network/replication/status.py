@@ -29,11 +29,11 @@ class HostStatus(NamedTuple):
 
 def request_cluster_status(address: str, secret: Secret | None = None) -> dict[str, dict[str, Any]]:
     """Return the status of every host, given the address of one; it is empty for a host that does not respond."""
-    (given,) = parse_peers(f"given={address}", secret).values()
-    first = request_status(given)
+    (member,) = parse_peers(f"given={address}", secret).values()
+    first = request_status(member)
     if not first:
         raise KafkaTimeoutError(
-            f"no host answers at {given.bootstrap}: pass the address of another one, and the --secret that the hosts "
+            f"no host answers at {member.bootstrap}: pass the address of another one, and the --secret that the hosts "
             "use"
         )
     return {
@@ -50,27 +50,41 @@ def request_status(member: ClusterMember, timeout: float = TIMEOUT) -> dict[str,
 
 
 def _request_status(member: ClusterMember, timeout: float = TIMEOUT) -> dict[str, Any]:
-    with contextlib.closing(connect(member.replication, timeout, member.secret)) as asked:
-        asked.send(Message(STATUS))
-        return dict(asked.receive().json)
+    with contextlib.closing(connect(member.replication, timeout, member.secret)) as connection:
+        connection.send(Message(STATUS))
+        return dict(connection.receive().json)
 
 
 def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
     """Summarize the responses. A host is in sync only if it responds, is intact, and follows the latest leader."""
     epoch = max((answer.get("epoch") or 0 for answer in answers.values()), default=0)
-    leader = next((one for one in answers.values() if one.get("role") == "leader" and one["epoch"] == epoch), None)
+    leaders = (answer for answer in answers.values() if answer.get("role") == "leader" and answer["epoch"] == epoch)
+    leader = next(leaders, None)
     copies = () if leader is None else leader["copies_in_sync"]
-    leading = next((name for name, answer in answers.items() if answer is leader), "")
+    leader_name = next((name for name, answer in answers.items() if answer is leader), "")
     versions = {name: versions_in(answer) for name, answer in answers.items() if answer}
+
     rows = []
     for name, answer in answers.items():
         role = answer.get("role", "does not answer")
         if role == "leader" and answer is not leader:
             role = "former leader"
         in_sync = answer.get("copy") in copies and not answer["is_damaged"]
-        lag = "" if in_sync else "no host leads" if leader is None else "not in sync"
-        mismatch = incompatibility({host: versions[host] for host in (name, leading) if host in versions})
-        problem = mismatch or answer.get("problem") or lag if answer else "unreachable"
+        mismatch = incompatibility({host: versions[host] for host in (name, leader_name) if host in versions})
+
+        if not answer:
+            problem = "unreachable"
+        elif mismatch:
+            problem = mismatch
+        elif answer.get("problem"):
+            problem = answer["problem"]
+        elif in_sync:
+            problem = ""
+        elif leader is None:
+            problem = "no host leads"
+        else:
+            problem = "not in sync"
+
         version = str(versions[name]) if answer else None
         rows.append(HostStatus(name, role, in_sync, answer.get("epoch"), answer.get("published"), version, problem))
     return rows
@@ -78,16 +92,19 @@ def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
 
 def peer_problems(members: Mapping[str, ClusterMember], me: str) -> list[str]:
     """Return, for each other host that this one cannot work with, the reason."""
-    found = []
-    expected = [[name, [one.host, one.port]] for name, one in members.items()]
+    problems = []
+    expected = [[name, [member.host, member.port]] for name, member in members.items()]
     for name, member in members.items():
+        if name == me:
+            continue
         try:
-            if name != me and [list(one) for one in _request_status(member).get("members", {}).items()] != expected:
-                found.append(f"{name} runs with different --peers")
+            its_members = _request_status(member).get("members", {})
+            if [list(entry) for entry in its_members.items()] != expected:
+                problems.append(f"{name} runs with different --peers")
         except (OSError, ValueError) as error:
             is_connected = isinstance(error, (ssl.SSLError, ConnectionError, ValueError))
             if is_connected and not isinstance(error, ConnectionRefusedError):
-                found.append(f"{name} refuses this host: start both with the same --secret")
+                problems.append(f"{name} refuses this host: start both with the same --secret")
             else:
-                found.append(f"{name} does not answer at {member.host}, port {member.replication[1]} ({error})")
-    return found
+                problems.append(f"{name} does not answer at {member.host}, port {member.replication[1]} ({error})")
+    return problems

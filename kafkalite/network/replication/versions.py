@@ -35,9 +35,9 @@ def own_versions() -> dict[str, Any]:
     return HostVersions(__version__, PROTOCOL, MIN_PROTOCOL, FORMAT_VERSION)._asdict()
 
 
-def versions_in(facts: Mapping[str, Any]) -> HostVersions:
+def versions_in(body: Mapping[str, Any]) -> HostVersions:
     """Return the versions in a message's body. Fields that a later release added are ignored."""
-    sent = dict(facts.get("versions", {}))
+    sent = dict(body.get("versions", {}))
     return HostVersions(**{name: sent[name] for name in HostVersions._fields if name in sent})
 
 
@@ -53,6 +53,6 @@ def incompatibility(hosts: Mapping[str, HostVersions]) -> str:
     return ""
 
 
-def refusal(me: str, peer: str, facts: Mapping[str, Any]) -> str:
+def refusal(me: str, peer: str, body: Mapping[str, Any]) -> str:
     """Return why this host cannot replicate with the peer that sent a message; empty if it can."""
-    return incompatibility({f"host {me}": HostVersions(**own_versions()), f"host {peer}": versions_in(facts)})
+    return incompatibility({f"host {me}": HostVersions(**own_versions()), f"host {peer}": versions_in(body)})

@@ -7,7 +7,8 @@ that does not succeed.
 It writes and flushes only at its start, after the process has tried to write to the journal, and until a failed attempt
 succeeds. So an idle replica leaves its disk alone, and a fault of that disk shows with the next commit.
 
-It also notices a purge in the journal, and has the cleaner do this replica's part of it.
+It also notices when the journal asks for a purge, which erases deleted data from the disk, and has the cleaner do this
+replica's part of it.
 """
 
 import threading
@@ -42,6 +43,7 @@ class Watchdog:
         self.purged = 0
         """The last purge that this replica has completed."""
         self._purge_at = 0.0
+        """When the cleaner may be started again for an unfinished purge."""
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="kafkalite-watchdog", daemon=True)
         self._thread.start()
@@ -52,7 +54,12 @@ class Watchdog:
 
     def _stalled_seconds(self) -> float:
         since = self._since
-        return 0.0 if since is None else clock.monotonic() - (since if self._error else max(since, self._progress_at))
+        if since is None:
+            return 0.0
+        now = clock.monotonic()
+        if self._error:
+            return now - since
+        return now - max(since, self._progress_at)
 
     @property
     def problem(self) -> str:
@@ -78,8 +85,8 @@ class Watchdog:
             self.refused_bytes = 0
 
     def _check_purge(self, is_cleaning: threading.Lock) -> None:
-        wanted, self.purged = purge.progress_of(self._engine)
-        if wanted <= self.purged:
+        requested, self.purged = purge.progress_of(self._engine)
+        if requested <= self.purged:
             self._purge_at = 0.0
         elif clock.monotonic() >= self._purge_at and is_cleaning.acquire(blocking=False):
             self._purge_at = clock.monotonic() + PURGE_RETRY_SECONDS
@@ -87,15 +94,23 @@ class Watchdog:
 
     def _run(self) -> None:
         is_cleaning = threading.Lock()
-        written, write_count, checks_left = 0, -1, 0
+        last_transaction = 0
+        checked_write_count = -1
+        checks_left = 0  # how many more checks write to the disk
+
         while not self._closing.wait(CHECK_SECONDS):
-            is_in_doubt, self._since = self._since is not None, self._since or clock.monotonic()
+            is_in_doubt = self._since is not None
+            if not self._since:
+                self._since = clock.monotonic()
+
             try:
                 self._check_purge(is_cleaning)
-                before, written = written, self._engine.last_transaction()
-                if written != before:  # many short transactions in a row can keep this thread from the locks
+                previous_transaction = last_transaction
+                last_transaction = self._engine.last_transaction()
+                if last_transaction != previous_transaction:
+                    # Many short transactions in a row can keep this thread from the locks, which is no stall.
                     self.record_progress()
-                if is_in_doubt or self._engine.journal.write_count != write_count:
+                if is_in_doubt or self._engine.journal.write_count != checked_write_count:
                     checks_left = CHECKS_AFTER_WORK
                 self._engine.check_disk(CHECK_SECONDS, writes=checks_left > 0)
                 self._check_room()
@@ -108,6 +123,8 @@ class Watchdog:
             except (KafkaliteError, OSError):
                 self._error = "its writes fail: check the disk and the kernel log"
             else:
-                self._since, self._error = None, ""
-                write_count = self._engine.journal.write_count if checks_left else write_count  # a check writes too
-                checks_left = max(0, checks_left - 1)
+                self._since = None
+                self._error = ""
+                if checks_left:
+                    checked_write_count = self._engine.journal.write_count  # The check itself has written too.
+                    checks_left -= 1
