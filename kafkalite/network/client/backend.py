@@ -58,6 +58,7 @@ def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[s
     descriptors.fill_standard()
     cluster = KafkaCluster(url, settings)
     cluster.connect()
+
     connection = ClusterConnection(hosts_of(url), settings)
     try:
         versions = connection.versions(settings["socket_connection_setup_timeout_ms"] / 1000)
@@ -67,6 +68,7 @@ def open_remote(url: str, settings: Mapping[str, Any], store_settings: Mapping[s
     cluster.is_kafkalite = COMMIT.key in versions
     cluster.offers_consumer_protocol = 1 in versions.get(CONSUMER_GROUP_HEARTBEAT.key, ())  # 0 was early access
     cluster.offers_share_groups = SHARE_FETCH_VERSION in versions.get(SHARE_FETCH.key, ())
+
     backend = RemoteBackend(cluster, connection, partial(open_remote, url, settings, {}))
     try:
         if cluster.is_kafkalite:
@@ -91,8 +93,10 @@ class RemoteBackend:
     try_lookup = None
 
     def __init__(self, cluster: KafkaCluster, connection: ClusterConnection, opener: Callable[[], Backend]) -> None:
-        server = cluster.server = connection if cluster.is_kafkalite else None
-        self.identity = self._cluster = cluster
+        server = connection if cluster.is_kafkalite else None
+        cluster.server = server
+        self._cluster = cluster
+        self.identity = cluster
         self.location = cluster.name
         self.topics: Topics = KafkaTopics(cluster, connection) if server is None else ServerTopics(server)
         kafka_admin = KafkaAdmin(cluster, self.topics, connection)
@@ -101,8 +105,9 @@ class RemoteBackend:
         self._server = server
         self._opener = opener
         self._transactional: Recent[str, TransactionalClients] = Recent(MAX_UNUSED_CLAIMS)
+        """The clients of the transactional ids that this handle uses on Apache Kafka. Its producers share them."""
         self._claims: Recent[str, SharedClaim] = Recent(MAX_UNUSED_CLAIMS)
-        """This handle's claims of transactional ids, on a cluster and on a server. Its producers share them."""
+        """The transactional ids that this handle has claimed on a server. Its producers share them."""
 
     @property
     def is_open(self) -> bool:
@@ -133,6 +138,7 @@ class RemoteBackend:
             if name is not None and (claim is None or claim.is_fenced):
                 claim = self._claims.add(name, SharedClaim())
             return CommitWriter(self._server, settings, claim)
+
         clients = self._transactional.get(name)
         if clients is None or clients.is_fenced():
             clients = TransactionalClients(self._cluster, settings)

@@ -4,8 +4,11 @@ One broker of a kafkalite cluster leads all partitions, and Metadata names it as
 A `BrokerLink` is one socket with one request in flight. A `ClusterConnection` keeps idle links, so that threads do not
 wait for each other. It holds no lock, and a forked child opens its own links.
 
-A request may take long while its broker is well. So a link that hears nothing asks on another one who leads, and gives
-up if that is another broker, or if nobody confirms its own for `SILENCE_TIMEOUT`.
+A healthy broker may take long to respond. So a link that receives nothing *probes*: it asks on another link who leads.
+It gives up if that is another broker, or if nobody confirms its own for `SILENCE_TIMEOUT`.
+
+The extension APIs are the requests that only kafkalite has. `calls.allowance()` is the number of seconds that the
+application's current call may still spend on the network; it limits every wait here.
 """
 
 import contextlib
@@ -74,6 +77,9 @@ RECEIVE_BYTES: Final = 1 << 20
 SESSION_SHARE: Final = 0.75
 """A link is replaced after this share of its login's lifetime (KIP-368)."""
 METADATA_VERSION: Final = 4
+OFFSET_FETCH_VERSION: Final = 5
+FIND_COORDINATOR_VERSION: Final = 2
+SASL_VERSION: Final = 1
 METADATA_MAX_AGE: Final = 5.0
 """Seconds after which a client of several brokers asks for their addresses again: a host may have been replaced."""
 _SIZE: Final = Layout(">i")
@@ -107,7 +113,7 @@ class BrokerLink:
     ) -> Any:
         """Send a request and return its response. Raises `OSError` if either is lost or late.
 
-        `silence` is how long even a broker that is well may take, in seconds. After that, this link must be broken.
+        `silence` is how long even a healthy broker may take, in seconds. After that, this link counts as broken.
         """
         self._correlation_id = (self._correlation_id + 1) % 2**31
         is_flexible = version >= api.flexible
@@ -116,15 +122,21 @@ class BrokerLink:
         )
         chunks = [*encode(header, 0, is_flexible=is_flexible), *encode(request, version, is_flexible=is_flexible)]
         unsent = memoryview(b"".join([_SIZE.pack(sum(map(len, chunks))), *chunks]))
+
         self._cutoff = Deadline(calls.allowance())
         silence += len(unsent) / MIN_RATE  # the leader replicates a commit before it responds
         while unsent:
-            unsent = unsent[self._transfer(self._socket.send, unsent[:RECEIVE_BYTES], deadline, silence) :]
+            sent_bytes = self._transfer(self._socket.send, unsent[:RECEIVE_BYTES], deadline, silence)
+            unsent = unsent[sent_bytes:]
+
         (size,) = _SIZE.unpack(self._receive(_SIZE.size, deadline, silence))
         if not _SIZE.size <= size <= MAX_RESPONSE_BYTES:
             raise ConnectionError(f"the broker announced a response of {size} bytes: check security_protocol")
         frame = self._receive(size, deadline, silence)
-        prefix = _SIZE.pack(self._correlation_id) + (b"\0" if is_flexible and api is not API_VERSIONS else b"")
+
+        prefix = _SIZE.pack(self._correlation_id)
+        if is_flexible and api is not API_VERSIONS:
+            prefix += b"\0"  # A flexible header ends with its number of tagged fields.
         try:
             if not frame.startswith(prefix):
                 raise ValueError("it has an unexpected header")
@@ -148,29 +160,39 @@ class BrokerLink:
     def _receive(self, size: int, deadline: Deadline, silence: float) -> bytes:
         parts = []
         while size:
-            parts.append(self._transfer(self._socket.recv, min(size, RECEIVE_BYTES), deadline, silence))
-            if not parts[-1]:
+            part = self._transfer(self._socket.recv, min(size, RECEIVE_BYTES), deadline, silence)
+            if not part:
                 raise ConnectionError("the broker closed the connection")
-            size -= len(parts[-1])
-            self._cutoff = Deadline(min(calls.allowance(), self._cutoff.left() + len(parts[-1]) / MIN_RATE))
+            parts.append(part)
+            size -= len(part)
+            self._cutoff = Deadline(min(calls.allowance(), self._cutoff.left() + len(part) / MIN_RATE))
         return b"".join(parts)
 
     def _transfer(self, move: Callable[[Any], T], argument: object, deadline: Deadline, silence: float) -> T:
         """Send or receive some bytes, and wait for that as long as the broker leads."""
         end = Deadline(min(silence, deadline.left(), self._cutoff.left()))
-        probe = self.probe if silence >= SILENCE_TIMEOUT else None  # a probe's own requests have less
-        unconfirmed, pause = Deadline(SILENCE_TIMEOUT if probe else None), Deadline(PROBE_SECONDS)
+        # A probe's own requests allow a shorter silence, so they do not probe in turn.
+        probe = self.probe if silence >= SILENCE_TIMEOUT else None
+        unconfirmed = Deadline(SILENCE_TIMEOUT if probe else None)
+        next_probe = Deadline(PROBE_SECONDS)
+
         while True:
-            self._socket.settimeout(_seconds(end, min(pause.left(), unconfirmed.left()) or BACKOFF.initial))
+            wait_seconds = min(next_probe.left(), unconfirmed.left())
+            if not wait_seconds:
+                wait_seconds = BACKOFF.initial  # A timeout of 0 would make the socket non-blocking.
+            self._socket.settimeout(_seconds(end, wait_seconds))
             try:
                 return move(argument)
             except TimeoutError as error:
                 interrupts.reraise()
-                if error.errno or unconfirmed.passed():  # with a number, TCP has given up
+                if error.errno or unconfirmed.passed():  # An errno means that TCP itself has given up.
                     raise
-            pause = Deadline(PROBE_SECONDS)
-            if probe and not end.passed() and probe(self, Deadline(min(SETUP_TIMEOUT, end.left(), unconfirmed.left()))):
-                unconfirmed = Deadline(SILENCE_TIMEOUT)
+
+            next_probe = Deadline(PROBE_SECONDS)
+            if probe and not end.passed():
+                probe_deadline = Deadline(min(SETUP_TIMEOUT, end.left(), unconfirmed.left()))
+                if probe(self, probe_deadline):
+                    unconfirmed = Deadline(SILENCE_TIMEOUT)
 
 
 class ClusterConnection:
@@ -189,14 +211,19 @@ class ClusterConnection:
         self.in_doubt: dict[tuple[int, int], tuple[int, int]] = {}
         """For `native.commit`: by producer id and epoch, the attempts and leader epoch of each unresolved commit."""
         self._settings = settings
-        hosts = [one.rpartition(":") for one in bootstrap.split(",")]
+
+        hosts = [address.rpartition(":") for address in bootstrap.split(",")]
         self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]
         self._brokers = self._seeds
         self._metadata_expiry = Deadline(None)
-        self._next_check = self._next_spare = Deadline(0)
+        self._next_check = Deadline(0)
+        """When `recent_leader` may look up the leader again."""
+        self._next_spare = Deadline(0)
+        """When `_new_link` may start another thread that opens a link."""
         self._turns = count()
         self._avoided: dict[Address, Deadline] = {}
         """Brokers that have not responded since the last attempt to reach them. Others are tried first for a while."""
+
         self._tls = _tls_context(settings) if "SSL" in settings["security_protocol"] else None
         self._is_closed = False
         self._idle: list[tuple[int, BrokerLink]] = []
@@ -210,8 +237,7 @@ class ClusterConnection:
             AuthenticationError: The credentials are wrong, or the broker's certificate is not trusted.
             KafkaTimeoutError: No broker responded within `timeout` seconds.
         """
-        found = self.call_any(API_VERSIONS, ApiVersionsRequest(), 0, timeout)
-        return {one.api_key: range(one.min_version, one.max_version + 1) for one in found.api_keys}
+        return _offered_versions(self.call_any(API_VERSIONS, ApiVersionsRequest(), 0, timeout))
 
     def call_any(self, api: Api, request: Struct, version: int, timeout: float | None = DEFAULT_TIMEOUT) -> Any:
         """Send an idempotent request to any broker of kafkalite or Apache Kafka. Raises as `versions` does."""
@@ -251,6 +277,7 @@ class ClusterConnection:
                 if isinstance(failure, NotLeaderError):
                     raise failure
                 retries.error = None
+
             if retries.error is None:
                 if failure is not None:
                     raise failure
@@ -270,6 +297,7 @@ class ClusterConnection:
             raise TimeoutError("timed out")
         pid = disk.process_id()
         link = self._idle_link(pid) or self._new_link(deadline)
+
         try:
             self._busy[link] = pid
             self.check_open()
@@ -283,6 +311,7 @@ class ClusterConnection:
             raise
         finally:
             self._busy.pop(link, None)
+
         self._idle.append((pid, link))
         self._trim(0 if self._is_closed else MAX_IDLE_LINKS)
 
@@ -306,7 +335,8 @@ class ClusterConnection:
 
     def _confirms(self, waiting: BrokerLink, deadline: Deadline) -> bool:
         """Return whether a link's broker responds on another link. Raises `NotLeaderError` if it was deposed."""
-        address, leader = self._ask_leader(deadline), self.leader
+        address = self._ask_leader(deadline)
+        leader = self.leader  # Read it once, after the request: another thread may reset it.
         if leader is not None and leader.epoch > waiting.leader.epoch:
             raise NotLeaderError(f"the broker at {waiting.address} has been deposed")
         return address == waiting.address
@@ -326,13 +356,15 @@ class ClusterConnection:
 
         def attempt(deadline: Deadline) -> dict[tuple[str, int], str]:
             with contextlib.closing(self.open_coordinator(group_id, deadline)) as coordinator:
-                found = coordinator.call(OFFSET_FETCH, OffsetFetchRequest(group_id=group_id, topics=None), deadline, 5)
-                if found.error_code:
-                    raise ConnectionError(f"the group's coordinator is unavailable: error code {found.error_code}")
+                request = OffsetFetchRequest(group_id=group_id, topics=None)
+                response = coordinator.call(OFFSET_FETCH, request, deadline, OFFSET_FETCH_VERSION)
+                if response.error_code:
+                    raise ConnectionError(f"the group's coordinator is unavailable: error code {response.error_code}")
+                # librdkafka appends a NUL byte to the metadata that it commits.
                 return {
-                    (topic.name, one.partition_index): (one.metadata or "").removesuffix("\0")  # librdkafka adds one
-                    for topic in found.topics
-                    for one in topic.partitions
+                    (topic.name, partition.partition_index): (partition.metadata or "").removesuffix("\0")
+                    for topic in response.topics
+                    for partition in topic.partitions
                 }
 
         return Retries(self, DEFAULT_TIMEOUT).run(attempt)
@@ -351,11 +383,14 @@ class ClusterConnection:
                 link.interrupt()
 
     def _trim(self, kept: int) -> None:
+        """Close the oldest idle links, until only `kept` are left."""
         with contextlib.suppress(IndexError):  # another thread took the last one
             while len(self._idle) > kept:
-                self._idle.pop(0)[1].close()
+                _, link = self._idle.pop(0)
+                link.close()
 
     def _idle_link(self, pid: int) -> BrokerLink | None:
+        """Take an idle link of this process to the current leader, and close the outdated ones that come before it."""
         with contextlib.suppress(IndexError):
             while True:
                 owner, link = self._idle.pop()
@@ -377,7 +412,10 @@ class ClusterConnection:
             raise
 
     def _next_broker(self) -> Address:
-        brokers = [one for one in self._brokers if self._avoided.get(one, Deadline(0)).passed()] or self._brokers
+        """Return the brokers' addresses in turn. Skip those that have not responded, unless none has."""
+        brokers = [address for address in self._brokers if self._avoided.get(address, Deadline(0)).passed()]
+        if not brokers:
+            brokers = self._brokers
         return brokers[next(self._turns) % len(brokers)]
 
     def renew_login(self, link: BrokerLink, deadline: Deadline) -> None:
@@ -392,8 +430,9 @@ class ClusterConnection:
             if (leader := self._find_leader(link, deadline)) != link.address:
                 link.close()
                 link = self._open(leader, deadline)
+
             versions = link.call(API_VERSIONS, ApiVersionsRequest(), deadline, silence=SETUP_TIMEOUT)
-            offered = {one.api_key: range(one.min_version, one.max_version + 1) for one in versions.api_keys}
+            offered = _offered_versions(versions)
             if COMMIT.key not in offered:
                 raise UnsupportedError(f"{self.bootstrap} is not a kafkalite server, which this operation requires")
             if any(api.last not in offered.get(api.key, ()) for api in EXTENSIONS):
@@ -401,20 +440,26 @@ class ClusterConnection:
                     f"{self.bootstrap} runs another version of kafkalite, whose extension APIs this client "
                     f"({__version__}) cannot use: install the same version on both"
                 )
-            found = link.call(COMMIT, CommitRequest(commits=()), deadline)
-            if found.failure is not None:
-                raise error_of(found.failure)
+
+            # A request without commits returns the leader's epoch and limits.
+            report = link.call(COMMIT, CommitRequest(commits=()), deadline)
+            if report.failure is not None:
+                raise error_of(report.failure)
         except BaseException:
             link.close()
             raise
+
         link.probe = self._confirms
-        self.leader = link.leader = LeaderInfo(found.leader_epoch, found.max_commit_bytes, found.max_request_bytes)
+        link.leader = LeaderInfo(report.leader_epoch, report.max_commit_bytes, report.max_request_bytes)
+        self.leader = link.leader
         return link
 
     def open_coordinator(self, group_id: str, deadline: Deadline) -> BrokerLink:
         """Open a link to a group's coordinator in any Kafka cluster, which the caller closes. Raises `OSError`."""
         with contextlib.closing(self._open(self._next_broker(), deadline)) as link:
-            response = link.call(FIND_COORDINATOR, FindCoordinatorRequest(key=group_id), deadline, 2)
+            response = link.call(
+                FIND_COORDINATOR, FindCoordinatorRequest(key=group_id), deadline, FIND_COORDINATOR_VERSION
+            )
         if response.error_code:
             raise ConnectionError(f"the group's coordinator is unavailable: error code {response.error_code}")
         return self._open((response.host, response.port), deadline)
@@ -424,7 +469,7 @@ class ClusterConnection:
         request = MetadataRequest(topics=(), allow_auto_topic_creation=False)
         metadata = link.call(METADATA, request, deadline, METADATA_VERSION, SETUP_TIMEOUT)
         self._avoided.pop(link.address, None)
-        addresses = {one.node_id: (one.host, one.port) for one in metadata.brokers}
+        addresses = {broker.node_id: (broker.host, broker.port) for broker in metadata.brokers}
         self._brokers = list(dict.fromkeys([*self._seeds, *addresses.values()]))
         self._metadata_expiry = Deadline(METADATA_MAX_AGE if len(addresses) > 1 else None)
         if metadata.controller_id not in addresses:
@@ -444,6 +489,7 @@ class ClusterConnection:
                 raise ConnectionError(f"the broker address {address!r:.300} is not valid") from error
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+
             if self._tls is not None:
                 try:
                     with network.starting_tls():
@@ -454,6 +500,7 @@ class ClusterConnection:
                         f"the certificate of {address[0]}:{address[1]} is not trusted ({error.verify_message}): check "
                         "ssl_ca_location and the host name"
                     ) from error
+
             link = BrokerLink(address, connected, self._settings["client_id"])
             if "SASL" in self._settings["security_protocol"]:
                 self._authenticate(link, deadline)
@@ -461,10 +508,13 @@ class ClusterConnection:
         return link
 
     def _authenticate(self, link: BrokerLink, deadline: Deadline) -> None:
-        mechanism, name, password = (self._settings[f"sasl_{one}"] for one in ("mechanism", "username", "password"))
+        mechanism = self._settings["sasl_mechanism"]
+        name = self._settings["sasl_username"]
+        password = self._settings["sasl_password"]
         if name is None or password is None:
             raise ConfigError("SASL requires sasl_username and sasl_password: set both")
-        offered = link.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism), deadline, 1)
+
+        offered = link.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism), deadline, SASL_VERSION)
         if offered.error_code and not offered.mechanisms:
             raise AuthenticationError(
                 f"{self.bootstrap} does not use SASL: connect without sasl_username, or add a user"
@@ -475,7 +525,7 @@ class ClusterConnection:
             )
 
         def exchange(message: bytes) -> bytes:
-            response = link.call(SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message), deadline, 1)
+            response = link.call(SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message), deadline, SASL_VERSION)
             if response.error_code:
                 raise AuthenticationError(f"{self.bootstrap} refused the login of {name!r}: {response.error_message}")
             if response.session_lifetime_ms:
@@ -493,7 +543,8 @@ class Retries:
         self._cutoff = Deadline(calls.allowance())
         self.error: BaseException | None = None
         self._connection = connection
-        self._failures, self._delay = 0, 0.0  # the first retry is immediate
+        self._failures = 0
+        self._delay = 0.0  # The first retry is immediate.
 
     def __enter__(self) -> None:
         pass
@@ -532,7 +583,13 @@ class Retries:
             )
 
 
+def _offered_versions(response: Any) -> dict[int, range]:
+    """Return the versions of each API in an ApiVersions response, by key."""
+    return {api.api_key: range(api.min_version, api.max_version + 1) for api in response.api_keys}
+
+
 def _seconds(deadline: Deadline, limit: float) -> float:
+    """Return the seconds left, but at most `limit`. Raise `TimeoutError` if there are none."""
     left = deadline.left()
     if not left:
         raise TimeoutError("timed out")

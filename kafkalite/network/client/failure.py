@@ -92,13 +92,16 @@ def unsupported(what: str, instead: str) -> UnsupportedError:
 
 def failure(error: KafkaError | KafkaException, what: str) -> KafkaliteError:
     """Return the kafkalite error to raise. `what` describes the operation that failed."""
-    found: KafkaError = error.args[0] if isinstance(error, KafkaException) else error
-    return KINDS.get(found.code(), KafkaliteError)(f"{what}: {found.str()}")
+    kafka_error: KafkaError = error.args[0] if isinstance(error, KafkaException) else error
+    return KINDS.get(kafka_error.code(), KafkaliteError)(f"{what}: {kafka_error.str()}")
 
 
 def code_of(error: KafkaliteError) -> int | None:
     """Return the code of the library's exception that an error was raised for."""
-    return int(error.__cause__.args[0].code()) if isinstance(error.__cause__, KafkaException) else None
+    if not isinstance(error.__cause__, KafkaException):
+        return None
+    kafka_error = error.__cause__.args[0]
+    return int(kafka_error.code())
 
 
 def translated(cls: C) -> C:

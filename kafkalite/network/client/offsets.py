@@ -44,8 +44,8 @@ def offsets_for_time(
 ) -> dict[int, int]:
     """Return each partition's first offset at or after a timestamp, or its end offset if there is none."""
     ends = look_up(topic, partitions, LATEST, True)
-    found = look_up(topic, partitions, max(0, timestamp_ms), True)
-    return {number: ends[number] if offset == NO_RECORD else offset for number, offset in found.items()}
+    offsets = look_up(topic, partitions, max(0, timestamp_ms), True)
+    return {number: ends[number] if offset == NO_RECORD else offset for number, offset in offsets.items()}
 
 
 def list_offsets(
@@ -53,29 +53,36 @@ def list_offsets(
 ) -> dict[int, int]:
     """Return each partition's offset for a timestamp, `EARLIEST` or `LATEST`."""
     topic = state.name
-    found: dict[int, int] = {}
+    offsets: dict[int, int] = {}
     retries = Retries(connection, DEFAULT_TIMEOUT)
-    while missing := [number for number in partitions if number not in found][:PARTITIONS_PER_REQUEST]:
-        wanted = [ListOffsetsPartition(partition_index=number, timestamp=timestamp_ms) for number in missing]
+
+    while missing := [number for number in partitions if number not in offsets][:PARTITIONS_PER_REQUEST]:
+        queries = [ListOffsetsPartition(partition_index=number, timestamp=timestamp_ms) for number in missing]
         request = ListOffsetsRequest(
-            replica_id=-1, isolation_level=int(is_committed), topics=[ListOffsetsTopic(name=topic, partitions=wanted)]
+            replica_id=-1, isolation_level=int(is_committed), topics=[ListOffsetsTopic(name=topic, partitions=queries)]
         )
-        count = len(found)
+        count_before = len(offsets)
+
         with retries, connection.link(retries.deadline) as link:
             topics = link.call(LIST_OFFSETS, request, retries.deadline, VERSION).topics
-            if not topics or not {one.partition_index for one in topics[0].partitions} <= {*missing}:
+            if not topics or not {result.partition_index for result in topics[0].partitions} <= set(missing):
                 raise UnsupportedError(f"{connection.bootstrap} violates the protocol: it listed other partitions")
             for result in topics[0].partitions:
                 if not result.error_code:
-                    found[result.partition_index] = result.offset
-                elif result.error_code != ErrorCode.REQUEST_TIMED_OUT:  # else the next request continues the search
-                    kind = (
-                        NotLeaderError if result.error_code in MOVING else KINDS.get(result.error_code, KafkaliteError)
-                    )
-                    raise kind(
+                    offsets[result.partition_index] = result.offset
+                elif result.error_code != ErrorCode.REQUEST_TIMED_OUT:  # The next request continues such a search.
+                    raise _error_class(result.error_code)(
                         f"{connection.bootstrap} returned error {result.error_code} for offsets of topic {topic!r}, "
                         f"partition {result.partition_index}"
                     )
-        if len(found) == count:
+
+        if len(offsets) == count_before:
             retries.wait()
-    return {number: found[number] for number in partitions}
+    return {number: offsets[number] for number in partitions}
+
+
+def _error_class(code: int) -> type[KafkaliteError]:
+    """Return the class for an error code. `Retries` tries again after `NotLeaderError`."""
+    if code in MOVING:
+        return NotLeaderError
+    return KINDS.get(code, KafkaliteError)

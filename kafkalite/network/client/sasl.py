@@ -19,12 +19,18 @@ def log_in(mechanism: str, name: str, password: str, exchange: Callable[[bytes],
     if mechanism == "PLAIN":
         exchange(f"\0{name}\0{password}".encode())
         return
-    algorithm, nonce = HASHES[mechanism], secrets.token_hex(16).encode()
-    first = b"n=%s,r=%s" % (name.replace("=", "=3D").replace(",", "=2C").encode(), nonce)
+
+    algorithm = HASHES[mechanism]
+    nonce = secrets.token_hex(16).encode()
+    escaped_name = name.replace("=", "=3D").replace(",", "=2C")
+    first = b"n=%s,r=%s" % (escaped_name.encode(), nonce)
     challenge = exchange(b"n,," + first)
+
     try:
-        fields = {one[:1]: one[2:] for one in challenge.split(b",")}
-        joint_nonce, salt, iterations = fields[b"r"], b64decode(fields[b"s"]), int(fields[b"i"])
+        fields = {field[:1]: field[2:] for field in challenge.split(b",")}
+        joint_nonce = fields[b"r"]
+        salt = b64decode(fields[b"s"])
+        iterations = int(fields[b"i"])
     except (KeyError, ValueError) as error:
         raise AuthenticationError("the broker's SCRAM challenge is malformed: check the address") from error
     if not joint_nonce.startswith(nonce) or not MIN_ITERATIONS <= iterations <= MAX_ITERATIONS:
@@ -32,12 +38,16 @@ def log_in(mechanism: str, name: str, password: str, exchange: Callable[[bytes],
             f"the broker's SCRAM challenge has a wrong nonce, or an unsafe iteration count ({iterations}): check the "
             "address"
         )
+
     salted = hashlib.pbkdf2_hmac(algorithm, password.encode(), salt, iterations)
-    client_key, server_key = (hmac.digest(salted, label, algorithm) for label in (b"Client Key", b"Server Key"))
-    final = b"c=biws,r=" + joint_nonce
+    client_key = hmac.digest(salted, b"Client Key", algorithm)
+    server_key = hmac.digest(salted, b"Server Key", algorithm)
+    final = b"c=biws,r=" + joint_nonce  # "biws" is the header "n,," in Base64: there is no channel binding.
     transcript = b",".join((first, challenge, final))
     signature = hmac.digest(hashlib.new(algorithm, client_key).digest(), transcript, algorithm)
-    proof = bytes(one ^ other for one, other in zip(client_key, signature, strict=True))
+    proof = bytes(key_byte ^ signature_byte for key_byte, signature_byte in zip(client_key, signature, strict=True))
     verifier = exchange(final + b",p=" + b64encode(proof)).split(b",")[0]
-    if not hmac.compare_digest(verifier, b"v=" + b64encode(hmac.digest(server_key, transcript, algorithm))):
+
+    server_signature = hmac.digest(server_key, transcript, algorithm)
+    if not hmac.compare_digest(verifier, b"v=" + b64encode(server_signature)):
         raise AuthenticationError("the broker could not prove that it knows the password: check the address")

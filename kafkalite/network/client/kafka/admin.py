@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
-from typing import Any, Final, NoReturn, get_args
+from typing import Any, Final, Literal, NoReturn, get_args
 
 from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka import admin as kafka
@@ -78,15 +78,15 @@ class KafkaAdmin:
 
     def stats(self) -> Stats:
         partitions = self.partition_stats(())
-        return Stats(topics=len({one.topic for one in partitions}), partitions=len(partitions))
+        return Stats(topics=len({partition.topic for partition in partitions}), partitions=len(partitions))
 
     def brokers(self) -> list[BrokerInfo]:
-        found = self._cluster.with_retries(self._cluster.metadata)
-        partitions = [one for topic in found.topics.values() for one in topic.partitions.values()]
-        leaders = Counter(one.leader for one in partitions)
-        replicas = Counter(node for one in partitions for node in one.replicas)
-        in_sync = Counter(node for one in partitions for node in one.isrs)
-        online = {node: host_and_port(one.host, one.port) for node, one in found.brokers.items()}
+        metadata = self._cluster.with_retries(self._cluster.metadata)
+        partitions = [partition for topic in metadata.topics.values() for partition in topic.partitions.values()]
+        leaders = Counter(partition.leader for partition in partitions)
+        replicas = Counter(node for partition in partitions for node in partition.replicas)
+        in_sync = Counter(node for partition in partitions for node in partition.isrs)
+        online = {node: host_and_port(broker.host, broker.port) for node, broker in metadata.brokers.items()}
         return [
             BrokerInfo(node, online.get(node), node in online, leaders[node], replicas[node], in_sync[node])
             for node in sorted({*online, *replicas})
@@ -97,7 +97,7 @@ class KafkaAdmin:
 
     def partition_stats(self, names: Sequence[str]) -> list[PartitionStats]:
         """Return only offsets: confluent-kafka cannot send DescribeLogDirs, and no API counts records."""
-        found = []
+        stats = []
         for name in names or self._topics.names():
             try:
                 topic = self._topics.get(name)
@@ -107,8 +107,8 @@ class KafkaAdmin:
                     raise
                 continue
             for number, (start, end) in sorted(bounds.items()):
-                found.append(PartitionStats(name, number, start, end, records=0 if start == end else None))
-        return found
+                stats.append(PartitionStats(name, number, start, end, records=0 if start == end else None))
+        return stats
 
     def remote_access(self) -> NoReturn:
         raise unsupported("way to check the logins of other services", "use a kafkalite store or server")
@@ -124,8 +124,8 @@ class KafkaAdmin:
         names = group_ids or sorted(known)
         if not names:
             return []
-        found = cluster.request("describing groups", "describe_consumer_groups", list(set(names)))
-        return [_info(cluster, self._topics, found[name], self._connection.offset_metadata) for name in names]
+        descriptions = cluster.request("describing groups", "describe_consumer_groups", list(set(names)))
+        return [_info(cluster, self._topics, descriptions[name], self._connection.offset_metadata) for name in names]
 
     def _refuse_unknown(self, group_ids: Sequence[str]) -> set[str]:
         """Raise `GroupNotFoundError` unless these groups exist. Return all groups."""
@@ -140,13 +140,14 @@ class KafkaAdmin:
         if not offsets:
             return
         topic_partitions = [TopicPartition(*topic_partition, offset) for topic_partition, offset in offsets.items()]
-        wanted = ConsumerGroupTopicPartitions(group_id, topic_partitions)
+        request = ConsumerGroupTopicPartitions(group_id, topic_partitions)
+
         what = f"altering offsets of group {group_id!r}"
         try:
-            (found,) = self._cluster.request(what, "alter_consumer_group_offsets", [wanted]).values()
+            (response,) = self._cluster.request(what, "alter_consumer_group_offsets", [request]).values()
         except FencedMemberError as error:  # Kafka's error code for this case
             raise GroupNotEmptyError(f"{self._cluster.name}: group {group_id!r} has members: stop them") from error
-        for result in found.topic_partitions:
+        for result in response.topic_partitions:
             if result.error is not None:
                 raise failure(
                     result.error,
@@ -159,23 +160,27 @@ class KafkaAdmin:
     def group_settings(self, group_id: str) -> dict[str, Any]:
         entries = self._cluster.configs(f"settings of group {group_id!r}", kafka.ResourceType.GROUP, group_id)
         source = kafka.ConfigSource.GROUP_CONFIG.value
-        return known_settings("group_config", {one.name: one.value for one in entries.values() if one.source == source})
+        overrides = {entry.name: entry.value for entry in entries.values() if entry.source == source}
+        return known_settings("group_config", overrides)
 
     def alter_group(self, group_id: str, changes: Mapping[str, Any]) -> None:
-        texts = {name.replace("_", "."): None if one is None else config.as_text(one) for name, one in changes.items()}
+        texts = {
+            name.replace("_", "."): None if value is None else config.as_text(value) for name, value in changes.items()
+        }
         resource = config_changes(kafka.ResourceType.GROUP, group_id, texts)
         self._cluster.request(f"altering group {group_id!r}", "incremental_alter_configs", [resource])
 
         def is_visible() -> bool:
-            found = self.group_settings(group_id)
-            return all(found.get(name) == value for name, value in changes.items())
+            settings = self.group_settings(group_id)
+            return all(settings.get(name) == value for name, value in changes.items())
 
         self._cluster.await_change(is_visible, f"group {group_id!r}")
 
     def delete_group(self, group_id: str) -> None:
         """Delete a group; raises `GroupNotFoundError`, `GroupNotEmptyError`."""
         self._refuse_unknown([group_id])
-        what, attempts = f"deleting group {group_id!r}", 0
+        what = f"deleting group {group_id!r}"
+        attempts = 0
 
         def delete(seconds: float) -> None:
             nonlocal attempts
@@ -211,7 +216,7 @@ class KafkaAdmin:
         return sorted(self._credentials())
 
     def _credentials(self) -> dict[str, Any]:
-        admin = self._cluster.admin  # kept until the response arrives
+        admin = self._cluster.admin  # The client must stay alive until the response arrives.
         future: Any = admin.describe_user_scram_credentials()
         return dict(self._cluster.outcome(future, "listing users"))
 
@@ -221,26 +226,27 @@ class KafkaAdmin:
         self._cluster.await_change(lambda: name in self._credentials(), f"user {name!r}")
 
     def delete_user(self, name: str) -> None:
-        found = self._credentials().get(name)
-        if found is None:
+        credentials = self._credentials().get(name)
+        if credentials is None:
             raise ConfigError(f"there is no user {name!r} in {self._cluster.name}: store.admin.users() lists the names")
-        mechanisms = [info.mechanism for info in found.scram_credential_infos]
+        mechanisms = [info.mechanism for info in credentials.scram_credential_infos]
         self._alter_user(name, [kafka.UserScramCredentialDeletion(name, mechanism) for mechanism in mechanisms])
         self._cluster.await_change(lambda: name not in self._credentials(), f"user {name!r}")
 
     def _alter_user(self, name: str, changes: Sequence[object]) -> None:
         """Send one change per request to Kafka, but all together to kafkalite, which may then close the connection."""
-        for some in [changes] if self._cluster.is_kafkalite else [[change] for change in changes]:
-            self._cluster.request_once(f"changing user {name!r}", "alter_user_scram_credentials", some)
+        requests = [changes] if self._cluster.is_kafkalite else [[change] for change in changes]
+        for request in requests:
+            self._cluster.request_once(f"changing user {name!r}", "alter_user_scram_credentials", request)
 
     # ACLs
 
     def acls(self) -> list[Acl]:
         match_any: Any = (kafka.ResourceType.ANY, None, kafka.ResourcePatternType.ANY, None, None)
-        wanted = kafka.AclBindingFilter(*match_any, kafka.AclOperation.ANY, kafka.AclPermissionType.ANY)  # type: ignore[call-arg]
-        admin = self._cluster.admin  # as above
-        found = [_acl(one) for one in self._cluster.outcome(admin.describe_acls(wanted), "listing ACLs")]
-        return sorted_acls(acl for acl in found if acl is not None)
+        all_acls = kafka.AclBindingFilter(*match_any, kafka.AclOperation.ANY, kafka.AclPermissionType.ANY)  # type: ignore[call-arg]
+        admin = self._cluster.admin  # The client must stay alive until the response arrives.
+        bindings = self._cluster.outcome(admin.describe_acls(all_acls), "listing ACLs")
+        return sorted_acls(acl for acl in map(_acl, bindings) if acl is not None)
 
     def add_acls(self, acls: Sequence[Acl]) -> None:
         if acls:
@@ -249,9 +255,9 @@ class KafkaAdmin:
 
     def delete_acls(self, acls: Sequence[Acl]) -> None:
         if acls:
-            wanted = [kafka.AclBindingFilter(*_fields(acl)) for acl in set(acls)]
-            for first in range(0, len(wanted), MAX_ACL_FILTERS):
-                self._cluster.request("deleting ACLs", "delete_acls", wanted[first : first + MAX_ACL_FILTERS])
+            filters = [kafka.AclBindingFilter(*_fields(acl)) for acl in set(acls)]
+            for first in range(0, len(filters), MAX_ACL_FILTERS):
+                self._cluster.request("deleting ACLs", "delete_acls", filters[first : first + MAX_ACL_FILTERS])
             self._cluster.await_change(lambda: set(acls).isdisjoint(self.acls()), "the ACLs")
 
     def clear_acls(self) -> None:
@@ -263,9 +269,14 @@ def _fields(acl: Acl) -> tuple[Any, ...]:
     if acl.operation not in kafka.AclOperation.__members__:
         raise unsupported(f"{acl.operation} in its client library", "use kafka-acls.sh for this ACL")
     return (
-        RESOURCE_TYPES[acl.resource_type], acl.resource_name, kafka.ResourcePatternType[acl.pattern_type],
-        acl.principal, acl.host, kafka.AclOperation[acl.operation], kafka.AclPermissionType[acl.permission],
-    )  # fmt: skip
+        RESOURCE_TYPES[acl.resource_type],
+        acl.resource_name,
+        kafka.ResourcePatternType[acl.pattern_type],
+        acl.principal,
+        acl.host,
+        kafka.AclOperation[acl.operation],
+        kafka.AclPermissionType[acl.permission],
+    )
 
 
 def _acl(binding: Any) -> Acl | None:
@@ -274,9 +285,14 @@ def _acl(binding: Any) -> Acl | None:
     if not kinds or binding.operation.name not in get_args(model.AclOperation):
         return None
     return Acl(
-        binding.principal, binding.operation.name, kinds[0], binding.name, binding.resource_pattern_type.name,
-        binding.host, binding.permission_type.name,
-    )  # fmt: skip
+        binding.principal,
+        binding.operation.name,
+        kinds[0],
+        binding.name,
+        binding.resource_pattern_type.name,
+        binding.host,
+        binding.permission_type.name,
+    )
 
 
 def _names(cluster: KafkaCluster, seconds: float) -> set[str]:
@@ -284,16 +300,20 @@ def _names(cluster: KafkaCluster, seconds: float) -> set[str]:
     listed: Any = cluster.outcome(cluster.admin.list_consumer_groups(request_timeout=seconds), "listing groups")
     if listed.errors:
         raise failure(listed.errors[0], f"{cluster.name}: listing groups")
-    return {one.group_id for one in listed.valid}
+    return {group.group_id for group in listed.valid}
 
 
 def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: MetadataOf) -> GroupInfo:
-    members = tuple(_member(one) for one in group.members)
-    owners = {tuple(topic_partition): one.member_id for one in members for topic_partition in one.partitions}
+    """Combine the library's description of a group with its committed offsets and its lag."""
+    members = tuple(_member(member) for member in group.members)
+    owners = {tuple(topic_partition): member.member_id for member in members for topic_partition in member.partitions}
     request = [ConsumerGroupTopicPartitions(group.group_id)]
-    (found,) = cluster.request(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", request).values()
-    committed = {(one.topic, one.partition): one.offset for one in found.topic_partitions if one.offset >= 0}
+    (response,) = cluster.request(f"offsets of {group.group_id!r}", "list_consumer_group_offsets", request).values()
+    committed = {
+        (entry.topic, entry.partition): entry.offset for entry in response.topic_partitions if entry.offset >= 0
+    }
     metadata = metadata_of(group.group_id) if committed else {}
+
     partitions = []
     for name in sorted({topic_partition[0] for topic_partition in (*owners, *committed)}):
         try:
@@ -301,21 +321,27 @@ def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: Metada
         except UnknownTopicError:  # it was deleted
             continue
         for number, (start, end) in topics.bounds(topic, range(topic.partition_count)).items():
-            at = committed.get(key := (name, number))
-            lag, text = (None, "") if at is None else (max(0, end - at), metadata.get(key, ""))
-            partition = GroupPartition(name, number, owners.get(key), at, end, lag, None, start, text)
+            key = (name, number)
+            offset = committed.get(key)
+            lag = None
+            text = ""
+            if offset is not None:
+                lag = max(0, end - offset)
+                text = metadata.get(key, "")
+            partition = GroupPartition(name, number, owners.get(key), offset, end, lag, None, start, text)
             failed_attempts, error = retry_note.decode(text)
             partitions.append(partition._replace(failed_attempts=failed_attempts, error=error))
-    state, kind = group.state.name.capitalize(), group.type.name.capitalize()
-    return GroupInfo(
-        group.group_id, state, NO_EPOCH, group.partition_assignor, members, tuple(partitions),
-        "Consumer" if kind == "Consumer" else "Classic",
-    )  # fmt: skip
+
+    state = group.state.name.capitalize()
+    kind: Literal["Consumer", "Classic"] = "Consumer" if group.type.name.capitalize() == "Consumer" else "Classic"
+    return GroupInfo(group.group_id, state, NO_EPOCH, group.partition_assignor, members, tuple(partitions), kind)
 
 
 def _member(member: Any) -> GroupMember:
     topic_partitions = tuple(
-        sorted(model.TopicPartition(one.topic, one.partition) for one in member.assignment.topic_partitions)
+        sorted(
+            model.TopicPartition(assigned.topic, assigned.partition) for assigned in member.assignment.topic_partitions
+        )
     )
     return GroupMember(
         member.member_id,

@@ -1,4 +1,8 @@
-"""KafkaCluster: creates a connection's confluent-kafka clients, and sends admin requests with retries."""
+"""KafkaCluster: creates a connection's confluent-kafka clients, and sends admin requests with retries.
+
+"The library" is confluent-kafka, and librdkafka below it. `calls.allowance()` is the number of seconds that the
+application's current call may still wait for the cluster.
+"""
 
 import re
 import struct
@@ -36,6 +40,7 @@ FIRST_TRY_SECONDS: Final = 2.0
 POLL_SECONDS: Final = 0.02
 """The interval between checks for a topic that was just created or deleted. Brokers learn of it one by one."""
 KICK_SECONDS: Final = 0.05
+"""The timeout of a request that is meant to time out; see `KafkaCluster.follow_leader`."""
 CONNECTING_SECONDS: Final = 0.5
 """How long a new client is assumed to be connecting."""
 FAILOVER_SETTINGS: Final = {"api_version_request_timeout_ms": 3000, "socket_connection_setup_timeout_ms": 5000}
@@ -146,6 +151,7 @@ class KafkaCluster:
         self.offers_consumer_protocol = False
         """Whether groups can use `group.protocol=consumer` (KIP-848)."""
         self.offers_share_groups = False
+
         self._settings = {
             name.replace("_", "."): value
             for name, value in settings.items()
@@ -155,7 +161,7 @@ class KafkaCluster:
         self._admins: dict[int, AdminClient] = {}
         self._connection_error: KafkaError | None = None
         self.in_doubt: list[Any] = []
-        """For `remote.kafka.writer`: the clients whose transaction may or may not be committed."""
+        """For `writer`: the clients whose transaction may or may not be committed."""
 
     # Clients
 
@@ -176,12 +182,17 @@ class KafkaCluster:
         if kind is ConsumerClient:
             settings = FETCH_SETTINGS | settings
         overrides = {name.replace("_", "."): value for name, value in settings.items()}
+
         try:
             client = kind(self._settings | own | overrides)
         except KafkaException as error:
             raise failure(error, f"{self.name}: connecting") from error
-        group = f": group {settings['group_id']!r}" if "group_id" in settings and on_error is None else ""
-        vars(client).update(description=self.name + group, leader=self.server and self.server.leader)
+
+        description = self.name
+        if "group_id" in settings and on_error is None:
+            description += f": group {settings['group_id']!r}"
+        leader = None if self.server is None else self.server.leader
+        vars(client).update(description=description, leader=leader)
         _clients.add(client)
         _connecting[:] = [Deadline(CONNECTING_SECONDS)]
         return client
@@ -192,7 +203,8 @@ class KafkaCluster:
         The library would wait a minute for a silent broker, and a shorter timeout would abort large fetches. But it
         drops a connection on which any request times out, so this sends one with a timeout of `KICK_SECONDS`.
         """
-        known, leader = consumer.leader, self.server.recent_leader() if self.server else None
+        known = consumer.leader
+        leader = self.server.recent_leader() if self.server else None
         if leader is None or (known is not None and known.epoch == leader.epoch):
             return False
         consumer.leader = leader
@@ -232,7 +244,7 @@ class KafkaCluster:
             self._connect(attempts)
         except BaseException:
             self.close()
-            for admin, _ in attempts:  # or they would keep trying for as long as the traceback exists
+            for admin, _ in attempts:  # Otherwise they would keep trying for as long as the traceback exists.
                 admin.destroy()
             raise
 
@@ -247,10 +259,11 @@ class KafkaCluster:
                 f"no broker of {self.name} could be reached within {seconds:g} s: {reason}. Check host and port, and "
                 "whether the cluster requires TLS or a login (security.protocol in config=)"
             )
-        found = future.result()
-        self.cluster_id = str(found.cluster_id)
-        if len(found.nodes) > 1:
-            self._bootstrap_from([host_and_port(node.host, node.port) for node in found.nodes])
+
+        description = future.result()
+        self.cluster_id = str(description.cluster_id)
+        if len(description.nodes) > 1:
+            self._bootstrap_from([host_and_port(node.host, node.port) for node in description.nodes])
 
     def _first_response(self, attempts: list[_Attempt], deadline: Deadline) -> "Future[Any]":
         """Describe the cluster. If that does not succeed in time, the result is pending or has failed.
@@ -269,9 +282,11 @@ class KafkaCluster:
             if self._connection_error is not None and _is_refusal(self._connection_error):
                 raise failure(self._connection_error, f"{self.name} refuses the connection")
             if retry.passed() and deadline.left() > FIRST_TRY_SECONDS / 2:
-                admin, retry = self.client(AdminClient), Deadline(FIRST_TRY_SECONDS)
+                admin = self.client(AdminClient)
+                retry = Deadline(FIRST_TRY_SECONDS)
                 attempts[1:] = [(admin, admin.describe_cluster(request_timeout=deadline.left()))]
-        return attempts[0][1]
+        _, first_future = attempts[0]
+        return first_future
 
     def _bootstrap_from(self, brokers: list[str]) -> None:
         """Let new clients start from these brokers too, since those of the URL may be down by then."""
@@ -279,7 +294,7 @@ class KafkaCluster:
 
     def outcome(self, future: "Future[T]", what: str) -> T:
         """Wait for a request's result, and raise its failure as a kafkalite error."""
-        _held = self._admins.get(lifecycle.forks)  # another thread may replace the client that is waiting
+        _held = self._admins.get(lifecycle.forks)  # Keep the waiting client alive, even if another thread replaces it.
         seconds = min(SILENCE_TIMEOUT if self.is_kafkalite else CALL_SECONDS, calls.allowance())
         try:
             return future.result(seconds)
@@ -317,7 +332,7 @@ class KafkaCluster:
                 if code_of(error) != KafkaError.NOT_CONTROLLER or deadline.passed():
                     raise
             clock.sleep(POLL_SECONDS)
-            self._brokers()
+            self._brokers()  # This makes the library look up the new controller.
 
     def with_retries(self, attempt: Callable[[float], T]) -> T:
         """Call `attempt` with increasing timeouts. The library would keep waiting for a broker that is gone."""
@@ -332,7 +347,7 @@ class KafkaCluster:
                     self.outage.fail(error)
                     self._renew_admin()
                 else:
-                    self._brokers()
+                    self._brokers()  # A quick failure may only mean that the library's leaders are outdated.
                 raise
 
         result = self.until(once, KafkaTimeoutError)
@@ -341,7 +356,8 @@ class KafkaCluster:
 
     def metadata(self, seconds: float = CALL_SECONDS) -> Any:
         """Return the brokers that are online, and all topics with their partitions."""
-        _listing.append(admin := self.admin)
+        admin = self.admin
+        _listing.append(admin)
         try:
             return admin.list_topics(timeout=min(seconds, calls.allowance()))
         finally:
@@ -359,21 +375,22 @@ class KafkaCluster:
     def _brokers(self) -> list[str]:
         """Return the brokers' addresses if the cluster responds quickly. This also refreshes leaders and controller."""
         try:
-            found = self.metadata(FIRST_TRY_SECONDS).brokers.values()
+            brokers = self.metadata(FIRST_TRY_SECONDS).brokers.values()
         except KafkaliteError:
             return []
-        return [host_and_port(str(one.host), one.port) for one in found]
+        return [host_and_port(str(broker.host), broker.port) for broker in brokers]
 
     def _renew_admin(self) -> None:
         """Use a new client from now on: the old one remembers a group's coordinator even when that is gone."""
-        if (brokers := self._brokers()) or self.is_kafkalite:
+        brokers = self._brokers()
+        if brokers or self.is_kafkalite:
             self._bootstrap_from(brokers)
             self._admins[lifecycle.forks] = self.client(AdminClient)
 
     def refuse_replaced(self, topic: TopicState) -> None:
         """Raise `UnknownTopicError` if a topic was deleted, even if a new one has its name. One request."""
-        found = self.request(f"topic {topic.name!r}", "describe_topics", TopicCollection([topic.name]))[topic.name]
-        if topic_id_of(found) != topic.topic_id:
+        descriptions = self.request(f"topic {topic.name!r}", "describe_topics", TopicCollection([topic.name]))
+        if topic_id_of(descriptions[topic.name]) != topic.topic_id:
             raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again while it was read")
 
     def await_change(self, is_visible: Callable[[], bool], what: str) -> None:
@@ -401,8 +418,8 @@ class KafkaCluster:
 
 def topic_id_of(description: Any) -> bytes:
     """Return a topic's id as bytes, as a store represents it."""
-    found = description.topic_id
-    return struct.pack(">qq", found.get_most_significant_bits(), found.get_least_significant_bits())
+    uuid = description.topic_id
+    return struct.pack(">qq", uuid.get_most_significant_bits(), uuid.get_least_significant_bits())
 
 
 def config_changes(kind: ResourceType, name: str, changes: Mapping[str, str | None]) -> ConfigResource:

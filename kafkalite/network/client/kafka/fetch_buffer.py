@@ -2,6 +2,8 @@
 
 The client library has one queue for all partitions, in the order of arrival. Records that were produced one by one
 alternate between partitions there, so batches can be formed only after they are sorted by partition.
+
+A *run* is a sequence of consecutive records of one partition. The partitions take *turns* in being delivered.
 """
 
 from bisect import bisect_left

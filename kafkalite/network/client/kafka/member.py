@@ -1,5 +1,9 @@
 """`KafkaMember`: a member of a consumer group of a Kafka cluster. The key of a partition is its topic and number.
 
+A *run* is a sequence of records of one partition. A position is *confirmed* once the application has consumed the
+records before it. `ends` are the offsets at which a read stops; None if it follows the partitions. A topic is
+*replaced* if it was deleted, perhaps to be created again with the same name and another id.
+
 The member commits confirmed positions itself: at intervals, and before a partition is revoked. The client library's
 auto-commit is off, because it would commit the offsets of a deleted topic for a new one with the same name. The library
 runs its callbacks only while it is polled. So a run of records ends after `SERVE_SECONDS`, and the next run delivers
@@ -113,7 +117,8 @@ class KafkaMember:
 
     def __init__(self, cluster: KafkaCluster, topics: Topics, config: MemberConfig, writer: Writer | None) -> None:  # noqa: PLR0915
         """`writer` commits offsets on a kafkalite server: atomically, and with their exact metadata."""
-        group_id, subscription, settings = config.group_id, config.subscription, config.settings
+        group_id = config.group_id
+        settings = config.settings
         protocol_settings = _protocol_settings(cluster, settings)
         self._writer = writer
         self.group_id = group_id
@@ -121,8 +126,13 @@ class KafkaMember:
         self._cluster = cluster
         self._catalog = topics
         self._config = config
-        self.has_forfeited = self._is_leaving = self._is_polling = self._has_tried = False
-        self._subscription = subscription
+        self.has_forfeited = False
+        """Whether a partition was revoked while it had an uncommitted position."""
+        self._is_leaving = False
+        self._is_polling = False
+        self._has_tried = False
+        """Whether `wait` has fetched once after its deadline."""
+        self._subscription = config.subscription
         self._reset = settings["auto_offset_reset"]
         self._look_up_bounds = (
             topics.stable_bounds if settings["isolation_level"] == "read_committed" else topics.bounds
@@ -130,6 +140,7 @@ class KafkaMember:
         self._commits = settings["enable_auto_commit"]
         self._max_poll_records = settings["max_poll_records"]
         self._is_cooperative = protocol_settings.get("partition_assignment_strategy") not in ("range", "roundrobin")
+
         self.owned: dict[PartitionKey, tuple[TopicState, int]] = {}
         self.positions: dict[PartitionKey, int] = {}
         self.paused: set[PartitionKey] = set()
@@ -141,22 +152,27 @@ class KafkaMember:
         """The partitions in `_moving` that wait until their discarded records are needed."""
         self._requested_ends: Mapping[PartitionKey, int] | None = None
         """The `ends` with which the caller last asked for records."""
+
         self._committed: dict[PartitionKey, int] = {}
         self._pending_starts: dict[PartitionKey, int] = {}
         """Starting offsets to commit. Until then a partition has no lag, and a restart at "latest" skips records."""
         self._next_commit = Deadline(settings["auto_commit_interval_ms"] / 1000)
         self._ends: dict[PartitionKey, int] = {}
         """The offset at which each partition reached its end, after all fetched records."""
-        self._end_ids: dict[str, bytes] = {}  # the topics of the last `end_offsets`, unless they were replaced since
+        self._end_ids: dict[str, bytes] = {}
+        """The ids of the topics of the last `end_offsets`, unless they were replaced since."""
+
         self._buffer = FetchBuffer(MAX_KEPT_BYTES if config.is_worker else MAX_BUFFERED_BYTES)
         self._delivered: dict[PartitionKey, Fetched | None] = {}
         """The most recently delivered records of each partition, unless they were freed. They can save a seek."""
         self._delivered_bytes = 0
         """The memory of the records that were delivered since `_free_confirmed`."""
+
         self._topics: dict[str, TopicState] = {}
         self._names: tuple[str, ...] = ()
         self._applied_pauses: set[PartitionKey] = set()
         self._error: BaseException | None = None
+        """A failure in a callback or an event, which the next `_fetch` raises."""
         self._corrupt: CorruptRecordError | None = None
         """Why fetched records were dropped. No later ones may be delivered."""
         self._unstarted: list[TopicPartition] = []
@@ -166,6 +182,7 @@ class KafkaMember:
         self._first_turn: _FirstTurn | None = None
         self.epoch = 0
         """How many assignments the cluster has sent."""
+
         self._polled_at = self._subscribed_at = clock.monotonic()
         self._ids_checked_at: float | None = None
         self._unchecked: dict[PartitionKey, int] = {}
@@ -173,10 +190,13 @@ class KafkaMember:
         self._poll_lock = threading.RLock()
         self._member_id = JOINING
         self._id_check = calls.Resumable()
+
         self._consumer: Any = _new_consumer(cluster, topics, config, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
         self._subscribe()
-        self._original = {(name, n) for name, topic in self._topics.items() for n in range(topic.partition_count)}
+        self._original = {
+            (name, number) for name, topic in self._topics.items() for number in range(topic.partition_count)
+        }
         """The partitions that existed when the member joined."""
 
     def _subscribe(self) -> None:
@@ -192,8 +212,9 @@ class KafkaMember:
             self._topics[name] = self._catalog.get(name)
         self._names = names
         if names:
-            on = {f"on_{event}": getattr(self, f"_on_{event}") for event in ("assign", "revoke", "lost")}
-            self._consumer.subscribe(list(names), **on)
+            self._consumer.subscribe(
+                list(names), on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_lost
+            )
 
     def leave(self, *, is_final: bool) -> None:
         """Leave the group, once the poll in progress has returned. The client knows whether it is a static member."""
@@ -232,21 +253,25 @@ class KafkaMember:
         assign = consumer.incremental_assign if self._is_cooperative else consumer.assign
         try:
             starts = self._starts(partitions)
-        except Exception as error:  # noqa: BLE001  (raised by `fetch`: not through the library)
-            self._error = self._error if isinstance(error, KafkaTimeoutError) else error
+        except Exception as error:  # noqa: BLE001  (`_fetch` raises it, so that it does not pass through the library)
+            if not isinstance(error, KafkaTimeoutError):
+                self._error = error
             self._unstarted += partitions
             assign([])  # otherwise the library would start them itself
             return
+
         self._first_fetch = Deadline(JOIN_SECONDS)
         try:
-            for one in partitions:
-                one.offset = starts[one.topic, one.partition]
+            for partition in partitions:
+                partition.offset = starts[partition.topic, partition.partition]
             assign(partitions)
             for key, offset in starts.items():
-                self.owned[key] = (self._topics[key[0]], key[1])
-                self.positions[key] = self._committed[key] = offset
+                name, number = key
+                self.owned[key] = (self._topics[name], number)
+                self.positions[key] = offset
+                self._committed[key] = offset
             self._config.listener.on_assigned(_names(starts))
-        except Exception as error:  # noqa: BLE001  (as above)
+        except Exception as error:  # noqa: BLE001  (`_fetch` raises it)
             self._error = error
 
     def _starts(self, partitions: Iterable[TopicPartition]) -> dict[PartitionKey, int]:
@@ -298,36 +323,42 @@ class KafkaMember:
         }
 
     def _on_revoke(self, _: Any, partitions: list[TopicPartition]) -> None:
-        keys = [(one.topic, one.partition) for one in partitions]
+        keys = [(partition.topic, partition.partition) for partition in partitions]
         if not self._is_leaving:
             with suppress(KafkaliteError):  # already reassigned
                 confirmed = calls.patiently(calls.allowance(), self._confirmed)
-                offsets = {key: at for key, at in confirmed.items() if key in keys}
+                offsets = {key: offset for key, offset in confirmed.items() if key in keys}
                 calls.patiently(calls.allowance(), self._commit_existing, offsets)
         self._release(self._config.listener.on_revoked, keys)
 
     def _on_lost(self, _: Any, partitions: list[TopicPartition]) -> None:
-        self._release(self._config.listener.on_lost, [(one.topic, one.partition) for one in partitions])
+        keys = [(partition.topic, partition.partition) for partition in partitions]
+        self._release(self._config.listener.on_lost, keys)
 
     def _release(self, report: Callable[[list[model.TopicPartition]], None], keys: list[PartitionKey]) -> None:
         try:
             if keys and not self._is_leaving:
                 report(_names(keys))
-        except Exception as error:  # noqa: BLE001  (as above)
+        except Exception as error:  # noqa: BLE001  (`_fetch` raises it, so that it does not pass through the library)
             self._error = error
-        self.has_forfeited |= not self.uncommitted(self.positions).keys().isdisjoint(keys)
+
+        if not self.uncommitted(self.positions).keys().isdisjoint(keys):
+            self.has_forfeited = True
         self.paused.difference_update(keys)
         self._suspended.difference_update(keys)
         self._first_turn = None
         if not self._is_leaving:
             self._apply_pauses()  # otherwise a partition could still be paused when it comes back
+
         for key in keys:
             for table in (self.owned, self.positions, self.seek_offsets, self._committed, self._ends, self._delivered):
                 table.pop(key, None)
             self._pending_starts.pop(key, None)
             self._moving.pop(key, None)
             self._buffer.drop(key)
-        self._unstarted = [one for one in self._unstarted if (one.topic, one.partition) not in keys]
+        self._unstarted = [
+            partition for partition in self._unstarted if (partition.topic, partition.partition) not in keys
+        ]
 
     # Records
 
@@ -354,23 +385,14 @@ class KafkaMember:
                 clock.sleep(seconds)
             return
 
-        self._make_room()
-        self._suspended = {key for key in self._suspended if not self._is_starved(key)}
-        self._apply_pauses()
-        self._apply_seeks()
-        if self._unstarted:
-            again, self._unstarted = self._unstarted, []
-            self._on_assign(self._consumer, again)
-        if self._subscription.patterns and clock.monotonic() - self._subscribed_at > GROWTH_SECONDS:
-            with suppress(KafkaTimeoutError):
-                self._subscribe()
-
+        self._prepare_to_poll()
         room = 1
         if reads_ahead:
             room = max(self._max_poll_records, READ_AHEAD_RECORDS - self._buffer.total_count())
         has_messages = False
         for messages in read_ahead(self._poll, room, seconds):
-            has_messages |= bool(messages)
+            if messages:
+                has_messages = True
             for key, partition_messages in by_partition(messages).items():
                 self._receive(key, partition_messages)  # before the next poll, which may revoke the partition
         if not has_messages:
@@ -381,8 +403,24 @@ class KafkaMember:
         if self._check_ids():
             self._skip_control_records()
         if self._error is not None:  # last, so that no record is lost
-            error, self._error = self._error, None
+            error = self._error
+            self._error = None
             raise error
+
+    def _prepare_to_poll(self) -> None:
+        """Make room in the buffer, and tell the library which partitions to fetch, and from where."""
+        self._make_room()
+        self._suspended = {key for key in self._suspended if not self._is_starved(key)}
+        self._apply_pauses()
+        self._apply_seeks()
+
+        if self._unstarted:
+            unstarted = self._unstarted
+            self._unstarted = []
+            self._on_assign(self._consumer, unstarted)
+        if self._subscription.patterns and clock.monotonic() - self._subscribed_at > GROWTH_SECONDS:
+            with suppress(KafkaTimeoutError):
+                self._subscribe()
 
     def _must_poll(self) -> bool:
         """Return whether the library must be polled although the buffer is full."""
@@ -439,7 +477,8 @@ class KafkaMember:
 
     def _poll(self, max_records: int, seconds: float) -> list[Any]:
         """Poll the library, which runs the rebalance callbacks. If one of them closed it, it would use freed memory."""
-        was_polling, self._is_polling = self._is_polling, True
+        was_polling = self._is_polling
+        self._is_polling = True  # No call may come between this and the `try`, or an interrupt could leave it set.
         try:
             with self._poll_lock:
                 messages = fetched(self._consumer, max_records, seconds)
@@ -470,13 +509,13 @@ class KafkaMember:
 
     def _replaced(self, topics: Iterable[TopicState]) -> list[TopicState]:
         """Return those of these topics that were deleted. This may run in another thread."""
-        found = []
+        replaced = []
         for topic in topics:
             try:
                 refuse_replaced(self._cluster, self._catalog, topic)
             except UnknownTopicError:
-                found.append(topic)
-        return found
+                replaced.append(topic)
+        return replaced
 
     def _restart_replaced(self, topics: Iterable[TopicState]) -> None:
         """Start at the beginning of topics that were created again: the library would keep its old offsets."""
@@ -506,8 +545,10 @@ class KafkaMember:
                     self._ends[key] = event.offset()
             elif error.code() == client_code("MAX_POLL_EXCEEDED"):
                 rarely.warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
-            elif not isinstance(failed := _member_failure(error, self._name), KafkaTimeoutError):  # else it retries
-                self._error = self._error or failed
+            else:
+                failed = _member_failure(error, self._name)
+                if self._error is None and not isinstance(failed, KafkaTimeoutError):  # The library retries a timeout.
+                    self._error = failed
 
     def _skip_control_records(self) -> None:
         """Advance the positions of fully read partitions past records that are never delivered."""
@@ -583,6 +624,7 @@ class KafkaMember:
         except KafkaTimeoutError:
             if not deadline.passed():
                 raise
+
         is_starting = not self._first_fetch.passed() and not self._has_fetched_all() and calls.allowance() > 0
         if deadline.passed() and self._has_tried and not is_starting:
             if self._first_turn is not None and self._buffer.total_count():  # any records are better than none
@@ -591,6 +633,7 @@ class KafkaMember:
             self._has_tried = False
             self._auto_commit()
             return False
+
         self._has_tried = deadline.passed()  # even a timeout of 0 takes what the library has fetched
         self._fetch(JOIN_POLL_SECONDS if is_starting else min(WAIT_SECONDS, deadline.left()))
         if self._config.wait is not None and self.ready(ends) is None and not deadline.passed():
@@ -616,10 +659,15 @@ class KafkaMember:
         # Unlike the positions, the offsets of fetched records are past transaction markers.
         queued = {key: self._moving[key] for key in self._suspended}
         queued |= {key: self._buffer.next_offset(key) for key in self._buffer}
-        if self._unstarted or any(queued.get(key, at) < ends.get(key, 0) for key, at in self.positions.items()):
+        if self._unstarted:
             return False
+        if any(queued.get(key, position) < ends.get(key, 0) for key, position in self.positions.items()):
+            return False
+
         is_complete = ends.keys() <= self._original | self.owned.keys()
-        return (bool(self.owned) and is_complete and not self._config.is_worker) or self._is_rest_assigned(ends)
+        if self.owned and is_complete and not self._config.is_worker:
+            return True
+        return self._is_rest_assigned(ends)
 
     def _is_rest_assigned(self, ends: Iterable[PartitionKey]) -> bool:
         """Return whether the other members have all partitions that this one has not started."""
@@ -738,19 +786,20 @@ class KafkaMember:
         """Kafka's protocol cannot postpone a revocation. It sets `has_forfeited`, which fails the transaction."""
 
     def rewind(self, timeout: float) -> None:
-        found = self._committed_offsets(self.positions.keys() - self.seek_offsets.keys(), max(timeout, MIN_TIMEOUT))
-        self.record_commit({(one.topic, one.partition): one.offset for one in found if one.offset >= 0})
+        committed = self._committed_offsets(self.positions.keys() - self.seek_offsets.keys(), max(timeout, MIN_TIMEOUT))
+        self.record_commit({(entry.topic, entry.partition): entry.offset for entry in committed if entry.offset >= 0})
         for key in list(self.positions):
             self._go_to(key, self.seek_offsets[key] if key in self.seek_offsets else self._committed[key])
 
     def _go_to(self, key: PartitionKey, offset: int) -> None:
         """Continue a partition at another offset."""
-        values = self._delivered.pop(key, None)
+        delivered = self._delivered.pop(key, None)
         self.positions[key] = offset
-        offsets = values.columns.offsets if values is not None else ()
-        if values is not None and offset in offsets:  # the fetched records are still valid
-            self._buffer.put_back(key, values.part(offsets.index(offset), None))
+        offsets = delivered.columns.offsets if delivered is not None else ()
+        if delivered is not None and offset in offsets:  # the fetched records are still valid
+            self._buffer.put_back(key, delivered.part(offsets.index(offset), None))
             return
+
         self._buffer.drop(key)
         self._ends.pop(key, None)
         self._suspended.discard(key)
@@ -773,7 +822,7 @@ class KafkaMember:
     # Offsets
 
     def uncommitted(self, offsets: Mapping[PartitionKey, int]) -> dict[PartitionKey, int]:
-        return {key: at for key, at in offsets.items() if self._committed.get(key) != at}
+        return {key: offset for key, offset in offsets.items() if self._committed.get(key) != offset}
 
     def commit(
         self, offsets: Mapping[PartitionKey, int], metadata: Mapping[PartitionKey, str], *, is_explicit: bool
@@ -809,7 +858,7 @@ class KafkaMember:
             self._commit(offsets, {}, timeout)
         except UnknownTopicError:
             deleted = {topic.name for topic in self._replaced({self._topics[name] for name, _ in offsets})}
-            self._commit({key: at for key, at in offsets.items() if key[0] not in deleted}, {}, timeout)
+            self._commit({key: offset for key, offset in offsets.items() if key[0] not in deleted}, {}, timeout)
 
     def _commit(
         self, offsets: Mapping[PartitionKey, int], texts: Mapping[PartitionKey, str] = {}, timeout: float = CALL_SECONDS
@@ -824,7 +873,7 @@ class KafkaMember:
                 raise KafkaTimeoutError(f"{self._name}: committing offsets: {error.__cause__ or error}") from error
         elif offsets:
             self.refuse_replaced(offsets)
-            requested = [TopicPartition(*key, at, texts.get(key, "")) for key, at in offsets.items()]
+            requested = [TopicPartition(*key, offset, texts.get(key, "")) for key, offset in offsets.items()]
             for result in self._consumer.commit(offsets=requested, asynchronous=False):
                 if result.error is not None:
                     raise failure(result.error, f"{self._name}: committing offsets")
@@ -850,50 +899,59 @@ class KafkaMember:
 
     def committed(self, partition: PartitionKey) -> int | None:
         """Return the group's committed offset for a partition."""
-        (found,) = self._committed_offsets([partition], CALL_SECONDS)
-        return found.offset if found.offset >= 0 else None
+        (committed,) = self._committed_offsets([partition], CALL_SECONDS)
+        return committed.offset if committed.offset >= 0 else None
 
     def committed_metadata(self, partition: PartitionKey) -> tuple[int, str]:
-        (found,) = self._committed_offsets([partition], CALL_SECONDS)
+        (committed,) = self._committed_offsets([partition], CALL_SECONDS)
         try:
-            return found.offset, found.metadata or ""
+            return committed.offset, committed.metadata or ""
         except UnicodeDecodeError as error:
             # The library does not terminate the metadata, so arbitrary bytes may follow it.
-            return found.offset, error.object[: error.start].decode()
+            return committed.offset, error.object[: error.start].decode()
 
     def _committed_offsets(self, keys: Iterable[PartitionKey], timeout: float) -> list[TopicPartition]:
         """Look up the group's offsets, which are negative where it has none."""
         partitions = [TopicPartition(*key) for key in keys]
-        deadline, found = Deadline(min(timeout, calls.allowance())), list[TopicPartition]()
+        deadline = Deadline(min(timeout, calls.allowance()))
+        # A replicated store may have a new leader, which the library has to be told about between short attempts.
         limit = PROBE_SECONDS if self._cluster.server and self._cluster.server.is_replicated else timeout
-        while partitions and not found:
+
+        results: list[TopicPartition] = []
+        while partitions and not results:
             try:
-                found = self._consumer.committed(partitions, min(deadline.left(), limit))
+                results = self._consumer.committed(partitions, min(deadline.left(), limit))
             except KafkaTimeoutError as late:
                 if deadline.passed():
                     raise calls.timed_out(str(late)) from late
                 self._follow_leader()
                 clock.sleep(POLL_SECONDS)
-        for one in found:
-            if one.error is not None and not isinstance(error := failure(one.error, self._name), _DELETED):
-                raise error
-        return found
+
+        for result in results:
+            if result.error is not None:
+                error = failure(result.error, self._name)
+                if not isinstance(error, _DELETED):
+                    raise error
+        return results
 
     def members(self) -> dict[str, list[model.TopicPartition]]:
         """Return all members, with their partitions."""
-        return self._described()[1]
+        _, members = self._described()
+        return members
 
     def _described(self) -> tuple[bool, dict[str, list[model.TopicPartition]]]:
         """Return whether the group is stable, and its members. The library may abort if its request times out."""
         name = self.group_id
         if self._cluster.server is not None:
             (info,) = extensions.call(self._cluster.server, Admin.groups, [name])
-            return info.state == "Stable", {one.member_id: sorted(one.partitions) for one in info.members}
+            return info.state == "Stable", {member.member_id: sorted(member.partitions) for member in info.members}
+
         group = self._cluster.request(f"group {name!r}", "describe_consumer_groups", [name])[name]
-        return group.state is ConsumerGroupState.STABLE, {
-            member.member_id: _names((one.topic, one.partition) for one in member.assignment.topic_partitions)
+        members = {
+            member.member_id: _names((entry.topic, entry.partition) for entry in member.assignment.topic_partitions)
             for member in group.members
         }
+        return group.state is ConsumerGroupState.STABLE, members
 
 
 def _new_consumer(
@@ -925,10 +983,12 @@ def _protocol_settings(cluster: KafkaCluster, settings: Mapping[str, Any]) -> di
     member that crashed cannot rejoin before that timeout. So on Kafka, those settings select the classic protocol. A
     kafkalite server prefers the consumer protocol, because only then can its local processes be in the same group.
     """
-    strategy, protocol = settings["partition_assignment_strategy"], settings["group_protocol"]
+    strategy = settings["partition_assignment_strategy"]
+    protocol = settings["group_protocol"]
     has_timeout = settings["session_timeout_ms"] != SETTINGS["group"]["session_timeout_ms"].default
     if callable(strategy):
         raise UnsupportedError("a function cannot assign partitions over kafka://: pass the name of a strategy")
+
     if protocol is None:
         is_static = settings["group_instance_id"] is not None
         needs_classic = strategy == "roundrobin" or ((has_timeout or is_static) and not cluster.is_kafkalite)
@@ -939,6 +999,7 @@ def _protocol_settings(cluster: KafkaCluster, settings: Mapping[str, Any]) -> di
             "session_timeout_ms": settings["session_timeout_ms"],
             "heartbeat_interval_ms": HEARTBEAT_MS,
         }
+
     if not cluster.offers_consumer_protocol or strategy == "roundrobin":
         raise UnsupportedError(
             f"{cluster.name} does not offer group_protocol='consumer' with partition_assignment_strategy={strategy!r}: "

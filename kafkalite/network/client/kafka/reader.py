@@ -2,7 +2,7 @@
 
 It has a consumer of its own, which is assigned the partitions and joins no group. Fetched messages are sorted by
 partition. A partition is finished with its last record, or with the first one past its end, or when the cluster has
-nothing more: the last offsets may be those of control records.
+nothing more: the last offsets may be those of control records. A *run* is a sequence of records of one partition.
 
 The client library would continue at its offset in whatever log the topic's name refers to now. So the reader compares
 the topic's id before it delivers records. After a lost connection it also fetches the last record of each partition
@@ -67,29 +67,33 @@ def run_of(source: Source, partition: int, messages: Sequence[Any]) -> Fetched:
         _headers(messages),
     )
     epoch = messages[0].leader_epoch()
-    return Fetched(
-        source, partition, columns, -1 if epoch is None else epoch, stamps[0][0] == TIMESTAMP_LOG_APPEND_TIME
-    )
+    timestamp_type, _ = stamps[0]
+    is_log_append_time = timestamp_type == TIMESTAMP_LOG_APPEND_TIME
+    return Fetched(source, partition, columns, -1 if epoch is None else epoch, is_log_append_time)
 
 
 def _headers(messages: Sequence[Any]) -> list[HeaderTuple]:
-    found: list[HeaderTuple] = []
+    column: list[HeaderTuple] = []
     try:
         # The library returns a result together with its error. Only a call from C is sure to raise it immediately.
-        found.extend(tuple(headers or NO_HEADERS) for headers in map(methodcaller("headers"), messages))
+        column.extend(tuple(headers or NO_HEADERS) for headers in map(methodcaller("headers"), messages))
     except (UnicodeDecodeError, SystemError) as error:
-        message = messages[len(found)]
+        message = messages[len(column)]
         raise CorruptRecordError(
             f"topic {message.topic()!r}, partition {message.partition()}, offset {message.offset()} has a header whose "
             "name is not UTF-8, which Kafka's protocol requires: read from the next offset, and fix its producer"
         ) from error
-    return found
+    return column
 
 
 def fetched(consumer: ConsumerClient, max_records: int, seconds: float) -> list[Any]:
     """Return up to `max_records` messages, waiting at most `seconds` for the first."""
     first = consumer.poll(seconds)
-    return [] if first is None else [first, *consumer.consume(max_records - 1, 0)] if max_records > 1 else [first]
+    if first is None:
+        return []
+    if max_records > 1:
+        return [first, *consumer.consume(max_records - 1, 0)]
+    return [first]
 
 
 def read_ahead(poll: Callable[[int, float], list[Any]], max_records: int, seconds: float) -> Iterator[list[Any]]:
@@ -150,12 +154,13 @@ class KafkaReader:
         self._wait = wait
         self._sources = {source.topic.name: source for source in sources}
         self._unfinished: dict[PartitionKey, tuple[int, int | None]] = {
-            (source.topic.name, one.partition): (one.start, one.end)
+            (source.topic.name, span.partition): (span.start, span.end)
             for source in sources
-            for one in source.ranges
-            if one.end is None or one.start < one.end
+            for span in source.ranges
+            if span.end is None or span.start < span.end
         }
         """The start and end offsets of the unfinished partitions."""
+
         self._consumer: ConsumerClient | None = None
         self._runs: deque[Fetched] = deque()
         self._reached: set[PartitionKey] = set()
@@ -177,16 +182,17 @@ class KafkaReader:
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         if self._follow:
-            calls.following(deadline := Deadline(timeout), self._fill, deadline)
+            deadline = Deadline(timeout)
+            calls.following(deadline, self._fill, deadline)
         else:
             self._fill(Deadline(None))
         try:
-            found = decode(self._runs[0])
+            decoded = decode(self._runs[0])
         except KafkaliteError:
             self._runs.popleft()
             raise
         self._runs.popleft()
-        return found
+        return decoded
 
     def _fill(self, deadline: Deadline) -> None:
         """Wait until there is a run. Raises StopIteration at the end, or at the deadline."""
@@ -200,16 +206,19 @@ class KafkaReader:
                 raise StopIteration
             if self._failure is not None:
                 raise self._failure
+
             self._cluster.check_open()
             lifecycle.before_waiting()
             self._fetch(self._consumer or self._start(), min(WAIT_SECONDS, max(deadline.left(), MIN_WAIT_SECONDS)))
             if not self._runs and deadline.passed() and self._is_idle():
                 raise StopIteration
+
             silence = clock.monotonic() - max(self._received_at, self._ids_checked_at or 0)
             if silence > WAIT_SECONDS and calls.allowance() <= calls.GRACE_SECONDS and not self._is_idle():
                 self._check_topic_ids()  # past the caller's deadline, wait only for a cluster that responds
             if not self._runs and self._follow and self._wait is not None:
                 self._wait(NO_LOGS, never, Deadline(0))  # lets asyncio notice a canceled task
+
         if self._needs_id_check and is_id_check_due(self._cluster, self._ids_checked_at):
             self._id_check.run(self._check_topic_ids, is_repeatable=True)
         self._needs_id_check = False
@@ -225,8 +234,9 @@ class KafkaReader:
 
     def _start(self) -> ConsumerClient:
         starts = self._starts()
-        codes = self._codes = set()
-        self._consumer = consumer = self._cluster.client(
+        codes: set[int] = set()  # The callback refers to the set, so that the client does not keep this reader alive.
+        self._codes = codes
+        consumer = self._cluster.client(
             ConsumerClient,
             group_id="kafkalite",  # required by the client, but never joined
             enable_auto_commit=False,
@@ -235,6 +245,7 @@ class KafkaReader:
             on_error=lambda error: codes.add(error.code()),
             fetch_wait_max_ms=FOLLOW_MS if self._follow else 1,  # the end is known when a request finds nothing
         )
+        self._consumer = consumer
         consumer.assign(starts)
         return consumer
 
@@ -254,6 +265,7 @@ class KafkaReader:
             if not self._has_checked_starts and clock.monotonic() - self._received_at > WAIT_SECONDS:
                 with suppress(KafkaTimeoutError):
                     self._check_starts()
+
         if messages and self._codes & DISCONNECTED and self._last:  # reconnected: restart at the last messages
             self._close()
             return
@@ -262,6 +274,7 @@ class KafkaReader:
         if self._follow and clock.monotonic() - self._checked_growth_at > GROWTH_SECONDS:
             with suppress(KafkaTimeoutError):  # the messages must not be lost
                 self._add_partitions(consumer)
+
         try:
             errors = [
                 self._take(consumer, partition_key, partition_messages)
@@ -296,14 +309,17 @@ class KafkaReader:
             numbers = [number for topic, number in self._last.keys() & starts.keys() if topic == name]
             for number, (first, _) in self._topics.stable_bounds(source.topic, numbers).items():
                 offset = self._last[name, number].offset()
-                starts[name, number] = offset if offset >= first else offset + 1
                 if offset >= first:
+                    starts[name, number] = offset
                     self._unverified.add((name, number))
+                else:
+                    starts[name, number] = offset + 1
         return [TopicPartition(*partition_key, start) for partition_key, start in starts.items()]
 
     def _verified(self, partition_key: PartitionKey, messages: list[Any]) -> list[Any] | None:
         """Return these messages without the refetched one, or None if another record now has its offset."""
-        first, last = messages[0], self._last[partition_key]
+        first = messages[0]
+        last = self._last[partition_key]
         if first.offset() > last.offset():
             topic = self._sources[partition_key[0]].topic
             is_same = topic.is_compacted or topic.settings["key_index"]  # `delete_key` also leaves gaps
@@ -312,7 +328,7 @@ class KafkaReader:
         if not is_same:
             return None
         self._unverified.remove(partition_key)
-        return messages[first.offset() == last.offset() :]
+        return messages[1:] if first.offset() == last.offset() else messages
 
     def _take(
         self, consumer: ConsumerClient, partition_key: PartitionKey, messages: list[Any]
@@ -320,53 +336,62 @@ class KafkaReader:
         """Queue a partition's next records, up to its end. Return the partition's error, if any."""
         if partition_key not in self._unfinished:
             return None
-        end = self._unfinished[partition_key][1]
+        name, number = partition_key
+        _, end = self._unfinished[partition_key]
         errors = [error for message in messages if (error := message.error()) is not None]
         reached = [
-            one.offset() for one in messages if one.error() and one.error().code() == client_code("PARTITION_EOF")
+            message.offset()
+            for message in messages
+            if message.error() and message.error().code() == client_code("PARTITION_EOF")
         ]
         messages = [message for message in messages if message.error() is None]
+
         if reached:
             self._reached.add(partition_key)
         if messages and partition_key in self._unverified:
-            if (verified := self._verified(partition_key, messages)) is None:
+            verified = self._verified(partition_key, messages)
+            if verified is None:
                 self._failure = OffsetOutOfRangeError(
-                    f"{self._cluster.name}: topic {partition_key[0]!r}, partition {partition_key[1]} no longer has "
+                    f"{self._cluster.name}: topic {name!r}, partition {number} no longer has "
                     f"the record that was read at offset {self._last[partition_key].offset()}: it was restored from a "
                     "backup, or lost records. Read it again"
                 )
                 return self._failure
             messages = verified
         if messages:
-            self._last[partition_key], self._needs_id_check = messages[-1], True
-        wanted = messages if end is None else [message for message in messages if message.offset() < end]
-        if wanted:
-            self._queue(partition_key, wanted)
+            self._last[partition_key] = messages[-1]
+            self._needs_id_check = True
+        before_end = messages if end is None else [message for message in messages if message.offset() < end]
+        if before_end:
+            self._queue(partition_key, before_end)
+
         is_finished = bool(reached) and not self._follow and calls.unlimited(self._is_end, partition_key, reached[-1])
         if is_finished or (end is not None and messages and messages[-1].offset() >= end - 1):
             del self._unfinished[partition_key]
             consumer.pause([TopicPartition(*partition_key)])
+
         for error in errors:
             if error.code() != client_code("PARTITION_EOF"):
-                return failure(
-                    error, f"{self._cluster.name}: reading topic {partition_key[0]!r}, partition {partition_key[1]}"
-                )
+                return failure(error, f"{self._cluster.name}: reading topic {name!r}, partition {number}")
         return None
 
     def _is_end(self, partition_key: PartitionKey, offset: int) -> bool:
         """Return whether a partition really ends here. A new leader may not know the high watermark yet."""
-        end = self._unfinished[partition_key][1]
+        _, end = self._unfinished[partition_key]
         if end is None or offset >= end:
             return True
         name, number = partition_key
-        return offset >= self._topics.stable_bounds(self._sources[name].topic, [number])[number][1]
+        _, stable_end = self._topics.stable_bounds(self._sources[name].topic, [number])[number]
+        return offset >= stable_end
 
     def _queue(self, partition_key: PartitionKey, messages: list[Any]) -> None:
-        if (key := self._sources[partition_key[0]].only_key) is not None:
-            messages = [message for message in messages if message.key() == key]
+        name, number = partition_key
+        source = self._sources[name]
+        only_key = source.only_key
+        if only_key is not None:
+            messages = [message for message in messages if message.key() == only_key]
         for start in range(0, len(messages), MAX_RECORDS):
-            batch = messages[start : start + MAX_RECORDS]
-            self._runs.append(run_of(self._sources[partition_key[0]], partition_key[1], batch))
+            self._runs.append(run_of(source, number, messages[start : start + MAX_RECORDS]))
 
     def _add_partitions(self, consumer: ConsumerClient) -> None:
         """Follow partitions that were added to whole topics, from their beginning."""
@@ -375,9 +400,12 @@ class KafkaReader:
             if source.grows:
                 count = self._topics.current(source.topic).partition_count
                 if added := [number for number in range(count) if (name, number) not in self._unfinished]:
-                    starts = {number: ends[0] for number, ends in self._topics.bounds(source.topic, added).items()}
+                    bounds = self._topics.bounds(source.topic, added)
+                    starts = {number: start for number, (start, _) in bounds.items()}
                     self._unfinished |= {(name, number): (start, None) for number, start in starts.items()}
-                    consumer.incremental_assign([TopicPartition(name, *one) for one in starts.items()])
+                    consumer.incremental_assign(
+                        [TopicPartition(name, number, start) for number, start in starts.items()]
+                    )
 
 
 class TableReader:
@@ -387,9 +415,11 @@ class TableReader:
         self._latest: dict[int, dict[bytes, tuple[Any, ...]]] = {}
         partitions = range(topics.current(source.topic).partition_count)
         starts: dict[int, int] = {}
+
         # Compaction may remove a record during the scan because a newer one was appended. A second pass finds that one.
         # A kafkalite server needs none, because it tells `CatchUpReader` how far to read.
-        for _ in range(2 if source.topic.is_compacted and not cluster.is_kafkalite else 1):
+        pass_count = 2 if source.topic.is_compacted and not cluster.is_kafkalite else 1
+        for _ in range(pass_count):
             bounds = topics.stable_bounds(source.topic, partitions)
             ranges = [Range(number, max(first, starts.get(number, 0)), end) for number, (first, end) in bounds.items()]
             sources = [source._replace(ranges=ranges)]
@@ -398,20 +428,21 @@ class TableReader:
             with suppress(StopIteration):
                 while True:
                     reader.take(self._add, None)
-            starts = {one.partition: one.end or 0 for one in ranges}
-        self._runs = deque(
-            Fetched(source, partition, Columns(*zip(*rows[start : start + MAX_RECORDS], strict=True)), -1, False)
-            for partition, latest in sorted(self._latest.items())
-            for rows in [list(latest.values())]
-            for start in range(0, len(rows), MAX_RECORDS)
-        )
+            starts = {span.partition: span.end or 0 for span in ranges}
+
+        self._runs: deque[Fetched] = deque()
+        for partition, latest in sorted(self._latest.items()):
+            rows = list(latest.values())
+            for start in range(0, len(rows), MAX_RECORDS):
+                columns = Columns(*zip(*rows[start : start + MAX_RECORDS], strict=True))
+                self._runs.append(Fetched(source, partition, columns, -1, False))
         self._latest.clear()
 
     def _add(self, fetched: Fetched) -> None:
         latest = self._latest.setdefault(fetched.partition, {})
-        for key, value, row in zip(
-            fetched.columns.keys, fetched.columns.values, zip(*fetched.columns, strict=True), strict=True
-        ):
+        columns = fetched.columns
+        rows = zip(*columns, strict=True)
+        for key, value, row in zip(columns.keys, columns.values, rows, strict=True):
             if key is not None:
                 latest.pop(key, None)  # so that the rows stay in the order of their offsets
                 if value is not None:
@@ -420,6 +451,6 @@ class TableReader:
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         if not self._runs:
             raise StopIteration
-        found = decode(self._runs[0])
+        decoded = decode(self._runs[0])
         self._runs.popleft()
-        return found
+        return decoded

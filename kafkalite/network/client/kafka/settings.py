@@ -40,28 +40,34 @@ _TAG: Final = re.compile(r"</?(?:a|b|br|code|em|i|li|p|strong|ul)\b[^>]*>")
 
 def describe_settings(cluster: KafkaCluster, connection: ClusterConnection, topic: str) -> list[SettingInfo]:
     """Describe the settings of a topic. Sensitive ones have no value, and are omitted."""
-    wanted = DescribeConfigsResource(
+    resource = DescribeConfigsResource(
         resource_type=ResourceType.TOPIC.value, resource_name=topic, configuration_keys=None
     )
-    request = DescribeConfigsRequest(resources=[wanted], include_synonyms=True, include_documentation=True)
+    request = DescribeConfigsRequest(resources=[resource], include_synonyms=True, include_documentation=True)
     (result,) = connection.call_any(DESCRIBE_CONFIGS, request, VERSION).results
     if result.error_code:
         raise KINDS.get(result.error_code, KafkaliteError)(
             f"{cluster.name} returned error {result.error_code} for the settings of topic {topic!r}: "
             f"{result.error_message}"
         )
+
     broker = cache(partial(_broker_settings, cluster))
-    found = []
-    for one in result.configs:
-        if not one.is_sensitive:
-            row = SETTINGS["topic"].get(one.name.replace(".", "_"))
-            default, choices = (None, ()) if row is None else (_default(one, broker), row.choices)
-            description = " ".join(html.unescape(_TAG.sub("", one.documentation or "")).split())
-            found.append(SettingInfo(one.name, one.value or "", default, description, choices))
-    return found
+    return [_setting_info(setting, broker) for setting in result.configs if not setting.is_sensitive]
+
+
+def _setting_info(
+    setting: DescribeConfigsResourceResult, broker: Callable[[], Mapping[str, str | None]]
+) -> SettingInfo:
+    """Describe one setting. Only those that a store also has get a default and choices."""
+    description = " ".join(html.unescape(_TAG.sub("", setting.documentation or "")).split())
+    known = SETTINGS["topic"].get(setting.name.replace(".", "_"))
+    if known is None:
+        return SettingInfo(setting.name, setting.value or "", None, description, ())
+    return SettingInfo(setting.name, setting.value or "", _default(setting, broker), description, known.choices)
 
 
 def _default(setting: DescribeConfigsResourceResult, broker: Callable[[], Mapping[str, str | None]]) -> str | None:
+    """Return the value that a setting has unless the topic overrides it. `broker` looks up the broker's settings."""
     if setting.config_source != TOPIC_SOURCE:
         return setting.value
     for synonym in setting.synonyms:

@@ -3,6 +3,9 @@
 The broker chooses how many records a poll acquires, and counts every release as a delivery. So records that the API has
 not asked for, or has returned, stay in a buffer until their locks expire or the member leaves. The client polls again
 only after every record of the previous poll is acknowledged.
+
+"The API" is kafkalite's `ShareGroup`, which calls this member. An *exchange* sends its acknowledgements, and gives it
+the next records.
 """
 
 import threading
@@ -59,6 +62,7 @@ class KafkaShareMember:
             raise unsupported("dead letter topic for share groups", f"omit dead_letter=, {_INSTEAD}")
         if config.has_priority:
             raise unsupported("priority for share groups", f"omit priority=, {_INSTEAD}")
+
         self._cluster = cluster
         self._config = config
         self._name = f"share group {config.group_id!r}"
@@ -67,9 +71,11 @@ class KafkaShareMember:
         self._lock = threading.Lock()
         """The consumer is not thread-safe."""
         self._buffered: dict[_RecordKey, Any] = {}
+        """The unacknowledged messages that the API does not hold."""
         self._delivered: dict[_RecordKey, Any] = {}
-        """The unacknowledged messages that the API does not hold, and those that it does."""
+        """The unacknowledged messages that the API holds."""
         self._until_ms = 0
+        """When the locks of the last poll expire."""
         self._check_limits()
 
     # Joining
@@ -81,7 +87,8 @@ class KafkaShareMember:
             return {}
 
     def _check_limits(self) -> None:
-        config, entries = self._config, self._group_configs()
+        config = self._config
+        entries = self._group_configs()
         for name, setting in (("max_delivery_count", DELIVERY_LIMIT), ("acquire_timeout_ms", LOCK_DURATION)):
             entry = entries.get(setting)
             if entry is None:  # the broker has one value for all groups
@@ -107,6 +114,7 @@ class KafkaShareMember:
         }
         if not changes:
             return
+
         resource = config_changes(kafka.ResourceType.GROUP, self._config.group_id, changes)
         try:
             self._cluster.request(self._name, "incremental_alter_configs", [resource])
@@ -116,8 +124,8 @@ class KafkaShareMember:
             ) from error
 
         def is_visible() -> bool:
-            found = self._group_configs()
-            return all(found[name].value == value for name, value in changes.items())
+            current = self._group_configs()
+            return all(current[name].value == value for name, value in changes.items())
 
         self._cluster.await_change(is_visible, self._name)
 
@@ -149,41 +157,50 @@ class KafkaShareMember:
         archived: dict[TopicPartition, int] = {}
         returned: dict[_RecordKey, Any] = {}
         for partition, acknowledgements in exchange.acknowledgements.items():
-            for one in acknowledgements:
-                keys = [(*partition, offset) for offset in range(one.first, one.last + 1)]
+            for span in acknowledgements:
+                keys = [(*partition, offset) for offset in range(span.first, span.last + 1)]
                 held = {key: self._delivered.pop(key) for key in keys if key in self._delivered}
-                if one.type is AcknowledgeType.RETURN:
+                if span.type is AcknowledgeType.RETURN:
                     returned |= held
                     continue
-                (sent if len(held) == len(keys) else exchange.refused).append((partition, one))
+
+                if len(held) == len(keys):
+                    sent.append((partition, span))
+                else:
+                    exchange.refused.append((partition, span))
                 for message in held.values():
-                    consumer.acknowledge(message, TYPES[one.type])
+                    consumer.acknowledge(message, TYPES[span.type])
                     is_exhausted = message.delivery_count() >= self._config.max_delivery_count
-                    if one.type is AcknowledgeType.REJECT or (one.type is AcknowledgeType.RELEASE and is_exhausted):
+                    if span.type is AcknowledgeType.REJECT or (span.type is AcknowledgeType.RELEASE and is_exhausted):
                         archived[partition] = archived.get(partition, 0) + 1
+
         if returned:
             self._buffered = returned | self._buffered
         results = consumer.commit_sync(CALL_SECONDS) if sent else {}
-        written = {(one.topic, one.partition) for one, error in results.items() if error is None}
+        written = {(result.topic, result.partition) for result, error in results.items() if error is None}
         exchange.is_acknowledged = True
-        exchange.refused += [one for one in sent if one[0] not in written]
+        exchange.refused += [(partition, span) for partition, span in sent if partition not in written]
         exchange.archived_count = sum(count for partition, count in archived.items() if partition in written)
 
     def _deliver(self, consumer: ShareConsumer, exchange: Exchange) -> None:
         """Move buffered records to the API. A record that was delivered before comes alone, as in a store."""
-        expired, self._delivered = self._delivered, {}  # the API holds none, so it has dropped these
+        expired = self._delivered  # The API holds no records when it asks for more, so it has dropped these.
+        self._delivered = {}
         if self._until_ms <= clock.boot_ms():
-            expired, self._buffered = expired | self._buffered, {}
+            expired = expired | self._buffered
+            self._buffered = {}
         for message in expired.values():
             consumer.acknowledge(message, TYPES[AcknowledgeType.RELEASE])
         if expired:
             consumer.commit_sync(CALL_SECONDS)  # the broker may refuse: it has released them itself
+
         for key in list(islice(self._buffered, exchange.max_records)):
             is_alone = self._buffered[key].delivery_count() > 1
             if not (is_alone and self._delivered):
                 self._delivered[key] = self._buffered.pop(key)
             if is_alone:
                 break
+
         for (topic, number), items in groupby(self._delivered.items(), lambda item: item[0][:2]):
             messages = [message for _, message in items]
             fetched = run_of(self._sources[topic], number, messages)
@@ -199,8 +216,11 @@ class KafkaShareMember:
             messages: list[Any] = list(self._consumer.poll(min(WAIT_SECONDS, deadline.left())))
             self._until_ms = clock.boot_ms() + self._config.acquire_timeout_ms
             self._buffered = {
-                (one.topic(), one.partition(), one.offset()): one for one in messages if one.error() is None
+                (message.topic(), message.partition(), message.offset()): message
+                for message in messages
+                if message.error() is None
             }
+
         for message in messages:
             if message.error() is not None:
                 raise failure(message.error(), self._name)

@@ -46,10 +46,10 @@ class RemoteTopicStates:
         self._max_age_seconds = max_age_seconds
         self._states = TopicStates()
 
-    def keep(self, found: TopicState) -> TopicState:
+    def keep(self, topic: TopicState) -> TopicState:
         """Update the known state of a topic that was just looked up, and return that."""
-        found.epoch = int(clock.monotonic())
-        return self._states.keep(found)
+        topic.epoch = int(clock.monotonic())
+        return self._states.keep(topic)
 
     def is_old(self, topic: TopicState) -> bool:
         return clock.monotonic() - topic.epoch > self._max_age_seconds
@@ -83,21 +83,23 @@ class KafkaTopics:
 
     def _describe(self, name: str, *, needs_settings: bool) -> TopicState:
         try:
-            found = self._cluster.request(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
+            description = self._cluster.request(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
         except UnknownTopicError as error:
             raise UnknownTopicError(
                 f"there is no topic {name!r} in {self._cluster.name}: create it with store.topic({name!r})"
             ) from error
+
         try:
             entries = self._cluster.configs(f"settings of topic {name!r}", ResourceType.TOPIC, name)
         except StorePermissionError:  # this user may still be allowed to read and write
             if needs_settings:
                 raise
             entries = {}
+
         value = {
-            "id": topic_id_of(found),
+            "id": topic_id_of(description),
             "created_ms": 0,
-            "logs": [[0, len(found.partitions)]],
+            "logs": [[0, len(description.partitions)]],
             "settings": known_settings("topic", {entry.name: entry.value for entry in entries.values()}),
         }
         return self._states.keep(TopicState(name, value, 0))
@@ -141,11 +143,15 @@ class KafkaTopics:
         if changes := _kafka_configs(settings):
             resource = config_changes(ResourceType.TOPIC, topic.name, changes)
             self._cluster.request_once(f"altering topic {topic.name!r}", "incremental_alter_configs", [resource])
-        wanted, settings = partitions or 0, config.normalized(settings)
+
+        min_partitions = partitions or 0
+        expected = config.normalized(settings)
 
         def is_altered() -> bool:
-            now = self.current(topic)
-            return now.partition_count >= wanted and all(now.settings[name] == one for name, one in settings.items())
+            current = self.current(topic)
+            if current.partition_count < min_partitions:
+                return False
+            return all(current.settings[name] == value for name, value in expected.items())
 
         self._cluster.await_change(is_altered, f"the settings of topic {topic.name!r}")
 
@@ -176,18 +182,21 @@ def _list_offsets(
     cluster: KafkaCluster, topic: TopicState, partitions: Sequence[int], timestamp_ms: int, is_committed: bool
 ) -> dict[int, int]:
     ends = {LATEST: OffsetSpec.latest(), EARLIEST: OffsetSpec.earliest()}
-    wanted = ends[timestamp_ms] if timestamp_ms in ends else OffsetSpec.for_timestamp(timestamp_ms)
+    spec = ends[timestamp_ms] if timestamp_ms in ends else OffsetSpec.for_timestamp(timestamp_ms)
     isolation = IsolationLevel.READ_COMMITTED if is_committed else IsolationLevel.READ_UNCOMMITTED
-    request = {TopicPartition(topic.name, number): wanted for number in partitions}
+    request = {TopicPartition(topic.name, number): spec for number in partitions}
     if not request:
         return {}
     what = f"offsets of topic {topic.name!r}"
 
     def look_up(seconds: float) -> dict[int, int]:
-        found = cluster.request_once(what, "list_offsets", request, isolation_level=isolation, request_timeout=seconds)
-        if any(one.offset < NO_RECORD for one in found.values()):  # -1001 without an error, when the leader changes
+        results = cluster.request_once(
+            what, "list_offsets", request, isolation_level=isolation, request_timeout=seconds
+        )
+        # When the leader changes, the library returns the offset -1001 without an error.
+        if any(result.offset < NO_RECORD for result in results.values()):
             raise KafkaTimeoutError(f"{cluster.name}: {what}: a partition has no leader")
-        return {topic_partition.partition: one.offset for topic_partition, one in found.items()}
+        return {topic_partition.partition: result.offset for topic_partition, result in results.items()}
 
     try:
         return cluster.with_retries(look_up)
@@ -196,10 +205,11 @@ def _list_offsets(
         return cluster.with_retries(look_up)
 
 
-def _same(topic: TopicState, now: TopicState) -> TopicState:
-    if now.topic_id != topic.topic_id:
+def _same(topic: TopicState, current: TopicState) -> TopicState:
+    """Return the state that was just looked up. Raise `UnknownTopicError` if another topic has taken the name."""
+    if current.topic_id != topic.topic_id:
         raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again: get it again with store.topic()")
-    return now
+    return current
 
 
 def _kafka_configs(settings: Mapping[str, Any]) -> dict[str, str]:
@@ -210,13 +220,18 @@ def _kafka_configs(settings: Mapping[str, Any]) -> dict[str, str]:
 
 def known_settings(scope: config.Scope, entries: Mapping[str, str | None]) -> dict[str, Any]:
     """Return the cluster's settings that a store also has, including values that a store would refuse."""
-    found: dict[str, Any] = {}
+    settings: dict[str, Any] = {}
     for name, row in SETTINGS[scope].items():
         text = entries.get(name.replace("_", "."))
         if text is None:
             continue
         try:
-            found[name] = row.check(text)
+            settings[name] = row.check(text)
         except ConfigError:
-            found[name] = text == "true" if row.type is bool else int(text) if row.type is int else text
-    return found
+            if row.type is bool:
+                settings[name] = text == "true"
+            elif row.type is int:
+                settings[name] = int(text)
+            else:
+                settings[name] = text
+    return settings

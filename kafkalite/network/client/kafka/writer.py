@@ -4,14 +4,15 @@ A single record, and a producer's batch, are produced as they are. Everything el
 transaction, which starts only when the commit does. Each call returns when all its records have a delivery report, so
 calls keep their order.
 
-If the commit of a transaction times out, its client is kept, and repeats the commit before any later one.
+If the commit of a transaction times out, it is *in doubt*: its client is kept, and repeats the commit before any later
+one. An *append* is the records of a commit for one partition.
 """
 
 import struct
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import groupby
 from typing import Any, Final
@@ -100,6 +101,7 @@ class _Client:
             client_settings |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
             # After a rebootstrap, librdkafka waits for a group coordinator that it has discarded (its issue 5511).
             client_settings["metadata_recovery_strategy"] = "none"
+
         self.producer = cluster.client(ProducerClient, **client_settings)
         self._outage = cluster.outage
         self.forks = lifecycle.forks
@@ -132,6 +134,7 @@ class _Client:
         produce = partial(
             self.producer.produce, sent.topic.name, partition=sent.partition, on_delivery=sent.on_delivery
         )
+
         queued = BATCH_OVERHEAD
         for _, timestamp_ms, key, value, headers in zip(*sent.columns, strict=True):
             if limit is not None:
@@ -148,7 +151,8 @@ class _Client:
                     self._poll()
                 except KafkaException as error:
                     sent.errors.append(error.args[0])
-                    self.is_broken |= error.args[0].fatal() or error.args[0].code() == client_code("FATAL")
+                    if error.args[0].fatal() or error.args[0].code() == client_code("FATAL"):
+                        self.is_broken = True
                     break
             sent.produced += 1
 
@@ -182,14 +186,16 @@ class _Client:
         """Repeat the commit of a transaction, which ends it one way or the other. Raises `KafkaTimeoutError`."""
         for call in (self.producer.commit_transaction, self.producer.abort_transaction):
             try:
-                return call(max(seconds, 1.0))
+                call(max(seconds, 1.0))
             except KafkaException as error:
                 reason = error.args[0]
                 if reason.retriable():
                     raise KafkaTimeoutError(f"{what}: {reason.str()}") from error
-                self.is_fenced |= isinstance(failure(reason, what), ProducerFencedError)
+                if isinstance(failure(reason, what), ProducerFencedError):
+                    self.is_fenced = True
+            else:
+                return
         self.is_broken = True
-        return None
 
     def _wait(self, appends: Sequence[_Sent]) -> None:
         stall = Deadline(STALL_SECONDS)
@@ -232,7 +238,8 @@ class TransactionalClients:
 
     def resolve_in_doubt(self, deadline: Deadline) -> None:
         """End the connection's transactions whose commit timed out. Raises `KafkaTimeoutError`."""
-        in_doubt, what = self._cluster.in_doubt, f"{self._cluster.name}: ending an earlier transaction"
+        in_doubt = self._cluster.in_doubt
+        what = f"{self._cluster.name}: ending an earlier transaction"
         for client in list(in_doubt):
             if client.forks == lifecycle.forks:
                 with client.resolving:
@@ -242,7 +249,8 @@ class TransactionalClients:
 
     def run(self, work: Callable[[_Client], object], deadline: Deadline) -> None:
         """Call `work` with a client that is ready for a transaction."""
-        with self._lock if self._name is not None else threading.Lock():
+        # With a transactional id, the threads take turns with its only client.
+        with self._lock if self._name is not None else nullcontext():
             self.resolve_in_doubt(deadline)
             try:
                 client = self._idle.pop()
@@ -321,27 +329,29 @@ class KafkaWriter:
 
     def _prepare(self, commit: Commit) -> list[_Sent]:
         """Decode a commit's batches, and refuse what a cluster cannot do."""
-        found = []
+        prepared = []
         for partition, batch, topic, expected_end, *_ in commit.appends:
             assert topic is not None
-            columns = opened(batch)[1]
+            _, columns = opened(batch)
             self.validate(columns.timestamps_ms, columns.headers, bool(commit.expectations) or expected_end is not None)
-            found.append(_Sent(topic, partition, columns))
-        return found
+            prepared.append(_Sent(topic, partition, columns))
+        return prepared
 
     # Records without a transaction
 
     def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
         self._cluster.check_open()
-        for is_atomic, some in groupby([one for one in commits if not one.is_done], _needs_transaction):
+        pending = [commit for commit in commits if not commit.is_done]
+        for is_atomic, consecutive in groupby(pending, _needs_transaction):
             if not is_atomic:
-                self._produce(list(some))
+                self._produce(list(consecutive))
                 continue
-            for commit in some:
+            for commit in consecutive:
                 try:
                     self.commit_transaction(commit, TRANSACTION_TIMEOUT_MS / 1000 if timeout is None else timeout)
                 except KafkaliteError as error:
-                    commit.error, commit.is_done = error, True
+                    commit.error = error
+                    commit.is_done = True
 
     def _produce(self, commits: Sequence[Commit]) -> None:
         prepared: list[tuple[Commit, list[_Sent]]] = []
@@ -349,14 +359,19 @@ class KafkaWriter:
             try:
                 prepared.append((commit, self._prepare(commit)))
             except KafkaliteError as error:
-                commit.error, commit.is_done = error, True
+                commit.error = error
+                commit.is_done = True
+
         client = self._client
         if client is None or client.is_broken or client.forks != lifecycle.forks:
-            client = self._client = _Client(self._cluster, self._settings)
+            client = _Client(self._cluster, self._settings)
+            self._client = client
         client.send([sent for _, appends in prepared for sent in appends])
+
         for commit, appends in prepared:
             commit.error = self._error(appends)
-            client.is_broken |= isinstance(commit.error, SequenceError)
+            if isinstance(commit.error, SequenceError):
+                client.is_broken = True
             if commit.error is not None and (stored := sum(len(sent.offsets) for sent in appends)):
                 commit.error = OutcomeUnknownError(f"only {stored} records of the batch were stored: {commit.error}")
             _finish(commit, appends)
@@ -365,7 +380,9 @@ class KafkaWriter:
         errors = [(sent, error) for sent in appends for error in sent.errors]
         if not errors:
             return None
-        sent, cause = min(errors, key=lambda one: one[1].code() in PURGED)
+        # A purged record is only the consequence of another failure, so prefer any other error.
+        causes = ((sent, error) for sent, error in errors if error.code() not in PURGED)
+        sent, cause = next(causes, errors[0])
         return failure(
             cause, f"{self._cluster.name}: a record for topic {sent.topic.name!r}, partition {sent.partition}"
         )
@@ -406,17 +423,20 @@ class KafkaWriter:
             client.producer.commit_transaction(max(deadline.left(), 1.0))
         except BaseException as error:
             reason = error.args[0] if isinstance(error, KafkaException) else None
-            found = error if reason is None else failure(reason, f"{self._cluster.name}: committing a transaction")
+            reported = error if reason is None else failure(reason, f"{self._cluster.name}: committing a transaction")
             if is_committing and (reason is None or not (reason.txn_requires_abort() or reason.fatal())):
                 self._cluster.in_doubt.append(client)
-                unknown = OutcomeUnknownError(str(found))
+                unknown = OutcomeUnknownError(str(reported))
                 if reason is None:
                     raise error from unknown
                 raise unknown from error
-            found = self._abort(client, found)
-            if found is error:
+
+            reported = self._abort(client, reported)
+            if reported is error:
                 raise
-            raise found from None if isinstance(error, OutcomeUnknownError) else error  # that cause would mean unknown
+            # A caller would take `OutcomeUnknownError` as the cause to mean that the transaction may be committed.
+            cause = None if isinstance(error, OutcomeUnknownError) else error
+            raise reported from cause
         _finish(commit, appends)
 
     def _abort(self, client: _Client, error: BaseException) -> BaseException:
@@ -428,16 +448,19 @@ class KafkaWriter:
             reason = failure(abort_error, f"{self._cluster.name}: committing a transaction")
             if isinstance(reason, ProducerFencedError) and isinstance(error, KafkaliteError):
                 error = reason
-        client.is_fenced |= isinstance(error, ProducerFencedError)
-        if isinstance(error, OutcomeUnknownError):  # of a record; without a commit, no reader ever sees it
+        if isinstance(error, ProducerFencedError):
+            client.is_fenced = True
+        if isinstance(error, OutcomeUnknownError):  # A record may be stored, but without a commit no reader sees it.
             return KafkaTimeoutError(f"{error}; nothing was committed")
         return error
 
     def _send_offsets(self, client: _Client, commit: Commit, deadline: Deadline) -> None:
         what = f"{self._cluster.name}: committing offsets in a transaction"
         for sent in commit.group_offsets:
-            rows: list[Any] = [(*one, offset, sent.metadata.get(one, "")) for one, offset in sent.offsets.items()]
-            offsets = [TopicPartition(*row) for row in rows]
+            offsets = [
+                TopicPartition(partition.topic, partition.partition, offset, sent.metadata.get(partition, ""))
+                for partition, offset in sent.offsets.items()
+            ]
             client.send_offsets(offsets, self._metadata(sent.group), deadline.left(), what)
         if commit.member_offsets is not None:
             member, own, _ = commit.member_offsets
@@ -452,11 +475,14 @@ class KafkaWriter:
             consumer = self._cluster.client(ConsumerClient, group_id=group.group_id, enable_auto_commit=False)
             self._templates[group.group_id] = bytes(consumer.consumer_group_metadata())
             consumer.close()
-        template, name = self._templates[group.group_id], group.group_id.encode()
+        template = self._templates[group.group_id]
+        name = group.group_id.encode()
         if (group.member_id, group.epoch) == ("", -1):
             return template
-        before, found, after = template.partition(struct.pack("i", -1) + name + b"\0\0")
-        if not found or "\0" in group.member_id:
+
+        # The template is that of a consumer that has not joined: epoch -1, the group's id, and an empty member id.
+        before, placeholder, after = template.partition(struct.pack("i", -1) + name + b"\0\0")
+        if not placeholder or "\0" in group.member_id:
             raise unsupported("send_offsets() for this member", "pass the group to transaction(group) instead")
         return before + struct.pack("i", group.epoch) + name + b"\0" + group.member_id.encode() + b"\0" + after
 
@@ -466,10 +492,10 @@ class KafkaWriter:
         for sent in appends:
             ends.setdefault(sent.topic, {})[sent.partition] = sent.offsets[-1] + 1
         deadline = Deadline(VISIBLE_SECONDS)
-        for topic, wanted in ends.items():
+        for topic, partition_ends in ends.items():
             while not deadline.passed():
-                bounds = self._topics.stable_bounds(topic, list(wanted))
-                if all(bounds[partition][1] >= end for partition, end in wanted.items()):
+                bounds = self._topics.stable_bounds(topic, list(partition_ends))
+                if all(bounds[partition][1] >= end for partition, end in partition_ends.items()):
                     break
                 clock.sleep(0.001)
 

@@ -24,7 +24,7 @@ def batches_of(appends: Sequence[Append], room: int = 0) -> tuple[list[CommitBat
         batches += _parts(append, decompress=room > 0)
         places.append(slice(first, len(batches)))
         if room > 0:
-            room -= sum(len(one.records) for one in batches[first:])
+            room -= sum(len(batch.records) for batch in batches[first:])
     return batches, places
 
 
@@ -33,11 +33,18 @@ def _parts(append: Append, *, decompress: bool) -> Iterator[CommitBatch]:
     assert topic is not None, "a client appends only to topics"
     if expected is not None and not 0 <= expected <= MAX_OFFSET:
         expected = MAX_OFFSET  # no partition ends there, so the commit still conflicts
+
     start = 0
+    expected_end_offset = NO_OFFSET if expected is None else expected
     for part in split_to_fit(batch, topic.max_record_bytes, decompress=decompress):
         yield CommitBatch(
-            name=topic.name, topic_id=topic.topic_id, log_id=log_id, partition_count=topic.partition_count,
-            expected_end_offset=NO_OFFSET if expected is None or start else expected, records=envelope.to_bytes(part),
+            name=topic.name,
+            topic_id=topic.topic_id,
+            log_id=log_id,
+            partition_count=topic.partition_count,
+            expected_end_offset=expected_end_offset,
+            records=envelope.to_bytes(part),
             schedule_ids=b"".join(schedule_ids[start : start + part.count]),
-        )  # fmt: skip
+        )
         start += part.count
+        expected_end_offset = NO_OFFSET  # Only the first part carries the condition.

@@ -4,9 +4,12 @@ Each commit borrows a producer id, with that id's next epoch, and keeps both unt
 one commit in flight, and the server's receipt for that commit is never displaced. The id of a commit whose outcome
 stays unknown is never used for another one.
 
-Such a commit may still be in the network, or in the server's queue. So before any later commit of the connection, an
-empty attempt fences it: the server ignores earlier attempts from then on, and responds when all that it has admitted
-are published.
+Such a commit is *in doubt*: it may still be in the network, or in the server's queue. So before any later commit of the
+connection, an empty attempt fences it: the server ignores earlier attempts from then on, and responds when all that it
+has admitted are published.
+
+A *flight* is a commit as it is sent, from its first attempt until its outcome is known. Its `data.attempt` counts the
+attempts that the server may have stored, so 0 means that the commit is certainly not stored.
 """
 
 import contextlib
@@ -109,10 +112,10 @@ class CommitWriter:
         self._claims = self._claim.by_process
         self._has_claimed = False
         self._free: dict[int, list[tuple[int, int]]] = {}
-        """Producer ids with their next epochs. Like `_claims` by process id: a forked child needs its own."""
+        """Unused producer ids with their next epochs, by process id: a forked child needs its own."""
         self._flights: weakref.WeakKeyDictionary[Commit, _InFlightCommit] = weakref.WeakKeyDictionary()
         self._refitted: weakref.WeakSet[Commit] = weakref.WeakSet()
-        """Commits that were refused as too large once: see `remote.native.batches`."""
+        """Commits that were refused as too large once: see `batches`."""
 
     def max_commit_bytes(self) -> int:
         """Return the maximum size of one commit. This blocks only if no request has been sent yet."""
@@ -157,7 +160,8 @@ class CommitWriter:
         """Commit a transaction, under the transactional id if there is one."""
         self.claim(timeout)
         self._run([commit], timeout, self._claims.get(disk.process_id()))
-        self._claim.is_fenced |= isinstance(commit.error, ProducerFencedError)
+        if isinstance(commit.error, ProducerFencedError):
+            self._claim.is_fenced = True
         if isinstance(commit.error, UnknownTopicError) and commit.member_offsets is not None:
             member, offsets, _ = commit.member_offsets
             assert isinstance(member, KafkaMember)
@@ -175,17 +179,23 @@ class CommitWriter:
         """Do nothing: the connection belongs to the store."""
 
     def _run(self, commits: Sequence[Commit], timeout: float | None, claim: TransactionalClaim | None) -> None:
+        """Send commits until all are done. If some may be stored when this fails, raise `OutcomeUnknownError`."""
         retries = Retries(self._connection, timeout)
         try:
-            while pending := [one for one in commits if not one.is_done]:
-                _attempt(retries, self._fence if self._connection.in_doubt else partial(self._send, pending, claim))
+            while pending := [commit for commit in commits if not commit.is_done]:
+                if self._connection.in_doubt:
+                    _attempt(retries, self._fence)
+                else:
+                    _attempt(retries, partial(self._send, pending, claim))
         except BaseException as error:
-            flights = [one for one in map(self._flights.get, commits) if one is not None and one.data.attempt]
-            if not flights and not any(one.is_done and not one.error for one in commits):
+            flights = [
+                flight for flight in map(self._flights.get, commits) if flight is not None and flight.data.attempt
+            ]
+            if not flights and not any(commit.is_done and not commit.error for commit in commits):
                 raise
-            unknown = self._mark_in_doubt(
-                flights, error if isinstance(error, KafkaliteError) else "the call was interrupted"
-            )
+
+            reason = error if isinstance(error, KafkaliteError) else "the call was interrupted"
+            unknown = self._mark_in_doubt(flights, reason)
             if not isinstance(error, KafkaliteError):
                 raise error from unknown
             raise unknown from error
@@ -194,16 +204,21 @@ class CommitWriter:
         """Send an empty attempt for commits that are in doubt. Return an error if that must be repeated."""
         in_doubt = self._connection.in_doubt
         chosen = list(in_doubt.copy().items())[:MAX_COMMITS]
-        commits = [CommitData(producer_id=key[0], producer_epoch=key[1], attempt=count) for key, (count, _) in chosen]
+        commits = [
+            CommitData(producer_id=producer_id, producer_epoch=producer_epoch, attempt=attempts)
+            for (producer_id, producer_epoch), (attempts, _) in chosen
+        ]
+
         with self._connection.link(deadline) as link:
             _refuse_deposed(link, (leader_epoch for _, (_, leader_epoch) in chosen))
             response = link.call(COMMIT, CommitRequest(commits=commits), deadline)
-            for failure in filter(None, [response.failure, *(one.failure for one in response.results)]):
+            for failure in filter(None, [response.failure, *(result.failure for result in response.results)]):
                 error = error_of(failure)
                 if isinstance(error, OutcomeUnknownError | NotEnoughReplicasError):
                     return error
                 if not isinstance(error, SequenceError):  # a later attempt has fenced it
                     raise error
+
         for key, sent in chosen:
             if in_doubt.get(key) is sent:
                 in_doubt.pop(key, None)
@@ -218,6 +233,7 @@ class CommitWriter:
             if not chosen:
                 return None
             _refuse_deposed(link, (flight.leader_epoch for _, flight in chosen))
+
             request = CommitRequest(commits=[CommitData(**vars(flight.data)) for _, flight in chosen])
             for _, flight in chosen:  # in doubt until the response says otherwise
                 flight.data.attempt += 1
@@ -227,73 +243,101 @@ class CommitWriter:
                 for _, flight in chosen:
                     flight.data.attempt -= 1
                 raise error_of(response.failure)
+
             if len(response.results) != len(chosen):
                 raise ConnectionError(f"the broker returned {len(response.results)} results for {len(chosen)} commits")
             self._connection.leader = link.leader._replace(max_commit_bytes=response.max_commit_bytes)
+            first_commit, _ = chosen[0]
             errors = [
-                self._record(*one, result, is_first=one is chosen[0])
-                for one, result in zip(chosen, response.results, strict=True)
+                self._record(commit, flight, result, is_first=commit is first_commit)
+                for (commit, flight), result in zip(chosen, response.results, strict=True)
             ]
             for error in errors:
                 if isinstance(error, NotLeaderError):
                     raise error
+
         self._refresh_topics([(commit, error) for (commit, _), error in zip(chosen, errors, strict=True)])
         # A commit that was too large is split, and sent again without a backoff.
-        return next((one for one in errors if one is not None and not isinstance(one, RecordTooLargeError)), None)
+        for error in errors:
+            if error is not None and not isinstance(error, RecordTooLargeError):
+                return error
+        return None
 
     def _fitting(
         self, pending: Sequence[Commit], claim: TransactionalClaim | None, leader: LeaderInfo
     ) -> Iterator[tuple[Commit, _InFlightCommit]]:
         """Yield the first commits that fit into one request. Those that can never be sent fail."""
         limit = leader.max_request_bytes - REQUEST_OVERHEAD
-        size = items = 0
+        size = 0
+        items = 0
         for commit in pending[:MAX_COMMITS]:
+            uncompressed_room = limit // 2 if commit in self._refitted else 0
             try:
-                flight = self._flight(commit, claim, limit // 2 if commit in self._refitted else 0)
+                flight = self._flight(commit, claim, uncompressed_room)
             except KafkaliteError as error:
-                commit.error, commit.is_done = error, True
+                commit.error = error
+                commit.is_done = True
                 continue
+
             if flight.size > limit or flight.items > MAX_ITEMS:
-                self._fail(commit, flight, RecordTooLargeError(
+                too_large = RecordTooLargeError(
                     f"a commit of {flight.size} bytes, with {flight.items} batches, offsets, cancellations and keys "
                     f"read, exceeds the server's socket_request_max_bytes={leader.max_request_bytes} or its limit of "
                     f"{MAX_ITEMS} items: split it"
-                ))  # fmt: skip
+                )
+                self._fail(commit, flight, too_large)
                 continue
+
             if size and (size + flight.size > min(limit, TARGET_REQUEST_BYTES) or items + flight.items > MAX_ITEMS):
                 return
-            size, items = size + flight.size, items + flight.items
+            size += flight.size
+            items += flight.items
             yield commit, flight
 
     def _flight(self, commit: Commit, claim: TransactionalClaim | None, room: int) -> _InFlightCommit:
+        """Return a commit's flight. A new one borrows a producer id, and has up to `room` bytes uncompressed."""
         flight = self._flights.get(commit)
         if flight is not None:
             return flight
-        groups = [_group(one) for one in commit.group_offsets]
+
+        groups = [_group(offsets) for offsets in commit.group_offsets]
         if commit.member_offsets is not None and commit.member_offsets.offsets:
             groups.append(_member_group(commit.member_offsets))
         expectations = [
             KeyExpectation(
-                name=topic.name, topic_id=topic.topic_id, log_id=log_id, record_key=key, offset=min(offset, MAX_OFFSET),
+                name=topic.name,
+                topic_id=topic.topic_id,
+                log_id=log_id,
+                record_key=key,
+                offset=min(offset, MAX_OFFSET),
                 partition_count=partition_count,
             )
             for topic, log_id, key, offset, partition_count in commit.expectations
-        ]  # fmt: skip
+        ]
         cancellations = [
             CommitCancellation(name=topic.name, topic_id=topic.topic_id, schedule_id=schedule_id, missing_ok=missing_ok)
             for topic, schedule_id, missing_ok in commit.cancellations
         ]
+
         batches, places = batches_of(commit.appends, room)
         try:
             producer_id, epoch = self._free.setdefault(disk.process_id(), []).pop()
         except IndexError:
-            producer_id, epoch = new_producer_id(), 0
+            producer_id = new_producer_id()
+            epoch = 0
         data = CommitData(
-            producer_id=producer_id, producer_epoch=epoch, batches=batches,
-            expectations=expectations, groups=groups, claim=claim, cancellations=cancellations,
-            is_dead_letter=isinstance(commit, LetterCommit), min_free=commit.min_free,
-        )  # fmt: skip
-        flight = self._flights[commit] = _InFlightCommit(data, places)
+            producer_id=producer_id,
+            producer_epoch=epoch,
+            batches=batches,
+            expectations=expectations,
+            groups=groups,
+            claim=claim,
+            cancellations=cancellations,
+            is_dead_letter=isinstance(commit, LetterCommit),
+            min_free=commit.min_free,
+        )
+        flight = _InFlightCommit(data, places)
+        self._flights[commit] = flight
         return flight
 
     def _record(
@@ -301,25 +345,17 @@ class CommitWriter:
     ) -> KafkaliteError | None:
         """Record an attempt's result. Return its error if the commit is still pending."""
         if result.failure is None:
-            if not len(result.base_offsets) == len(result.timestamps_ms) == len(flight.data.batches):
-                raise ConnectionError("the broker's result violates the protocol: it lacks an offset for each batch")
-            commit.offsets = [result.base_offsets[one.start] for one in flight.places]
-            stamps = [max(result.timestamps_ms[one]) for one in flight.places]
-            commit.appends = [
-                one
-                if stamp in (-1, one.batch.max_timestamp)
-                else one._replace(batch=one.batch._replace(max_timestamp=stamp))
-                for one, stamp in zip(commit.appends, stamps, strict=True)
-            ]
-            if isinstance(commit, _Claiming):
-                commit.granted = result.claim
-            commit.error, commit.is_done = None, True
-            self._release(commit, flight)
+            self._record_success(commit, flight, result)
             return None
+
         error = error_of(result.failure)
         if result.status == Status.UNKNOWN:
             return error if isinstance(error, NotLeaderError) else OutcomeUnknownError(str(error))
-        flight.data.attempt = 0 if result.status == Status.REFUSED else flight.data.attempt - 1
+        if result.status == Status.REFUSED:
+            flight.data.attempt = 0  # No attempt was stored.
+        else:
+            flight.data.attempt -= 1  # This attempt was not stored, but an earlier one may have been.
+
         if isinstance(error, NotLeaderError | NotEnoughReplicasError) or (error.retriable and flight.data.attempt):
             return error
         if isinstance(error, RecordTooLargeError) and result.status == Status.NOT_TRIED and not is_first:
@@ -331,6 +367,27 @@ class CommitWriter:
         self._fail(commit, flight, error)
         return None
 
+    def _record_success(self, commit: Commit, flight: _InFlightCommit, result: CommitResult) -> None:
+        """Give a stored commit its offsets, and the timestamps that the server has set."""
+        if not len(result.base_offsets) == len(result.timestamps_ms) == len(flight.data.batches):
+            raise ConnectionError("the broker's result violates the protocol: it lacks an offset for each batch")
+
+        commit.offsets = [result.base_offsets[place.start] for place in flight.places]
+        appends = []
+        for append, place in zip(commit.appends, flight.places, strict=True):
+            timestamp_ms = max(result.timestamps_ms[place])
+            if timestamp_ms in (-1, append.batch.max_timestamp):
+                appends.append(append)
+            else:
+                appends.append(append._replace(batch=append.batch._replace(max_timestamp=timestamp_ms)))
+        commit.appends = appends
+        if isinstance(commit, _Claiming):
+            commit.granted = result.claim
+
+        commit.error = None
+        commit.is_done = True
+        self._release(commit, flight)
+
     def _refresh_topics(self, outcomes: Sequence[tuple[Commit, KafkaliteError | None]]) -> None:
         """Refresh the topics whose partitions or limits may have changed."""
         suspects = [
@@ -340,17 +397,22 @@ class CommitWriter:
             or isinstance(commit.error, UnknownPartitionError)
             or (isinstance(commit.error, OffsetConflictError) and commit.error.actual < 0)
         ]
-        topics = {one.topic for commit in suspects for one in commit.appends if one.topic is not None}
-        for topic in topics | {one.topic for commit in suspects for one in commit.expectations}:
+        topics = {append.topic for commit in suspects for append in commit.appends if append.topic is not None}
+        for topic in topics | {expectation.topic for commit in suspects for expectation in commit.expectations}:
             with contextlib.suppress(KafkaliteError):
                 extensions.refresh(self._connection, topic)
 
     def _fail(self, commit: Commit, flight: _InFlightCommit, error: KafkaliteError) -> None:
-        commit.error, commit.is_done = self._mark_in_doubt([flight], error) if flight.data.attempt else error, True
+        """Give up on a commit. If an attempt may have been stored, its error is `OutcomeUnknownError` instead."""
+        if flight.data.attempt:
+            error = self._mark_in_doubt([flight], error)
+        commit.error = error
+        commit.is_done = True
         if not flight.data.attempt:
             self._release(commit, flight)
 
     def _release(self, commit: Commit, flight: _InFlightCommit) -> None:
+        """Forget the flight of a commit whose outcome is known, so that its producer id can be used again."""
         del self._flights[commit]
         if flight.data.producer_epoch < MAX_EPOCH:
             self._free.setdefault(flight.pid, []).append((flight.data.producer_id, flight.data.producer_epoch + 1))
@@ -390,17 +452,21 @@ def _group(sent: GroupOffsets) -> CommitGroup:
         raise ConfigError(f"the metadata of an offset is too long: use at most {MAX_STRING_SIZE} bytes")
     offsets = [
         CommitOffset(
-            name=topic_partition.topic, topic_id=sent.topics[topic_partition.topic].topic_id,
-            partition=topic_partition.partition, offset=offset, metadata=sent.metadata.get(topic_partition, ""),
+            name=topic_partition.topic,
+            topic_id=sent.topics[topic_partition.topic].topic_id,
+            partition=topic_partition.partition,
+            offset=offset,
+            metadata=sent.metadata.get(topic_partition, ""),
         )
         for topic_partition, offset in sent.offsets.items()
-    ]  # fmt: skip
+    ]
     group_id, member_id, epoch = sent.group
     return CommitGroup(group_id=group_id, member_id=member_id, member_epoch=epoch, offsets=offsets)
 
 
 def _member_group(own: MemberOffsets) -> CommitGroup:
-    member, offsets = own.member, []
+    member = own.member
+    offsets = []
     for key, offset in own.offsets.items():
         if key not in member.owned:
             raise FencedMemberError(

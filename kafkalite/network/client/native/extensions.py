@@ -39,16 +39,19 @@ def validating(connection: ClusterConnection) -> Iterator[None]:
 
 def history(connection: ClusterConnection, source: Source, key_range: KeyRange) -> KeyPage:
     """Return the first records of a key. The topic is refreshed if it has more partitions."""
-    topic, (key, partition_of, *bounds) = source.topic, key_range
+    topic = source.topic
+    key, partition_of, *bounds = key_range
     if len(key) > MAX_KEY_BYTES:
         raise RecordTooLargeError(f"a key of {len(key)} bytes cannot be looked up remotely: at most {MAX_KEY_BYTES}")
-    start, end, last = (-1 if one is None else min(one, MAX_OFFSET) for one in bounds)
+    start, end, last = (-1 if bound is None else min(bound, MAX_OFFSET) for bound in bounds)
+
     while True:
         count = topic.partition_count
         partition = partition_of(key)
         if type(partition) is not int or not 0 <= partition < count:
             refresh(connection, topic).log_id(partition)  # raises UnknownPartitionError
             continue
+
         request = LookupRequest(
             name=topic.name,
             topic_id=topic.topic_id,
@@ -60,12 +63,16 @@ def history(connection: ClusterConnection, source: Source, key_range: KeyRange) 
         )
         response: LookupResponse = connection.call(LOOKUP, request)
         if response.partition_count == count:
-            batches = (batch.decode(one.records) for one in response.batches)
-            found = [Fetched(source, partition, some, at.leader_epoch, at.is_log_append_time) for at, some in batches]
+            batches = (batch.decode(sent.records) for sent in response.batches)
+            fetched = [
+                Fetched(source, partition, columns, header.leader_epoch, header.is_log_append_time)
+                for header, columns in batches
+            ]
             with validating(connection):
                 require("page", response.start >= response.end or response.start > start)
-                require("batch", all(one.columns.values for one in found))
-            return KeyPage(partition, found, response.start, response.end, response.damage)
+                require("batch", all(part.columns.values for part in fetched))
+            return KeyPage(partition, fetched, response.start, response.end, response.damage)
+
         refresh(connection, topic)
         with validating(connection):
             require("partition count", topic.partition_count != count)
@@ -90,8 +97,10 @@ def call(
     signature = signature_of(method)
     request = AdminRequest(method=signature.name, arguments=signature.encode_arguments(arguments, keywords or {}))
     is_idempotent = hasattr(method, "is_idempotent")
-    silence = silence or (SILENCE_TIMEOUT if is_idempotent else DEFAULT_TIMEOUT)
+    if not silence:
+        silence = SILENCE_TIMEOUT if is_idempotent else DEFAULT_TIMEOUT
     response = connection.call(ADMIN, request, timeout, is_idempotent=is_idempotent, silence=silence)
+
     result = signature.decode_result(response.result)
     if isinstance(result, TopicDescription):
         with validating(connection):

@@ -55,7 +55,8 @@ class ServerTopics:
         return self._states.keep(extensions.call(self._connection, Topics.get, name))
 
     def current(self, topic: TopicState) -> TopicState:
-        extensions.refresh(self._connection, topic).epoch = int(clock.monotonic())
+        refreshed = extensions.refresh(self._connection, topic)
+        refreshed.epoch = int(clock.monotonic())  # A remote topic's epoch is the time of its last refresh.
         return topic
 
     def recent(self, topic: TopicState) -> TopicState:
@@ -129,7 +130,9 @@ class ServerAdmin:
     def alter(self, settings: Mapping[str, Any]) -> None:
         extensions.call(self._connection, Admin.alter, settings)
         self._connection.leader = None  # its limits may have changed
-        self._settings = self._settings and self._settings | dict(settings)
+        known = self._settings
+        if known:
+            self._settings = known | dict(settings)
 
     def flush(self, timeout: float | None) -> None:
         extensions.call(self._connection, Admin.flush, None, timeout=timeout)
@@ -147,9 +150,9 @@ class ServerAdmin:
     # Groups
 
     def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
-        found = {one.group_id: one for one in extensions.call(self._connection, Admin.groups, group_ids)}
+        groups = {group.group_id: group for group in extensions.call(self._connection, Admin.groups, group_ids)}
         with extensions.validating(self._connection):
-            return [found[group_id] for group_id in group_ids or found]  # the server describes each group once
+            return [groups[group_id] for group_id in group_ids or groups]  # the server describes each group once
 
     def remove_dead_members(self, group_id: str, member_ids: Collection[str]) -> None:
         """Leave the group for each member. If that fails, its session times out."""

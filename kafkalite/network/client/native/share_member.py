@@ -3,11 +3,13 @@
 The member exists on the server as long as its own link does. When that link fails, or the leader changes, the group
 delivers the member's records again. The member then reports its acknowledgements as refused instead of resending them,
 and joins under a new id when it next needs records.
+
+An *exchange* sends acknowledgements and acquires records in one request. The member holds a lock on each record that
+it has acquired. The *ends* of a read are the offsets at which it stops, by partition.
 """
 
 import math
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, Fetched, ShareConfig, ShareEnds
@@ -50,14 +52,18 @@ class ServerShareMember:
         self._connection = connection
         self._group_id = config.group_id
         self._sources = {source.topic.name: source for source in config.sources}
-        letters = None if config.dead_letter is None else ShareTopic(name=config.dead_letter.name, topic_id=NO_UUID)
+
+        dead_letter = None
+        if config.dead_letter is not None:
+            dead_letter = ShareTopic(name=config.dead_letter.name, topic_id=NO_UUID)
         self._settings = ShareSettings(
             topics=[ShareTopic(name=source.topic.name, topic_id=source.topic.topic_id) for source in config.sources],
             max_delivery_count=config.max_delivery_count,
             acquire_timeout_ms=config.acquire_timeout_ms,
-            dead_letter=letters,
+            dead_letter=dead_letter,
             has_priority=config.has_priority,
         )
+
         self._link: BrokerLink | None = None
         self._outage: Retries | None = None
         """The attempts since the server stopped responding."""
@@ -67,7 +73,8 @@ class ServerShareMember:
         Retries(self._connection, DEFAULT_TIMEOUT).run(self._join)
 
     def _join(self, deadline: Deadline) -> None:
-        self._link = link = self._connection.open_leader(deadline)
+        link = self._connection.open_leader(deadline)
+        self._link = link
         try:
             response = link.call(SHARE, self._request(ShareAction.JOIN), deadline, SHARE.last)
             if response.failure is not None:
@@ -79,7 +86,8 @@ class ServerShareMember:
 
     def _disconnect(self) -> None:
         """Close the member's link. A forked child calls this too, so that the member ends with the parent."""
-        link, self._link = self._link, None
+        link = self._link
+        self._link = None
         if link is not None:
             link.close()
 
@@ -96,7 +104,8 @@ class ServerShareMember:
                 self._attempt(exchange, retries.deadline)
                 self._outage = None
                 return
-            self._outage = self._outage or retries
+            if self._outage is None:
+                self._outage = retries
             self._lose_locks(exchange)
         finally:
             if exchange.is_last:
@@ -107,19 +116,27 @@ class ServerShareMember:
             self._lose_locks(exchange)
             if exchange.max_records:
                 self._join(deadline)
+
         acknowledgements = [] if exchange.is_acknowledged else _ranges(exchange)
         if self._link is None or not (acknowledgements or exchange.max_records or exchange.is_last):
             exchange.is_acknowledged = True
             return
+
         request = ShareRequest(
-            action=ShareAction.EXCHANGE, group_id=self._group_id, member_id=self.member_id, is_last=exchange.is_last,
-            acknowledgements=acknowledgements, max_records=min(exchange.max_records, 2**31 - 1),
+            action=ShareAction.EXCHANGE,
+            group_id=self._group_id,
+            member_id=self.member_id,
+            is_last=exchange.is_last,
+            acknowledgements=acknowledgements,
+            max_records=min(exchange.max_records, 2**31 - 1),
             ends=_numbers(exchange.ends),
-        )  # fmt: skip
+        )
         until_ms = clock.boot_ms() + self._settings.acquire_timeout_ms  # the server's lock starts later
+
         try:
             self._connection.renew_login(self._link, deadline)
-            response = self._link.call(SHARE, request, deadline, SHARE.last, DEFAULT_TIMEOUT)  # it holds the locks
+            # Giving up on this link loses the member's locks, so it may be silent for longer than others.
+            response = self._link.call(SHARE, request, deadline, SHARE.last, DEFAULT_TIMEOUT)
             failure = None if response.failure is None else error_of(response.failure)
             if isinstance(failure, NotLeaderError | FencedMemberError):
                 raise NotLeaderError(str(failure))
@@ -132,11 +149,12 @@ class ServerShareMember:
             raise failure
 
     def _apply(self, response: ShareResponse, exchange: Exchange, until_ms: int) -> None:
-        exchange.is_acknowledged |= response.is_acknowledged
+        if response.is_acknowledged:
+            exchange.is_acknowledged = True
         exchange.archived_count += response.archived_count
-        for one in response.refused:
-            refused = Acknowledgement(one.first, one.last, AcknowledgeType(ACKNOWLEDGE_TYPES[one.type]))
-            exchange.refused.append((TopicPartition(one.topic, one.partition), refused))
+        for span in response.refused:
+            refused = Acknowledgement(span.first, span.last, AcknowledgeType(ACKNOWLEDGE_TYPES[span.type]))
+            exchange.refused.append((TopicPartition(span.topic, span.partition), refused))
         for data in response.acquired:
             header, columns = batch.decode(data.records)
             require("batch", header.count and data.partition >= 0)
@@ -149,7 +167,8 @@ class ServerShareMember:
         exchange.has_lost_locks = True
         if not exchange.is_acknowledged:
             exchange.is_acknowledged = True
-            exchange.refused += [(name, one) for name, some in exchange.acknowledgements.items() for one in some]
+            for partition, acknowledgements in exchange.acknowledgements.items():
+                exchange.refused += [(partition, acknowledgement) for acknowledgement in acknowledgements]
 
     # Requests on any link
 
@@ -168,15 +187,23 @@ class ServerShareMember:
     def _wait_once(self, ends: ShareEnds, deadline: Deadline) -> tuple[bool, bool]:
         """Return whether to try an exchange, and whether all records before the ends are finished."""
         if self._outage is not None:
-            outage, self._outage = self._outage, None  # after its KafkaTimeoutError, the next call starts over
-            with suppress(*([KafkaTimeoutError] if ends is None else [])):  # only a read with an end gives up
+            outage = self._outage
+            self._outage = None  # If the wait raises `KafkaTimeoutError`, the next call starts over.
+            try:
                 outage.wait()
                 self._outage = outage
+            except KafkaTimeoutError:
+                if ends is not None:  # Only a read with an end gives up.
+                    raise
             return not deadline.passed(), False
+
         request = ShareRequest(
-            action=ShareAction.WAIT, group_id=self._group_id, member_id=self.member_id, ends=_numbers(ends),
+            action=ShareAction.WAIT,
+            group_id=self._group_id,
+            member_id=self.member_id,
+            ends=_numbers(ends),
             timeout_ms=math.ceil(1000 * min(WAIT_SECONDS, deadline.left())),
-        )  # fmt: skip
+        )
         try:
             response = self._connection.call(SHARE, request, WAIT_SECONDS + MIN_TIMEOUT)
         except FencedMemberError:  # the next exchange joins again
@@ -205,11 +232,12 @@ class ServerShareMember:
         return self._by_partition(ShareAction.LAG)
 
     def describe(self) -> list[dict[str, Any]]:
-        return [_described(one) for one in self._connection.call(SHARE, self._request(ShareAction.DESCRIBE)).partitions]
+        response = self._connection.call(SHARE, self._request(ShareAction.DESCRIBE))
+        return [_described(state) for state in response.partitions]
 
     def _by_partition(self, action: ShareAction) -> dict[TopicPartition, int]:
         response = self._connection.call(SHARE, self._request(action))
-        return {TopicPartition(one.topic, one.partition): one.number for one in response.numbers}
+        return {TopicPartition(entry.topic, entry.partition): entry.number for entry in response.numbers}
 
     def _request(self, action: ShareAction, **fields: Any) -> ShareRequest:
         return ShareRequest(action=action, group_id=self._group_id, settings=self._settings, **fields)
@@ -224,22 +252,34 @@ def _numbers(ends: ShareEnds) -> list[PartitionNumber] | None:
 def _ranges(exchange: Exchange) -> list[OffsetRange]:
     return [
         OffsetRange(
-            topic=topic, partition=number, first=one.first, last=one.last, type=ACKNOWLEDGE_TYPES.index(one.type),
-            delay_ms=one.delay_ms, message=None if one.message is None else one.message.encode()[:MAX_MESSAGE_BYTES],
+            topic=topic,
+            partition=number,
+            first=span.first,
+            last=span.last,
+            type=ACKNOWLEDGE_TYPES.index(span.type),
+            delay_ms=span.delay_ms,
+            message=None if span.message is None else span.message.encode()[:MAX_MESSAGE_BYTES],
         )
-        for (topic, number), some in exchange.acknowledgements.items()
-        for one in some
-    ]  # fmt: skip
+        for (topic, number), spans in exchange.acknowledgements.items()
+        for span in spans
+    ]
 
 
 def _described(state: PartitionState) -> dict[str, Any]:
-    spans = [
-        {"first": span.first, "last": span.last, "state": span.state, "deliveries": span.deliveries}
-        | ({"owner": span.owner} if span.owner else {})
-        | ({"until": span.until_ms} if span.until_ms else {})
-        for span in state.spans
-    ]
+    spans = []
+    for span in state.spans:
+        described = {"first": span.first, "last": span.last, "state": span.state, "deliveries": span.deliveries}
+        if span.owner:
+            described["owner"] = span.owner
+        if span.until_ms:
+            described["until"] = span.until_ms
+        spans.append(described)
+
     return {
-        "topic": state.topic, "partition": state.partition,
-        "start offset": state.start_offset, "end offset": state.end_offset, "spans": spans, "delayed": state.delayed,
-    }  # fmt: skip
+        "topic": state.topic,
+        "partition": state.partition,
+        "start offset": state.start_offset,
+        "end offset": state.end_offset,
+        "spans": spans,
+        "delayed": state.delayed,
+    }
