@@ -36,13 +36,16 @@ def columns(envelope: Envelope, payload: bytes | memoryview, with_headers: bool 
 
 def records_at(batch: bytes | memoryview, offsets: Sequence[int]) -> tuple[Envelope, list[tuple[Any, ...]]]:
     """Return the header of a batch, and those of its records that have these offsets, with the fields of `Columns`."""
-    envelope, payload = parse(batch), memoryview(batch)[HEADER_SIZE:]
-    present, timestamps_ms, keys, values, headers = columns(envelope, payload)
-    return envelope, [
-        (offset, timestamps_ms[at], keys[at], values[at], headers[at])
-        for offset in offsets
-        if (at := bisect_left(present, offset)) < len(present) and present[at] == offset
-    ]
+    envelope = parse(batch)
+    payload = memoryview(batch)[HEADER_SIZE:]
+    stored_offsets, timestamps_ms, keys, values, headers = columns(envelope, payload)
+
+    records = []
+    for offset in offsets:
+        index = bisect_left(stored_offsets, offset)
+        if index < len(stored_offsets) and stored_offsets[index] == offset:
+            records.append((offset, timestamps_ms[index], keys[index], values[index], headers[index]))
+    return envelope, records
 
 
 def opened(batch: SealedBatch, base_offset: int = 0, with_headers: bool = True) -> tuple[Envelope, Columns]:

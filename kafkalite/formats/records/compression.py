@@ -81,7 +81,9 @@ def compress_for_lookups(payload: bytes | memoryview) -> bytes:
     With few, long matches and no Huffman coding, the decoder seldom builds tables, which are most of its work.
     """
     fast = _contexts().fast_compressor.compress(payload)
-    return fast if len(fast) * MIN_FAST_RATIO <= len(payload) else _contexts().compressor.compress(payload)
+    if len(fast) * MIN_FAST_RATIO <= len(payload):
+        return fast
+    return _contexts().compressor.compress(payload)
 
 
 def compress_at(codec: int, payload: bytes, level: int) -> bytes:
@@ -108,33 +110,38 @@ class _TooLargeError(Exception):
 
 
 def decompress(codec: int, payload: bytes | memoryview, max_bytes: int = MAX_PAYLOAD_BYTES) -> bytes | memoryview:
-    """Decompress a payload of any codec; raises `CorruptRecordError` if that fails, `RecordTooLargeError` if there are
-    more than `max_bytes`.
+    """Decompress a payload of any codec.
 
-    Snappy and lz4 need the `wire` extra: without it they raise `UnsupportedError`.
+    Raises:
+        CorruptRecordError: The payload cannot be decompressed.
+        RecordTooLargeError: It decompresses to more than `max_bytes`.
+        UnsupportedError: The codec is unknown, or it is Snappy or LZ4 and the `wire` extra is missing.
     """
     if codec == NONE:
         return payload
     if codec not in _DECOMPRESS:
         raise UnsupportedError(f"a batch is compressed with codec {codec}, which Kafka does not define")
-    possible = min(MAX_PAYLOAD_BYTES, max(SMALLEST_LIMIT, len(payload) * MAX_EXPANSION[codec]))
+
+    max_possible_bytes = min(MAX_PAYLOAD_BYTES, max(SMALLEST_LIMIT, len(payload) * MAX_EXPANSION[codec]))
     try:
-        return _DECOMPRESS[codec](payload, min(possible, max_bytes))
+        return _DECOMPRESS[codec](payload, min(max_possible_bytes, max_bytes))
     except (UnsupportedError, MemoryError):
         raise
     except _TooLargeError as error:
-        if max_bytes < possible:
+        if max_bytes < max_possible_bytes:
             raise RecordTooLargeError(
                 f"{len(payload)} bytes of {CODEC_NAMES[codec]} hold more than the {max_bytes} bytes that are allowed"
             ) from error
-        raise _corrupt(codec, payload, f"has more content than {possible} bytes, the limit for its size") from error
+        raise _corrupt(
+            codec, payload, f"has more content than {max_possible_bytes} bytes, the limit for its size"
+        ) from error
     except Exception as error:  # each library has its own errors
         interrupts.reraise()
         raise _corrupt(codec, payload, f"cannot be decompressed: {error}") from error
 
 
 def _zstd(payload: bytes | memoryview, limit: int) -> bytes:
-    import zstandard  # noqa: PLC0415  (as above)
+    import zstandard  # noqa: PLC0415  (slow to import)
 
     size = zstandard.frame_content_size(payload)
     if size > limit:
@@ -155,26 +162,29 @@ def _lz4(payload: bytes | memoryview, limit: int) -> bytes:
     return _joined(limit, _pieces(LZ4FrameDecompressor, payload))
 
 
-def _pieces(new: Callable[[], Any], payload: bytes | memoryview) -> Iterator[bytes]:
-    """Decompress one frame after another, with the objects of zlib and lz4."""
+def _pieces(new_decompressor: Callable[[], Any], payload: bytes | memoryview) -> Iterator[bytes]:
+    """Decompress one frame after another, with the decompressor objects of zlib or lz4."""
     frames = 0
     while payload:
-        one, frames = new(), frames + 1
+        decompressor = new_decompressor()
+        frames += 1
         if frames > MAX_FRAMES:
             raise ValueError(f"it has more than {MAX_FRAMES} frames")
-        while not one.eof:
-            piece = one.decompress(payload, PIECE_BYTES)
-            payload = getattr(one, "unconsumed_tail", b"")  # lz4 keeps the unused rest itself
-            if not piece and not one.eof:
+
+        while not decompressor.eof:
+            piece = decompressor.decompress(payload, PIECE_BYTES)
+            payload = getattr(decompressor, "unconsumed_tail", b"")  # lz4 keeps the unused input itself
+            if not piece and not decompressor.eof:
                 raise ValueError("it ends too early")
             yield piece
-        payload = one.unused_data or b""
+        payload = decompressor.unused_data or b""
 
 
 def _snappy(payload: bytes | memoryview, limit: int) -> bytes:
     with Extra("reading a Snappy record batch", "wire", "cramjam"):
-        from cramjam import snappy  # noqa: PLC0415  (as above)
-    blocks = _xerial_blocks(payload) if payload[: len(XERIAL_MAGIC)] == XERIAL_MAGIC else iter((payload,))
+        from cramjam import snappy  # noqa: PLC0415  (an extra, needed for batches of Kafka clients only)
+    is_stream = payload[: len(XERIAL_MAGIC)] == XERIAL_MAGIC
+    blocks = _xerial_blocks(payload) if is_stream else iter((payload,))
 
     def pieces() -> Iterator[bytes]:
         for block in blocks:
@@ -186,6 +196,7 @@ def _snappy(payload: bytes | memoryview, limit: int) -> bytes:
 
 
 def _xerial_blocks(payload: bytes | memoryview) -> Iterator[bytes | memoryview]:
+    """Yield the raw blocks of a stream that Java's Snappy library (xerial) wrote."""
     at = XERIAL_HEADER_SIZE
     while at < len(payload):
         start = at + 4
@@ -204,14 +215,14 @@ _DECOMPRESS: Final[dict[int, Callable[[bytes | memoryview, int], bytes]]] = {
 
 
 def _joined(limit: int, pieces: Iterator[bytes]) -> bytes:
-    found: list[bytes] = []
+    collected: list[bytes] = []
     size = 0
     for piece in pieces:
-        found.append(piece)
+        collected.append(piece)
         size += len(piece)
         if size > limit:
             raise _TooLargeError
-    return b"".join(found)
+    return b"".join(collected)
 
 
 def _corrupt(codec: int, payload: bytes | memoryview, trouble: str) -> CorruptRecordError:

@@ -39,13 +39,18 @@ def encode(
 ) -> SealedBatch:
     """Return the sealed batch of one marker, `ABORT` or `COMMIT`. One that `fences` gets the next epoch."""
     assert kind in (ABORT, COMMIT)
+    attributes = CONTROL | TRANSACTIONAL
+    if fences:
+        attributes |= NEXT_EPOCH
+        producer_epoch += 1
+
     return native.encode(
         [VALUE.pack(VERSION, coordinator_epoch)],
         keys=[KEY.pack(VERSION, kind)],
         base_timestamp=timestamp_ms,
-        attributes=CONTROL | TRANSACTIONAL | (NEXT_EPOCH if fences else 0),
+        attributes=attributes,
         producer_id=producer_id,
-        producer_epoch=producer_epoch + fences,
+        producer_epoch=producer_epoch,
     )
 
 
@@ -57,10 +62,15 @@ def decode(envelope: Envelope, payload: bytes | memoryview) -> Marker:
             f"the batch at offset {envelope.base_offset} is not a control batch of one record: attributes "
             f"{envelope.attributes:#x}, {len(columns.keys)} records"
         )
-    key, value = columns.keys[0] or b"", columns.values[0] or b""
+
+    key = columns.keys[0] or b""
+    value = columns.values[0] or b""
+    value_version = VERSION
+    epoch = -1
     try:
         version, kind = KEY.unpack_from(key)
-        value_version, epoch = VALUE.unpack_from(value) if kind in (ABORT, COMMIT) else (VERSION, -1)
+        if kind in (ABORT, COMMIT):
+            value_version, epoch = VALUE.unpack_from(value)
     except struct.error as error:
         raise _unreadable(envelope, key, value) from error
     if version < VERSION or value_version < VERSION:

@@ -5,8 +5,8 @@ every client can read that, and most clients run on the same machine. The except
 exceed a client's default fetch size: it gets gzip, which every client supports. The last converted batches are cached,
 so a batch that many consumers fetch is converted once.
 
-A run of tiny batches without a producer becomes one batch. It is not cached: converting it costs about as much as
-reading it.
+A *tiny* batch is a native one with few records and no producer. A *run* of consecutive tiny batches becomes one batch.
+It is not cached: converting it costs about as much as reading it.
 
 The attributes that only the store knows are removed, also from a batch that is in Kafka's format already.
 """
@@ -56,10 +56,11 @@ def to_v2(batch: bytes | memoryview) -> bytes | memoryview:
     Raises `CorruptRecordError`.
     """
     envelope = parse(batch)
-    if envelope.magic == MAGIC_V2:
-        has_own = envelope.attributes & OWN_ATTRIBUTES
-        return _joined(envelope, envelope.codec, memoryview(batch)[HEADER_SIZE:]) if has_own else batch
-    return _packed(envelope, native.decode(envelope, memoryview(batch)[HEADER_SIZE:]))
+    if envelope.magic != MAGIC_V2:
+        return _packed(envelope, native.decode(envelope, memoryview(batch)[HEADER_SIZE:]))
+    if envelope.attributes & OWN_ATTRIBUTES:
+        return _joined(envelope, envelope.codec, memoryview(batch)[HEADER_SIZE:])
+    return batch
 
 
 def without_compression(batch: bytes | memoryview) -> bytes | memoryview:
@@ -90,17 +91,25 @@ def run_to_v2(first: memoryview, later: Iterable[bytes | memoryview], max_bytes:
 
     Returns None if none can be added. The batch may exceed `max_bytes`. Raises `CorruptRecordError` for the first.
     """
-    envelope, tiny = parse(first), takewhile(is_tiny, later)
-    if not runs.can_begin(envelope) or (second := next(tiny, None)) is None:
+    envelope = parse(first)
+    if not runs.can_begin(envelope):
         return None
+    tiny = takewhile(is_tiny, later)
+    second = next(tiny, None)
+    if second is None:
+        return None
+
     try:
         data = decompress(envelope.codec, first[HEADER_SIZE:], runs.MAX_BYTES)
     except RecordTooLargeError:
         return None
     columns = native.decode(envelope._replace(attributes=envelope.attributes & ~CODEC_BITS), data)
     envelope, columns, added = runs.extend(envelope, columns, chain((second,), tiny), max_bytes)
+    if not added:
+        return None
+
     try:
-        return (_packed(envelope._replace(max_timestamp=max(columns.timestamps_ms)), columns), added) if added else None
+        return _packed(envelope._replace(max_timestamp=max(columns.timestamps_ms)), columns), added
     except CorruptRecordError:  # converted one by one, the batches before the malformed one stay readable
         return None
 
@@ -116,7 +125,9 @@ def with_end_marker(batch: bytes | memoryview, start: int) -> list[bytes | memor
     if envelope.count > envelope.last_offset_delta:
         return [batch]
     payload = memoryview(batch)[HEADER_SIZE:]
-    last_record = columns_of(envelope, payload, with_headers=False).offsets[-1] if envelope.count else -1
+    last_record = -1
+    if envelope.count:
+        last_record = columns_of(envelope, payload, with_headers=False).offsets[-1]
     if last_record == envelope.last_offset:
         return [batch]
 
@@ -144,25 +155,32 @@ def _marker_at_end(envelope: Envelope) -> bytes:
 
 
 def _packed(envelope: Envelope, columns: native.Columns) -> bytes:
+    """Return a whole v2 batch with this header and these records."""
     offsets, timestamps, keys, values, headers = columns
-    base_offset, base_timestamp = envelope.base_offset, envelope.base_timestamp
+    base_offset = envelope.base_offset
+    base_timestamp = envelope.base_timestamp
     try:
         timestamp_deltas = [timestamp - base_timestamp for timestamp in timestamps]
-        offset_deltas = None if isinstance(offsets, range) else [offset - base_offset for offset in offsets]
+        offset_deltas = None
+        if not isinstance(offsets, range):
+            offset_deltas = [offset - base_offset for offset in offsets]
         payload = kafka_v2.pack(values, keys, timestamp_deltas, headers, offset_deltas)
     except (TypeError, ValueError, AttributeError, LookupError, OverflowError) as error:
         raise CorruptRecordError(f"the native batch at offset {base_offset} has malformed records: {error}") from error
-    codec = GZIP if envelope.codec and len(payload) > MAX_UNCOMPRESSED_BYTES else NONE
-    if codec:
-        payload = zlib.compress(payload, 1, GZIP_FORMAT)
-    return _joined(envelope, codec, payload)
+
+    if envelope.codec and len(payload) > MAX_UNCOMPRESSED_BYTES:
+        return _joined(envelope, GZIP, zlib.compress(payload, 1, GZIP_FORMAT))
+    return _joined(envelope, NONE, payload)
 
 
 def _joined(envelope: Envelope, codec: int, payload: bytes | memoryview) -> bytes:
+    """Return a whole v2 batch with this header and payload, without the store's own attributes."""
     if envelope.attributes & NO_TIMESTAMPS:
         envelope = envelope._replace(max_timestamp=-1)
-    fields = FIELDS.pack(envelope.attributes & ~(CODEC_BITS | OWN_ATTRIBUTES) | codec, *envelope[6:])
-    length, checksum = LENGTH_OVERHEAD + len(payload), crc32c(fields, payload)
+    attributes = envelope.attributes & ~(CODEC_BITS | OWN_ATTRIBUTES) | codec
+    fields = FIELDS.pack(attributes, *envelope[6:])  # the fields after the attributes stay as they are
+    length = LENGTH_OVERHEAD + len(payload)
+    checksum = crc32c(fields, payload)
     return PREFIX.pack(envelope.base_offset, length, envelope.leader_epoch, MAGIC_V2, checksum) + fields + payload
 
 
@@ -177,18 +195,22 @@ class ConvertedBatches:
 
     def get(self, position: int, batch: bytes | memoryview) -> bytes | memoryview:
         """Convert the batch at a position of the journal, or return it from the cache; raises `CorruptRecordError`."""
-        if batch[16] == MAGIC_V2 and not batch[PREFIX_SIZE]:  # the high byte of the attributes
+        # Byte 16 is the magic. The byte after the prefix is the high one of the attributes, with the store's own bits.
+        if batch[16] == MAGIC_V2 and not batch[PREFIX_SIZE]:
             return batch
+
         with self._lock:
             kept = self._kept.get(position)
             if kept is not None:
                 self._kept.move_to_end(position)
                 return kept
+
         converted = to_v2(batch)
         with self._lock:
             if position not in self._kept:
                 self._kept[position] = converted
                 self._size += len(converted)
             while self._size > self._max_bytes:
-                self._size -= len(self._kept.popitem(last=False)[1])
+                _, evicted = self._kept.popitem(last=False)
+                self._size -= len(evicted)
         return converted

@@ -1,4 +1,7 @@
-"""Dead letters: their headers, and the topics that can hold them."""
+"""The headers of dead letters, and the topics that can hold them.
+
+A dead letter is a copy of a record that could not be processed, with headers that say where it came from and why.
+"""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -28,8 +31,9 @@ def check_target(name: str, settings: Mapping[str, Any], sources: Mapping[str, M
             raise ConfigError(
                 f"the dead letter topic {name!r} has {limit}=0, so it would keep no letter: increase it, or use -1"
             )
-    for source, other in sources.items():
-        if (needed := other["max_message_bytes"]) > settings["max_message_bytes"]:
+    for source, source_settings in sources.items():
+        needed = source_settings["max_message_bytes"]
+        if needed > settings["max_message_bytes"]:
             raise ConfigError(
                 f"the dead letter topic {name!r} has max_message_bytes={settings['max_message_bytes']}, too little for "
                 f"the records of {source!r}: set it to {needed} or more"
@@ -47,25 +51,30 @@ def with_traceback(message: str, traceback: str) -> str:
 
 
 def _shortened(traceback: str) -> str:
-    data, half = traceback.encode(errors="backslashreplace"), MAX_TRACEBACK_BYTES // 2 - 3
-    return (data if len(data) <= MAX_TRACEBACK_BYTES else data[:half] + b"\n...\n" + data[-half:]).decode(
-        errors="ignore"
-    )
+    data = traceback.encode(errors="backslashreplace")
+    if len(data) > MAX_TRACEBACK_BYTES:
+        half = MAX_TRACEBACK_BYTES // 2 - 3  # leaves room for the ellipsis
+        data = data[:half] + b"\n...\n" + data[-half:]
+    return data.decode(errors="ignore")
 
 
 def letter_headers(
     source: tuple[str, int], offset: int, group_id: str, delivery_count: int, message: str | None
 ) -> list[tuple[str, bytes]]:
     """Return the headers that say where a dead letter comes from, and why it failed."""
+    topic, partition = source
     values = {
-        "topic": source[0], "partition": str(source[1]), "offset": str(offset),
-        "group": group_id, "delivery.count": str(delivery_count),
-    }  # fmt: skip
+        "topic": topic,
+        "partition": str(partition),
+        "offset": str(offset),
+        "group": group_id,
+        "delivery.count": str(delivery_count),
+    }
     if message is not None:
-        message, *rest = message.rsplit(_SEPARATOR, 1)
+        message, *tracebacks = message.rsplit(_SEPARATOR, 1)
         values["message"] = text_of(message, MAX_MESSAGE_LENGTH)
-        if any(rest):
-            values["traceback"] = _shortened(rest[0])
+        if any(tracebacks):
+            values["traceback"] = _shortened(tracebacks[0])
     return [(HEADER_PREFIX + name, text.encode()) for name, text in values.items()]
 
 
@@ -76,17 +85,22 @@ def parse_headers(
 
     A letter that failed again in a group of the dead letter topic has two sets of headers. The last set counts.
     """
-    found: dict[str, str | None] = {}
+    fields: dict[str, str | None] = {}
     for name, value in headers:
         if name.startswith(HEADER_PREFIX):
             field = name.removeprefix(HEADER_PREFIX)
-            if field in found:
-                found.clear()
-            found[field] = _text(value)
+            if field in fields:
+                fields.clear()
+            fields[field] = _text(value)
     return (
-        found.get("topic"), _number(found.get("partition")), _number(found.get("offset")),
-        found.get("group"), _number(found.get("delivery.count")), found.get("message"), found.get("traceback"),
-    )  # fmt: skip
+        fields.get("topic"),
+        _number(fields.get("partition")),
+        _number(fields.get("offset")),
+        fields.get("group"),
+        _number(fields.get("delivery.count")),
+        fields.get("message"),
+        fields.get("traceback"),
+    )
 
 
 def _text(value: bytes | None) -> str | None:

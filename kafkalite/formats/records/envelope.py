@@ -64,6 +64,7 @@ MIN_RECORD_SIZE: Final = 7
 _pack_prefix = PREFIX.pack
 _pack_fields = FIELDS.pack
 _new = tuple.__new__
+"""Creates a named tuple without the Python call of its constructor, which would be paid for every batch."""
 
 
 class SealedBatch(NamedTuple):
@@ -74,7 +75,7 @@ class SealedBatch(NamedTuple):
     fields: bytes
     payload: bytes | memoryview
     digest: int
-    count: int  # type: ignore[assignment]  # a batch is no tuple to count in
+    count: int  # type: ignore[assignment]  # hides `tuple.count`, which a batch does not need
     last_offset_delta: int
     max_timestamp: int
     producer_id: int
@@ -106,7 +107,7 @@ class Envelope(NamedTuple):
     producer_id: int
     producer_epoch: int
     base_sequence: int
-    count: int  # type: ignore[assignment]  # a batch is no tuple to count in
+    count: int  # type: ignore[assignment]  # hides `tuple.count`, which a batch does not need
 
     @property
     def last_offset(self) -> int:
@@ -154,19 +155,32 @@ def seal(
     )
     digest = batch_digest(fields, payload)
     checksum = digest & MASK32 if magic == MAGIC_NATIVE else crc32c(fields, payload)
-    return _new(SealedBatch, (
-        magic, checksum, fields, payload, digest, count, delta, max_timestamp,
-        producer_id, producer_epoch, base_sequence,
-    ))  # fmt: skip
+
+    return _new(
+        SealedBatch,
+        (
+            magic,
+            checksum,
+            fields,
+            payload,
+            digest,
+            count,
+            delta,
+            max_timestamp,
+            producer_id,
+            producer_epoch,
+            base_sequence,
+        ),
+    )
 
 
 def seal_one(payload: bytes, timestamp: int, attributes: int) -> SealedBatch:
     """`seal` for a native batch of one record without a producer: the same bytes with fewer arguments and calls."""
     fields = _pack_fields(attributes, 0, timestamp, timestamp, NO_PRODUCER, -1, -1, 1)
     digest = hash64(payload, hash64(fields))
-    return _new(SealedBatch, (
-        MAGIC_NATIVE, digest & MASK32, fields, payload, digest, 1, 0, timestamp, NO_PRODUCER, -1, -1,
-    ))  # fmt: skip
+    return _new(
+        SealedBatch, (MAGIC_NATIVE, digest & MASK32, fields, payload, digest, 1, 0, timestamp, NO_PRODUCER, -1, -1)
+    )
 
 
 def parse(batch: bytes | memoryview) -> Envelope:
@@ -190,9 +204,17 @@ def with_producer(batch: SealedBatch, producer_id: int, producer_epoch: int, bas
     """Return the batch as one of this producer. The payload is not copied."""
     attributes, last_delta, base_timestamp, max_timestamp, *_ = FIELDS.unpack(batch.fields)
     return seal(
-        batch.payload, batch.count, base_timestamp, max_timestamp, attributes, last_delta,
-        producer_id, producer_epoch, base_sequence, magic=batch.magic,
-    )  # fmt: skip
+        batch.payload,
+        batch.count,
+        base_timestamp,
+        max_timestamp,
+        attributes,
+        last_delta,
+        producer_id,
+        producer_epoch,
+        base_sequence,
+        magic=batch.magic,
+    )
 
 
 def to_bytes(batch: SealedBatch, base_offset: int = 0, leader_epoch: int = 0) -> bytes:
@@ -210,8 +232,8 @@ def verify(batch: bytes | memoryview) -> Envelope:
     envelope = parse(batch)
     fields = bytes(batch[PREFIX_SIZE:HEADER_SIZE])
     payload = memoryview(batch)[HEADER_SIZE:]
-    native = envelope.magic == MAGIC_NATIVE
-    checksum = batch_digest(fields, payload) & MASK32 if native else crc32c(fields, payload)
+    is_native = envelope.magic == MAGIC_NATIVE
+    checksum = batch_digest(fields, payload) & MASK32 if is_native else crc32c(fields, payload)
     if checksum != envelope.checksum:
         raise CorruptRecordError(
             f"the batch at offset {envelope.base_offset} has checksum {envelope.checksum:#x}, but the computed one is "
@@ -233,18 +255,28 @@ def from_client(batch: bytes | memoryview) -> SealedBatch:
     trouble = _not_allowed(envelope, len(batch) - HEADER_SIZE)
     if trouble:
         raise InvalidRecordError(f"a producer sent a record batch {trouble}")
+
     attributes = envelope.attributes & (CODEC_BITS | TRANSACTIONAL)
     if attributes == envelope.attributes:
         return sealed(envelope, batch)
     return seal(
-        memoryview(batch)[HEADER_SIZE:], envelope.count, envelope.base_timestamp, envelope.max_timestamp, attributes,
-        None, envelope.producer_id, envelope.producer_epoch, envelope.base_sequence, magic=MAGIC_V2,
-    )  # fmt: skip
+        memoryview(batch)[HEADER_SIZE:],
+        envelope.count,
+        envelope.base_timestamp,
+        envelope.max_timestamp,
+        attributes,
+        None,
+        envelope.producer_id,
+        envelope.producer_epoch,
+        envelope.base_sequence,
+        magic=MAGIC_V2,
+    )
 
 
 def sealed(envelope: Envelope, batch: bytes | memoryview) -> SealedBatch:
     """Seal a whole, verified batch for another log, without copying its payload."""
-    fields, payload = bytes(batch[PREFIX_SIZE:HEADER_SIZE]), memoryview(batch)[HEADER_SIZE:]
+    fields = bytes(batch[PREFIX_SIZE:HEADER_SIZE])
+    payload = memoryview(batch)[HEADER_SIZE:]
     return SealedBatch(
         envelope.magic,
         envelope.checksum,

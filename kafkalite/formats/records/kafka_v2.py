@@ -54,12 +54,12 @@ class _Varints(dict[int, bytes]):
     def __missing__(self, number: int) -> bytes:
         if not -(2**63) <= number < 2**63:
             raise SerializationError(f"{number} does not fit into the 64 bits of Kafka's v2 format")
-        left = (number << 1) ^ (number >> 63)
+        zigzag = (number << 1) ^ (number >> 63)
         groups = bytearray()
-        while left > 0x7F:
-            groups.append(left & 0x7F | 0x80)
-            left >>= 7
-        groups.append(left)
+        while zigzag > 0x7F:
+            groups.append(zigzag & 0x7F | 0x80)
+            zigzag >>= 7
+        groups.append(zigzag)
         varint = bytes(groups)
         if len(varint) <= 2:
             self[number] = varint
@@ -84,8 +84,9 @@ def pack(
     """
     columns = (keys, timestamp_deltas, headers, offset_deltas)
     assert all(column is None or len(column) == len(values) for column in columns)
+
     pieces: list[bytes] = []
-    for value, key, timestamp, offset, named in zip(
+    for value, key, timestamp, offset, record_headers in zip(
         values,
         keys or repeat(None),
         timestamp_deltas or repeat(0),
@@ -102,7 +103,7 @@ def pack(
                 key or b"",
                 NULL if value is None else _varints[len(value)],
                 value or b"",
-                _pack_headers(named) if named else ZERO,
+                _pack_headers(record_headers) if record_headers else ZERO,
             )
         )
         pieces += (_varints[len(record)], record)
@@ -116,7 +117,8 @@ def _pack_headers(headers: HeaderTuple) -> bytes:
             text = name.encode()
         except UnicodeEncodeError as error:
             raise SerializationError(f"a header's name cannot be written as UTF-8: {error}") from error
-        pieces += (_varints[len(text)], text, NULL if value is None else _varints[len(value)], value or b"")
+        value_length = NULL if value is None else _varints[len(value)]
+        pieces += (_varints[len(text)], text, value_length, value or b"")
     return b"".join(pieces)
 
 
@@ -132,6 +134,7 @@ def unpack(envelope: Envelope, payload: bytes | memoryview, with_headers: bool =
         raise _corrupt(envelope, TOO_MANY_ENTRIES)
     if envelope.count * MIN_RECORD_SIZE > len(payload):
         raise _corrupt(envelope, f"says {envelope.count} records, its payload has {len(payload)} bytes")
+
     try:
         # Records need slices of bytes; slices of a view would have to be copied again.
         timestamps, offsets, keys, values, headers = _records(
@@ -159,17 +162,25 @@ def check(batch: SealedBatch, max_bytes: int = compression.MAX_PAYLOAD_BYTES, bu
     Raises `InvalidRecordError`, and `RecordTooLargeError` if decompressed records take more than `max_bytes`, or the
     budget is used up.
     """
-    budget, codec = budget or Budget(), codec_of(batch)
+    budget = budget or Budget()
+    codec = codec_of(batch)
     try:
         if codec and budget.decompressed_bytes <= 0:
             raise _over_budget("decompressed bytes")
-        charged = max_bytes if codec else 0  # what a failure may cost
-        budget.decompressed_bytes -= charged
+
+        # Charge the maximum first, because a failure may cost that much, and refund the rest after a success.
+        if codec:
+            budget.decompressed_bytes -= max_bytes
         payload = compression.decompress(codec, batch.payload, max_bytes)
-        budget.decompressed_bytes += charged and charged - len(payload)
+        if codec and max_bytes:
+            budget.decompressed_bytes += max_bytes - len(payload)
+
         base_timestamp = FIELDS.unpack(batch.fields)[2]
-        checked = _check_in_c(payload, batch.count, base_timestamp, budget) if accelerator.is_enabled else None
-        return checked or _check(bytes(payload), batch.count, base_timestamp, budget)
+        if accelerator.is_enabled:
+            checked = _check_in_c(payload, batch.count, base_timestamp, budget)
+            if checked is not None:
+                return checked
+        return _check(bytes(payload), batch.count, base_timestamp, budget)
     except RecordTooLargeError:
         raise
     except IndexError:
@@ -193,21 +204,29 @@ def _spend(budget: Budget, entries: int) -> None:
 
 def _check_in_c(data: bytes | memoryview, count: int, base_timestamp: int, budget: Budget) -> Checked | None:
     """Return what `_check` returns for a valid batch. For any other, return None, so that `_check` says why."""
-    found = accelerator.c.scan(data, count, MAX_HEADERS) if count <= budget.entries else None
-    if found is None:
+    if count > budget.entries:
         return None
-    have_keys, min_delta, max_delta, headers = found
+    summary = accelerator.c.scan(data, count, MAX_HEADERS)
+    if summary is None:
+        return None
+    have_keys, min_delta, max_delta, headers = summary
     _spend(budget, count + headers)
     return Checked(have_keys, _max_timestamp(base_timestamp, (min_delta, max_delta)))
 
 
-def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Checked:  # noqa: PLR0915  (as `_records`)
-    """Follow the lengths in the records as `_records` does, without extracting anything."""
+def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Checked:  # noqa: C901, PLR0915  (hot path)
+    """Follow the lengths in the records as `_records` does, without extracting anything.
+
+    Short varints are read in place, because a call for each field takes twice as long. Numbers stay in zigzag form:
+    an even one is twice its value, an odd one is negative, and 1 is the -1 of null.
+    """
     _spend(budget, min(count, len(data)))
     have_keys = True
     timestamp_deltas = set[int]()  # in zigzag form
-    at, previous = 0, -1
+    at = 0
+    previous = -1
     for offset in range(0, 2 * count, 2):  # in zigzag form
+        # The record's length.
         length = data[at]
         at += 1
         if length > 0x7F:
@@ -217,6 +236,8 @@ def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Chec
                 length += (data[at] << 7) - 0x80
                 at += 1
         end = at + (length >> 1)
+
+        # The timestamp delta, after the byte of attributes.
         number = data[at + 1]
         at += 2
         if number > 0x7F:
@@ -226,7 +247,10 @@ def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Chec
                 number += (data[at] << 7) - 0x80
                 at += 1
         if number != previous:
-            timestamp_deltas.add(previous := number)
+            timestamp_deltas.add(number)
+            previous = number
+
+        # The offset delta.
         number = data[at]
         at += 1
         if number > 0x7F:
@@ -237,6 +261,8 @@ def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Chec
                 at += 1
         if number != offset:
             raise ValueError(f"has offset deltas other than 0 to {count - 1}")
+
+        # The key.
         number = data[at]
         at += 1
         if number > 0x7F:
@@ -247,6 +273,8 @@ def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Chec
             have_keys = False
         else:
             _refuse(number)
+
+        # The value.
         number = data[at]
         at += 1
         if number > 0x7F:
@@ -259,15 +287,19 @@ def _check(data: bytes, count: int, base_timestamp: int, budget: Budget) -> Chec
             at += number >> 1
         elif number != 1:
             _refuse(number)
+
+        # The headers.
         if data[at]:
             at = _headers(data, at, end, budget, MAX_HEADERS)[1]
         else:
             at += 1
         if at != end or length & 1:
             raise ValueError(f"has a record whose length differs from the declared {length >> 1} bytes")
+
     if at != len(data):
         raise ValueError(f"has {len(data) - at} bytes after its {count} records")
-    return Checked(have_keys, _max_timestamp(base_timestamp, [one >> 1 ^ -(one & 1) for one in timestamp_deltas]))
+    deltas = [zigzag >> 1 ^ -(zigzag & 1) for zigzag in timestamp_deltas]
+    return Checked(have_keys, _max_timestamp(base_timestamp, deltas))
 
 
 def _max_timestamp(base_timestamp: int, deltas: Iterable[int]) -> int:
@@ -283,12 +315,14 @@ def _max_timestamp(base_timestamp: int, deltas: Iterable[int]) -> int:
 _Records = tuple[list[int], list[int], list[bytes | None], list[bytes | None], list[HeaderTuple]]
 
 
-def _records(data: bytes, count: int, budget: Budget | None) -> _Records:  # noqa: PLR0915  (calls would cost more)
+def _records(data: bytes, count: int, budget: Budget | None) -> _Records:  # noqa: C901, PLR0915  (hot path)
     """Return the timestamp deltas, offset deltas, keys, values, and headers if there is a budget for these.
 
     Varints of one and two bytes are read in place: a call for each field takes twice as long. A slice beyond the
     payload's end is silently short, but reading the header count after it then raises `IndexError`. A slice beyond its
     record's end is noticed at the end of the record.
+
+    A length stays in zigzag form: an even one is twice its value, an odd one is negative, and 1 is the -1 of null.
     """
     timestamps: list[int] = []
     offsets: list[int] = []
@@ -297,6 +331,7 @@ def _records(data: bytes, count: int, budget: Budget | None) -> _Records:  # noq
     headers: list[HeaderTuple] = []
     at = 0
     for _ in range(count):
+        # The record's length.
         length = data[at]
         at += 1
         if length > 0x7F:
@@ -306,7 +341,9 @@ def _records(data: bytes, count: int, budget: Budget | None) -> _Records:  # noq
                 length += (data[at] << 7) - 0x80
                 at += 1
         end = at + (length >> 1)
-        number = data[at + 1]  # the byte after the attributes
+
+        # The timestamp delta, after the byte of attributes.
+        number = data[at + 1]
         at += 2
         if number > 0x7F:
             if data[at] > 0x7F:
@@ -315,6 +352,8 @@ def _records(data: bytes, count: int, budget: Budget | None) -> _Records:  # noq
                 number += (data[at] << 7) - 0x80
                 at += 1
         timestamps.append(number >> 1 ^ -(number & 1))
+
+        # The offset delta.
         number = data[at]
         at += 1
         if number > 0x7F:
@@ -324,12 +363,21 @@ def _records(data: bytes, count: int, budget: Budget | None) -> _Records:  # noq
                 number += (data[at] << 7) - 0x80
                 at += 1
         offsets.append(number >> 1 ^ -(number & 1))
+
+        # The key.
         number = data[at]
         start = at = at + 1
         if number > 0x7F:
             number, start = _varint(data, at - 1, UINT32_MAX)
         at = start + (number >> 1)
-        keys.append(data[start:at] if not number & 1 else None if number == 1 else _refuse(number))
+        if not number & 1:
+            keys.append(data[start:at])
+        elif number == 1:
+            keys.append(None)
+        else:
+            _refuse(number)
+
+        # The value.
         number = data[at]
         start = at = at + 1
         if number > 0x7F:
@@ -339,16 +387,25 @@ def _records(data: bytes, count: int, budget: Budget | None) -> _Records:  # noq
                 number += (data[at] << 7) - 0x80
                 start += 1
         at = start + (number >> 1)
-        values.append(data[start:at] if not number & 1 else None if number == 1 else _refuse(number))
-        if not data[at]:
-            named, at = NO_HEADERS, at + 1
-        elif budget is None:
-            named, at = NO_HEADERS, max(at + 1, end)
+        if not number & 1:
+            values.append(data[start:at])
+        elif number == 1:
+            values.append(None)
         else:
-            named, at = _headers(data, at, end, budget, UNLIMITED)
-        headers.append(named)
+            _refuse(number)
+
+        # The headers, which are skipped without a budget.
+        record_headers = NO_HEADERS
+        if not data[at]:
+            at += 1
+        elif budget is None:
+            at = max(at + 1, end)
+        else:
+            record_headers, at = _headers(data, at, end, budget, UNLIMITED)
+        headers.append(record_headers)
         if at != end or length & 1:
             raise ValueError(f"has a record whose length differs from the declared {length >> 1} bytes")
+
     if at != len(data):
         raise ValueError(f"has {len(data) - at} bytes after its {count} records")
     return timestamps, offsets, keys, values, headers
@@ -357,21 +414,30 @@ def _records(data: bytes, count: int, budget: Budget | None) -> _Records:  # noq
 def _headers(data: bytes, at: int, end: int, budget: Budget, max_count: int) -> tuple[HeaderTuple, int]:
     """Read the headers that start with their count at `at`; return them and their end, which is not beyond `end`."""
     number, at = _varint(data, at, UINT32_MAX)
-    if number & 1 or (number >> 1) * MIN_HEADER_SIZE > end - at:
-        raise ValueError(f"has a record of {number >> 1} headers in {end - at} bytes")
-    if number >> 1 > max_count:
-        raise RecordTooLargeError(f"a record has {number >> 1} headers, but at most {max_count} are allowed")
-    _spend(budget, number >> 1)
+    count = number >> 1
+    if number & 1 or count * MIN_HEADER_SIZE > end - at:
+        raise ValueError(f"has a record of {count} headers in {end - at} bytes")
+    if count > max_count:
+        raise RecordTooLargeError(f"a record has {count} headers, but at most {max_count} are allowed")
+    _spend(budget, count)
+
     headers: list[tuple[str, bytes | None]] = []
-    for _ in range(number >> 1):
-        size, at = _varint(data, at, UINT32_MAX)
+    for _ in range(count):
+        size, start = _varint(data, at, UINT32_MAX)
         if size & 1:
             raise ValueError("has a header without a name")
-        start, at = at, at + (size >> 1)
+        at = start + (size >> 1)
         name = data[start:at].decode()
-        size, at = _varint(data, at, UINT32_MAX)
-        start, at = at, at + (size >> 1)
-        headers.append((name, data[start:at] if not size & 1 else None if size == 1 else _refuse(size)))
+
+        size, start = _varint(data, at, UINT32_MAX)
+        at = start + (size >> 1)
+        if not size & 1:
+            headers.append((name, data[start:at]))
+        elif size == 1:
+            headers.append((name, None))
+        else:
+            _refuse(size)
+
     if at > min(end, len(data)):
         raise ValueError("has headers that extend past their record")
     return tuple(headers), at

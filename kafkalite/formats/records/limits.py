@@ -58,5 +58,6 @@ def record_size(
     """
     size = len(key or b"") + len(value or b"")
     for name, data in headers or ():
-        size += header_overhead + len(name if name.isascii() else name.encode(errors="replace")) + len(data or b"")
+        name_size = len(name) if name.isascii() else len(name.encode(errors="replace"))
+        size += header_overhead + name_size + len(data or b"")
     return size

@@ -21,10 +21,11 @@ class Markers:
     def add(self, last_offset: int, view: bytes | memoryview) -> None:
         """Add the next batch."""
         envelope = parse(view)
-        kind = control.decode(envelope, memoryview(view)[HEADER_SIZE:]).type if envelope.is_control else None
-        if kind in (control.ABORT, control.COMMIT):
-            self._by_producer.setdefault(envelope.producer_id, []).append((last_offset, kind == control.COMMIT))
-            self.count += 1
+        if envelope.is_control:
+            kind = control.decode(envelope, memoryview(view)[HEADER_SIZE:]).type
+            if kind in (control.ABORT, control.COMMIT):
+                self._by_producer.setdefault(envelope.producer_id, []).append((last_offset, kind == control.COMMIT))
+                self.count += 1
         self.end = last_offset + 1  # last, so that an interrupted call does not skip a marker
 
     def add_damaged(self, last_offset: int, size: int) -> None:
@@ -34,14 +35,22 @@ class Markers:
         self.end = last_offset + 1
 
     def damage_after(self, envelope: Envelope) -> int | None:
-        """Return the offset of the first damaged batch after a batch that may be a marker."""
+        """Return the offset of the first damaged batch that follows this one and may be a marker."""
         return next((offset for offset in self._damaged if offset > envelope.last_offset), None)
 
     def is_committed(self, envelope: Envelope) -> bool | None:
-        """Return the type of the producer's first control batch after a batch: commit or abort; None if there is none
-        yet, or if damage may hide it.
+        """Return whether the producer's first marker after a batch is a commit.
+
+        Returns None if there is no marker yet, or if a damaged batch may hide it.
         """
-        found = self._by_producer.get(envelope.producer_id, ())
-        at = bisect_left(found, (envelope.base_offset, False))
-        damage = self.damage_after(envelope) if self._damaged else None
-        return found[at][1] if at < len(found) and (damage is None or found[at][0] < damage) else None
+        markers = self._by_producer.get(envelope.producer_id, ())
+        index = bisect_left(markers, (envelope.base_offset, False))
+        if index == len(markers):
+            return None
+
+        marker_offset, is_commit = markers[index]
+        if self._damaged:
+            damaged_offset = self.damage_after(envelope)
+            if damaged_offset is not None and damaged_offset <= marker_offset:
+                return None
+        return is_commit

@@ -69,7 +69,9 @@ def pick(columns: Columns, places: Sequence[int]) -> Columns:
 
 def with_key(columns: Columns, key: bytes) -> Columns:
     """Return the records that have this key."""
-    return pick(columns, [place for place, one in enumerate(columns.keys) if one == key] if key in columns.keys else [])
+    if key not in columns.keys:  # the usual case, which this decides without a loop in Python
+        return pick(columns, [])
+    return pick(columns, [place for place, record_key in enumerate(columns.keys) if record_key == key])
 
 
 def encode(
@@ -95,29 +97,42 @@ def encode(
 
     Raises `SerializationError` when a header's name is not valid text.
     """
-    latest = 0
+    max_delta = 0
     if timestamp_deltas is not None:
-        latest = max(timestamp_deltas)
-        if not latest and not any(timestamp_deltas):
+        max_delta = max(timestamp_deltas)
+        if not max_delta and not any(timestamp_deltas):
             timestamp_deltas = None
-    if append_time_ms is not None and base_timestamp + latest < 0:
-        latest = append_time_ms - base_timestamp
+    if append_time_ms is not None and base_timestamp + max_delta < 0:
+        max_delta = append_time_ms - base_timestamp
     if offset_deltas and last_offset_delta is None:
         last_offset_delta = offset_deltas[-1]
+
     try:
         payload = _pack((values, keys, timestamp_deltas, headers, offset_deltas))
     except UnicodeEncodeError as error:
         raise _no_text(error) from error
     if len(payload) > MAX_KEPT_BYTES:
         _replace_packer()
-    if codec and len(payload) > MAX_COMPRESSED_ENTRIES < len(values) + header_count(headers or ()):
-        codec = compression.NONE
+
+    # Each entry takes at least a byte, so the headers of a smaller payload need not be counted.
+    if codec and len(payload) > MAX_COMPRESSED_ENTRIES:
+        entries = len(values) + header_count(headers or ())
+        if entries > MAX_COMPRESSED_ENTRIES:
+            codec = compression.NONE
     if codec:
         payload = compression.compress(codec, payload)
+
     return seal(
-        payload, len(values), base_timestamp, base_timestamp + latest, attributes | codec, last_offset_delta,
-        producer_id, producer_epoch, base_sequence,
-    )  # fmt: skip
+        payload,
+        len(values),
+        base_timestamp,
+        base_timestamp + max_delta,
+        attributes | codec,
+        last_offset_delta,
+        producer_id,
+        producer_epoch,
+        base_sequence,
+    )
 
 
 def encode_one(
@@ -129,10 +144,10 @@ def encode_one(
     codec: int,
 ) -> SealedBatch:
     """`encode` for a batch of one record without a producer: the same bytes at half the cost."""
+    key_column = None if key is None else (key,)
+    header_column = None if headers is None else (headers,)
     try:
-        payload = _pack(
-            ((value,), None if key is None else (key,), None, None if headers is None else (headers,), None)
-        )
+        payload = _pack(((value,), key_column, None, header_column, None))
     except UnicodeEncodeError as error:
         raise _no_text(error) from error
     if len(payload) > MAX_KEPT_BYTES:
@@ -168,7 +183,8 @@ def decode_with(
     with_headers: bool,
 ) -> Columns:
     """Decompress and unpack a payload of either format, and charge the current budget."""
-    data, budget = compression.decompress(envelope.attributes & CODEC_BITS, payload), current_budget()
+    data = compression.decompress(envelope.attributes & CODEC_BITS, payload)
+    budget = current_budget()
     if budget is None:
         return unpack_payload(envelope, data, with_headers)
     budget.charge(len(data), envelope.count)
@@ -182,9 +198,15 @@ def arrays_of(data: bytes | memoryview, max_items: int, on_array: Callable[[Any]
     if max_items > SMALL_BYTES:
         check_lengths(data)
     return msgpack.unpackb(
-        data, use_list=False, list_hook=on_array, object_hook=_refuse_type, ext_hook=_refuse_type,
-        max_array_len=max_items, max_map_len=0, max_ext_len=0,
-    )  # fmt: skip
+        data,
+        use_list=False,
+        list_hook=on_array,
+        object_hook=_refuse_type,
+        ext_hook=_refuse_type,
+        max_array_len=max_items,
+        max_map_len=0,
+        max_ext_len=0,
+    )
 
 
 def check_lengths(data: bytes | memoryview) -> None:
@@ -197,15 +219,18 @@ def check_lengths(data: bytes | memoryview) -> None:
 
 def checked(envelope: Envelope, columns: Columns) -> Columns:
     """Return the columns. Raises `CorruptRecordError` for items of the wrong type, which `decode` does not look at."""
-    _, stamps, keys, values, headers = columns
+    _, timestamps, keys, values, headers = columns
     if not _RAW.issuperset(map(type, chain(keys, values))):
         kinds = sorted(kind.__name__ for kind in {*map(type, chain(keys, values))} - _RAW)
         raise CorruptRecordError(_where(envelope, f"has keys or values of type {', '.join(kinds)}"))
+
     for pairs in filter(None, headers):
         for pair in pairs if type(pairs) is tuple else [None]:
             if type(pair) is not tuple or len(pair) != 2 or type(pair[0]) is not str or type(pair[1]) not in _RAW:
                 raise CorruptRecordError(_where(envelope, "has headers that are not pairs of a name and a value"))
-    if envelope.magic == MAGIC_NATIVE and stamps and not -INT64_MAX - 1 <= min(stamps) <= max(stamps) <= INT64_MAX:
+
+    is_native = envelope.magic == MAGIC_NATIVE
+    if is_native and timestamps and (min(timestamps) < -INT64_MAX - 1 or max(timestamps) > INT64_MAX):
         raise CorruptRecordError(_where(envelope, "has timestamps beyond 64 bits"))
     return columns
 
@@ -221,30 +246,50 @@ def _refuse_type(*_: object) -> NoReturn:
 def _large_columns(envelope: Envelope, data: bytes | memoryview, with_headers: bool = True) -> Any:
     """Unpack a payload above `SMALL_BYTES`, in memory that is bounded by the format's limits."""
     if not with_headers:
-        unpacker, ends = _unpacker(data), []
-        unpacker.read_array_header()
-        for _ in range(4):
-            unpacker.skip()
-            ends.append(unpacker.tell())
-        if ends[3] - ends[2] > SMALL_BYTES:
-            data = b"".join((data[: ends[2]], _pack(None), data[ends[3] :]))
-    if not envelope.codec or len(data) <= MAX_COMPRESSED_ENTRIES:
-        # In a server, a call of Python code for each header lets other clients' threads have the GIL.
-        on_array = None if current_budget() is None else lambda array: array
-        with suppress(ValueError):  # with short arrays it is faster, but a record may have more headers
-            return arrays_of(data, min(len(data), max(envelope.count, SMALL_BYTES)), on_array)
-        return arrays_of(data, len(data), on_array)
-    arrays = min(envelope.count, MAX_COMPRESSED_ENTRIES) + 1 + len(Columns._fields)  # besides the headers themselves
-    items, headers = len(Columns._fields) * arrays, MAX_STORED_HEADERS
+        data = _without_large_headers(data)
+    if envelope.codec and len(data) > MAX_COMPRESSED_ENTRIES:
+        return _counted_columns(envelope, data)
+
+    # In a server, a call of Python code for each header lets other clients' threads have the GIL.
+    on_array = None if current_budget() is None else lambda array: array
+    with suppress(ValueError):  # with short arrays it is faster, but a record may have more headers
+        return arrays_of(data, min(len(data), max(envelope.count, SMALL_BYTES)), on_array)
+    return arrays_of(data, len(data), on_array)
+
+
+def _without_large_headers(data: bytes | memoryview) -> bytes | memoryview:
+    """Return a payload with nil in place of its column of headers, unless that column is small."""
+    unpacker = _unpacker(data)
+    unpacker.read_array_header()
+    for _ in range(3):  # values, keys and timestamp deltas
+        unpacker.skip()
+    start = unpacker.tell()
+    unpacker.skip()
+    end = unpacker.tell()
+
+    if end - start <= SMALL_BYTES:
+        return data
+    return b"".join((data[:start], _pack(None), data[end:]))
+
+
+def _counted_columns(envelope: Envelope, data: bytes | memoryview) -> Any:
+    """Unpack a payload that was compressed, and raise `ValueError` as soon as it exceeds the format's limits."""
+    # Besides the headers themselves, there is an array for each record's headers, the outer one, and the columns.
+    arrays_left = min(envelope.count, MAX_COMPRESSED_ENTRIES) + 1 + len(Columns._fields)
+    items_left = len(Columns._fields) * arrays_left
+    headers_left = MAX_STORED_HEADERS
     known: dict[tuple[Any, ...], tuple[Any, ...]] = {}  # repeated headers compress to nothing, so they share an object
 
     def count(array: tuple[Any, ...]) -> tuple[Any, ...]:
-        nonlocal arrays, items, headers
-        if len(array) == 2 and type(array[0]) is str and type(array[1]) in _RAW:
-            array, items, headers = known.setdefault(array, array), items + 1, headers - 1
+        nonlocal arrays_left, items_left, headers_left
+        if len(array) == 2 and type(array[0]) is str and type(array[1]) in _RAW:  # a header
+            array = known.setdefault(array, array)
+            items_left += 1  # the array that holds the header will be charged for it
+            headers_left -= 1
         else:
-            arrays, items = arrays - 1, items - len(array)
-        if arrays < 0 or items < 0 or headers < 0:
+            arrays_left -= 1
+            items_left -= len(array)
+        if arrays_left < 0 or items_left < 0 or headers_left < 0:
             raise ValueError(f"it {TOO_MANY_ENTRIES}")
         return array
 
@@ -264,6 +309,7 @@ def unpack(envelope: Envelope, payload: bytes | memoryview, with_headers: bool =
         raise CorruptRecordError(_where(envelope, f"is not a msgpack array of columns: {error}")) from error
     if count != envelope.count:
         raise CorruptRecordError(_where(envelope, f"has {count} values, its header says {envelope.count}"))
+
     base = envelope.base_offset
     return Columns(
         range(base, base + count) if offset_deltas is None else _offsets(envelope, offset_deltas),

@@ -47,17 +47,14 @@ def check(
         InvalidRecordError: A client may not send this batch.
         RecordTooLargeError: The batch is too large, or the budget is used up. Other batches could hold its records.
     """
-    header, payload = envelope.verify(batch), memoryview(batch)[HEADER_SIZE:]
-    if header.magic != MAGIC_NATIVE or header.attributes & ~LOG_APPEND_TIME not in (compression.NONE, compression.ZSTD):
-        _refuse(f"has magic {header.magic} and attributes {header.attributes:#x}")
-    if not 1 <= header.count == header.last_offset_delta + 1:
-        _refuse(f"has {header.count} records, numbered 0 to {header.last_offset_delta}")
-    if header.count > MAX_BATCH_RECORDS:
-        _refuse(f"has more than {MAX_BATCH_RECORDS} records")
+    header = envelope.verify(batch)
+    payload = memoryview(batch)[HEADER_SIZE:]
+    _check_header(header)
     if not limits.fits(header.count, len(payload), max_record_bytes):
         raise RecordTooLargeError(
             f"a batch of {len(batch)} bytes exceeds max_message_bytes={max_record_bytes}: split it"
         )
+
     max_bytes = limits.MAX_EXPANSION * max_record_bytes + limits.RECORD_FRAMING_BYTES * header.count
     data = _decompressed(header.codec, payload, max_bytes, budget)
     values, keys, deltas, headers = _columns(data, header.count, budget, max(max_headers, MAX_BATCH_RECORDS))
@@ -65,12 +62,8 @@ def check(
     limits.check_entries(header.count + len(pairs), max_record_bytes, is_compressed=bool(header.codec))
     if not {*map(type, values), *map(type, keys or ()), *(type(value) for _, value in pairs)} <= _RAW:
         _refuse("has keys, values or header values that are not bytes")
-    if not {*map(type, deltas or ())} <= {int}:
-        _refuse("has timestamps that are not integers")
-    first, last = (header.base_timestamp + bound(deltas or (0,)) for bound in (min, max))
-    lowest = min(first, header.base_timestamp)  # a mirror copies the negative timestamps that Produce accepts
-    if lowest < -LATEST_TIMESTAMP or last > (LATEST_TIMESTAMP if lowest < 0 else MAX_TIMESTAMP):
-        _refuse(f"has timestamps from {first} to {last}")
+    max_timestamp = _checked_max_timestamp(header.base_timestamp, deltas or (0,))
+
     largest = 0
     if len(data) > min(max_record_bytes, max_compressed_bytes):
         largest = max(map(limits.record_size, keys or repeat(None), values, headers or repeat(None)))
@@ -79,7 +72,32 @@ def check(
             f"a compressed record of {largest} bytes exceeds max_decompressed_message_bytes={max_compressed_bytes}: "
             "send it uncompressed"
         )
-    return CheckedBatch(header, payload, keys or (None,), last, largest if largest > max_record_bytes else 0, len(data))
+
+    oversized = largest if largest > max_record_bytes else 0
+    return CheckedBatch(header, payload, keys or (None,), max_timestamp, oversized, len(data))
+
+
+def _check_header(header: Envelope) -> None:
+    if header.magic != MAGIC_NATIVE or header.attributes & ~LOG_APPEND_TIME not in (compression.NONE, compression.ZSTD):
+        _refuse(f"has magic {header.magic} and attributes {header.attributes:#x}")
+    if header.count < 1 or header.count != header.last_offset_delta + 1:
+        _refuse(f"has {header.count} records, numbered 0 to {header.last_offset_delta}")
+    if header.count > MAX_BATCH_RECORDS:
+        _refuse(f"has more than {MAX_BATCH_RECORDS} records")
+
+
+def _checked_max_timestamp(base_timestamp: int, deltas: Sequence[int]) -> int:
+    """Return the latest timestamp. Refuse the batch if the difference of two might not fit into 64 bits."""
+    if not {*map(type, deltas)} <= {int}:
+        _refuse("has timestamps that are not integers")
+
+    earliest = base_timestamp + min(deltas)
+    latest = base_timestamp + max(deltas)
+    lowest = min(earliest, base_timestamp)  # a mirror copies the negative timestamps that Produce accepts
+    highest_allowed = LATEST_TIMESTAMP if lowest < 0 else MAX_TIMESTAMP
+    if lowest < -LATEST_TIMESTAMP or latest > highest_allowed:
+        _refuse(f"has timestamps from {earliest} to {latest}")
+    return latest
 
 
 def _decompressed(codec: int, payload: memoryview, max_bytes: int, budget: Budget) -> bytes | memoryview:
@@ -109,9 +127,10 @@ def _columns(data: bytes | memoryview, count: int, budget: Budget, max_items: in
         _refuse(
             f"is not valid MessagePack ({str(error) or type(error).__name__}), or has over {MAX_BATCH_RECORDS} headers"
         )
+
     match columns:
         case (tuple(), _, _, _, None) if all(
-            one is None or (type(one) is tuple and len(one) == count) for one in columns
+            column is None or (type(column) is tuple and len(column) == count) for column in columns
         ):
             return list(columns[:-1])
     return _refuse(f"does not have columns of {count} records with consecutive offsets")

@@ -29,7 +29,7 @@ def murmur2(key: bytes) -> int:
         state = (state ^ int.from_bytes(key[size & ~3 :], "little")) * MULTIPLIER & MASK32
     state = (state ^ state >> 13) * MULTIPLIER & MASK32
     state ^= state >> 15
-    return state - (state >> 31 << 32)
+    return state - (state >> 31 << 32)  # subtracts 2**32 if the sign bit is set
 
 
 class KeyPartitions(dict[bytes, int]):

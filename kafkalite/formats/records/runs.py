@@ -50,44 +50,59 @@ def extend(
     """
     joined: list[Any] = list(map(list, columns))
     offsets, timestamps, keys, values, headers = joined
-    run_epoch, run_attributes, last = first.leader_epoch, first.attributes & ~CODEC_BITS, first.last_offset
-    stored, count, unpack_header = first.batch_length, 0, HEADER.unpack_from
-    max_bytes = room = min(max_bytes, MAX_BYTES)
+    run_epoch = first.leader_epoch
+    run_attributes = first.attributes & ~CODEC_BITS
+    last = first.last_offset
+    stored = first.batch_length
+    count = 0
+    max_bytes = min(max_bytes, MAX_BYTES)
+    initial_max_bytes = max_bytes
     later = iter(later)
+
+    # The loop runs for each batch, and a batch often has one record. So it avoids calls and attribute lookups.
+    unpack_header = HEADER.unpack_from
     run = tuple(joined), later, compression.zstd_decompress_function, run_epoch, run_attributes, MAX_BYTES
     for view in later:
-        if accelerator.is_enabled and last <= INT64_MAX:  # it continues up to a batch that it leaves to this loop
+        if accelerator.is_enabled and last <= INT64_MAX:
+            # The C code takes batches from `later` until one needs the code below, and returns that one as `view`.
             view, last, max_bytes, stored, count = accelerator.c.extend_run(*run, view, last, max_bytes, stored, count)  # noqa: PLW2901
             if view is None:
                 break
+
         base, length, epoch, magic, _, attributes, delta, timestamp, _, _, _, _, records = unpack_header(view)
         if epoch != run_epoch or attributes & ~CODEC_BITS != run_attributes or base <= last or max_bytes <= 0:
             break
+
         try:
             payload: bytes | memoryview = view[HEADER_SIZE:]
             if attributes & CODEC_BITS:
                 payload = compression.decompress(attributes & CODEC_BITS, payload, MAX_BYTES)
             is_single = records == 1 and not delta and magic == MAGIC_NATIVE and len(payload) <= SMALL_BYTES
             match unpackb(payload, use_list=False) if is_single else None:
-                case ((value,), (_,) | None as key, None, (_,) | None as named, None):  # as `native.encode_one` packs
+                # This is how `native.encode_one` packs a record.
+                case ((value,), (_,) | None as key_column, None, (_,) | None as header_column, None):
                     offsets.append(base)
                     timestamps.append(timestamp)
-                    keys.append(key and key[0])
+                    keys.append(None if key_column is None else key_column[0])
                     values.append(value)
-                    headers.append((named and named[0]) or NO_HEADERS)
+                    record_headers = None if header_column is None else header_column[0]
+                    headers.append(record_headers or NO_HEADERS)
                 case _:
                     for column, more in zip(joined, _columns(parse(view), payload), strict=True):
                         column.extend(more)
         except (KafkaliteError, ValueError, TypeError, UnpackException):
             break
+
         last = base + delta
         max_bytes -= len(payload)
         stored += length
         count += 1
+
     if not count:
         return first, columns, 0
-    if (budget := current_budget()) is not None:
-        budget.charge(room - max_bytes, len(values) - first.count, headers[first.count :])
+    budget = current_budget()
+    if budget is not None:
+        budget.charge(initial_max_bytes - max_bytes, len(values) - first.count, headers[first.count :])
     if len(offsets) == last + 1 - first.base_offset:  # as in a batch, a range begins at the base offset
         joined[0] = range(first.base_offset, last + 1)
     envelope = first._replace(batch_length=stored, last_offset_delta=last - first.base_offset, count=len(values))
