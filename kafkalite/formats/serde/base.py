@@ -134,7 +134,9 @@ def type_name(tp: Any) -> str:
         return type_name(get_args(tp)[0])
     if get_origin(tp) in (Union, UnionType):
         return " | ".join("None" if part is NoneType else type_name(part) for part in get_args(tp))
-    return tp.__name__ if isinstance(tp, type) and not get_args(tp) else str(tp)
+    if isinstance(tp, type) and not get_args(tp):
+        return tp.__name__
+    return str(tp)
 
 
 def redefinition(value: object, declared: Iterable[type]) -> str:
@@ -149,29 +151,31 @@ def redefinition(value: object, declared: Iterable[type]) -> str:
     return ""
 
 
-def wrong_type(value: object, wanted: str, fix: str = "") -> SerializationError:
+def wrong_type(value: object, expected: str, fix: str = "") -> SerializationError:
     """Create the error for a value of the wrong type."""
     if value is None:
         return SerializationError(
-            f"cannot send None: it is Kafka's null, and {wanted} does not allow nulls. Use "
-            f"kafkalite.optional({wanted}) for a topic with nulls (tombstones)."
+            f"cannot send None: it is Kafka's null, and {expected} does not allow nulls. Use "
+            f"kafkalite.optional({expected}) for a topic with nulls (tombstones)."
         )
     name = type(value).__qualname__
-    return SerializationError(f"cannot send {name} {brief(value)}: {wanted} is expected.{fix and ' ' + fix}")
+    advice = f" {fix}" if fix else ""
+    return SerializationError(f"cannot send {name} {brief(value)}: {expected} is expected.{advice}")
 
 
-def failed_write(value: object, wanted: str, cause: BaseException | str) -> SerializationError:
+def failed_write(value: object, expected: str, cause: BaseException | str) -> SerializationError:
     """Create the error for a value of the right type that cannot be turned into bytes."""
-    return SerializationError(f"cannot send {brief(value)} as {wanted}: {_reason(cause)}")
+    return SerializationError(f"cannot send {brief(value)} as {expected}: {_reason(cause)}")
 
 
-def failed_read(data: object, wanted: str, cause: BaseException | str) -> DeserializationError:
+def failed_read(data: object, expected: str, cause: BaseException | str) -> DeserializationError:
     """Create the error for bytes, or a null, that cannot be turned into a value."""
     if data is None:
         return DeserializationError(
-            f"a null cannot be read as {wanted}. Use kafkalite.optional({wanted}) for a topic with nulls (tombstones)."
+            f"a null cannot be read as {expected}. Use kafkalite.optional({expected}) for a topic with nulls "
+            "(tombstones)."
         )
-    return DeserializationError(f"{brief(data)} cannot be read as {wanted}: {_reason(cause)}")
+    return DeserializationError(f"{brief(data)} cannot be read as {expected}: {_reason(cause)}")
 
 
 def _reason(cause: BaseException | str) -> str:

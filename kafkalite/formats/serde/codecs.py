@@ -4,6 +4,9 @@
     a model, a constraint, a container of them Pydantic
     anything else                              msgspec, which passes models in fields to Pydantic
 
+`tp` is a type as a user annotates it. The *discriminator* of a union is the JSON field that tells its classes apart,
+and a *tag* is a value of that field. A class that declares no discriminator gets the field `type`, with its name.
+
 This module is imported when a typed serde is first used. It imports Pydantic only for a type that comes from Pydantic.
 """
 
@@ -69,11 +72,13 @@ def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
         return _union_codec(union, is_sorted)
     if needs_pydantic(tp):
         return _pydantic_codec(tp, is_sorted)
+
     tp = expand(tp)  # msgspec does not know the aliases of typing_extensions
     order: Literal["deterministic"] | None = "deterministic" if is_sorted else None
     if tp is Any or tp is object:
         module = msgspec.json if is_json else msgspec.msgpack
         return Codec(module.Encoder(order=order, enc_hook=_encode_numpy).encode, module.Decoder().decode)
+
     decoder = msgspec.json.Decoder(tp, dec_hook=_decode_field)
     if isinstance(inspect.type_info(tp), inspect.CustomType):
         raise TypeError(f"msgspec does not support {type_name(tp)}")
@@ -81,6 +86,7 @@ def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
         filter(is_constraint, walk(tp, [], into_classes=True)),
         "make the class that has it a Pydantic model or a Pydantic dataclass, or use msgspec.Meta",
     )
+
     encode = msgspec.json.Encoder(order=order, enc_hook=partial(_encode_field, is_sorted)).encode
 
     def encode_sorted(value: Any) -> bytes:
@@ -96,6 +102,7 @@ def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
 
 
 def _refuse(ignored: Iterable[Any], fix: str) -> None:
+    """Raise `TypeError` if there are constraints that would be ignored."""
     for constraint in ignored:
         raise TypeError(f"the constraint {type_name(constraint)} would be ignored: {fix}")
 
@@ -143,25 +150,31 @@ def _nodes(schema: Any) -> Iterator[Mapping[str, Any]]:
 def _uses_aliases(adapter: Any) -> bool:
     """Return whether fields are written by alias. That requires that every such alias can also be read."""
     for node in _nodes(adapter.core_schema):
-        written, read = node.get("serialization_alias"), node.get("validation_alias")
-        if isinstance(written, str) and written != read and not (isinstance(read, list) and [written] in read):
+        written = node.get("serialization_alias")
+        read = node.get("validation_alias")
+        is_readable = written == read or (isinstance(read, list) and [written] in read)
+        if isinstance(written, str) and not is_readable:
             return False
     return True
 
 
 def _encode_numpy(value: Any) -> Any:
-    if (converted := plain(value)) is value:
-        where = " as keys" * isinstance(value, tuple | frozenset | bool | None)  # as values, they never get here
-        raise TypeError(f"Encoding objects of type {type(value).__name__}{where} is unsupported")
-    return converted
+    converted = plain(value)
+    if converted is not value:
+        return converted
+    # msgspec encodes these classes itself when they are values, so here they are the keys of a dict.
+    where = " as keys" if isinstance(value, tuple | frozenset | bool | None) else ""
+    raise TypeError(f"Encoding objects of type {type(value).__name__}{where} is unsupported")
 
 
 def _encode_field(is_sorted: bool, value: Any) -> Any:
     """Convert what msgspec does not know: models, paths, subclasses of scalars, and NumPy's scalars."""
     if isinstance(value, str):
-        return str.__str__(value)  # the subclass may have its own
-    if isinstance(value, int | float):
-        return int(value) if isinstance(value, int) else float(value)
+        return str.__str__(value)  # the subclass may override `__str__`
+    if isinstance(value, int):
+        return int(value)
+    if isinstance(value, float):
+        return float(value)
     if isinstance(value, datetime):
         return datetime.combine(value.date(), value.timetz())
     if isinstance(value, PurePath):
@@ -193,7 +206,8 @@ def explain(error: Exception) -> str:
         return f"{text_of(error)} ({type(error).__name__})"
     first, *others = error.errors()
     path = "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in first["loc"])
-    return f"{text_of(first['msg'])} - at `${path}`" + (f", and {len(others)} more" if others else "")
+    more = f", and {len(others)} more" if others else ""
+    return f"{text_of(first['msg'])} - at `${path}`{more}"
 
 
 # Fields
@@ -209,21 +223,29 @@ def json_fields(tp: Any) -> dict[str, Any] | None:
         if getattr(cls, "__pydantic_root_model__", False):
             return None
         uses_aliases = _uses_aliases(_adapter(tp))
-        return {
-            (uses_aliases and field.serialization_alias) or name: _described(field.annotation)
-            for name, field in cls.__pydantic_fields__.items()
-        }
-    info: Any = inspect.type_info(expand(bare(tp))) if is_typed_class(tp) else None
-    if info is None or getattr(info, "array_like", False):
+        fields = {}
+        for name, field in cls.__pydantic_fields__.items():
+            json_name = name
+            if uses_aliases and field.serialization_alias:
+                json_name = field.serialization_alias
+            fields[json_name] = _described(field.annotation)
+        return fields
+
+    if not is_typed_class(tp):
         return None
-    tag = {info.tag_field: inspect.LiteralType((info.tag,))} if getattr(info, "tag_field", None) else {}
+    info: Any = inspect.type_info(expand(bare(tp)))
+    if getattr(info, "array_like", False):
+        return None
+    tag = {}
+    if getattr(info, "tag_field", None):
+        tag[info.tag_field] = inspect.LiteralType((info.tag,))
     return tag | {field.encode_name: field.type for field in info.fields}
 
 
 def _described(annotation: Any) -> inspect.Type:
     if get_origin(bare(annotation)) is Literal:
         values = get_args(bare(annotation))
-        return inspect.LiteralType(tuple(one.value if isinstance(one, Enum) else one for one in values))
+        return inspect.LiteralType(tuple(value.value if isinstance(value, Enum) else value for value in values))
     try:
         return inspect.type_info(annotation)
     except (TypeError, NameError):  # Pydantic supports more types than msgspec
@@ -256,24 +278,41 @@ def tagged_union(tp: Any) -> TaggedUnion | None:
     Returns `None` for other types, and for unions that msgspec or Pydantic tell apart as the user has declared.
     """
     parts = members(tp)
-    configs = [getattr(class_of(part), "__struct_config__", None) for part in parts]
-    untagged = [config is None or config.tag is None for config in configs]
-    objects = [is_typed_class(part) and not (config and config.array_like) for part, config in zip(parts, configs)]  # noqa: B905
-    if sum(objects) < 2 or not any(map(min, objects, untagged)):
+    if not _needs_discriminator(parts):
         return None
-    if any(getattr(one, "discriminator", None) for one in unwrap(tp)[1]):
+    _, metadata = unwrap(tp)
+    if any(getattr(annotation, "discriminator", None) for annotation in metadata):
         return None
+
     described = []
     for part in parts:
-        if (fields := json_fields(part)) is None:
+        fields = json_fields(part)
+        if fields is None:
             raise TypeError(f"{type_name(part)} is not written as a JSON object, so it cannot have a `type` field")
         described.append(fields)
-    if (union := declared_union(parts)) is not None:
+    union = declared_union(parts)
+    if union is not None:
         return union
-    found = list(map(_named_member, parts, described))
-    if (clash := _clash(found)) is not None:
+
+    named_members = list(map(_named_member, parts, described))
+    clash = _clash(named_members)
+    if clash is not None:
         raise TypeError(f"{clash}: rename one, or give each class a Literal field with its own value")
-    return TaggedUnion(TYPE_FIELD, found)
+    return TaggedUnion(TYPE_FIELD, named_members)
+
+
+def _needs_discriminator(parts: list[Any]) -> bool:
+    """Return whether several of these types are written as JSON objects, and not all of those are tagged Structs."""
+    objects = 0
+    has_untagged = False
+    for part in parts:
+        config = getattr(class_of(part), "__struct_config__", None)
+        is_array = config is not None and config.array_like
+        if is_typed_class(part) and not is_array:
+            objects += 1
+            if config is None or config.tag is None:
+                has_untagged = True
+    return objects >= 2 and has_untagged
 
 
 def declared_union(classes: list[Any]) -> TaggedUnion | None:
@@ -309,7 +348,10 @@ def _chosen_name(tp: Any) -> str | None:
 def _check_stored_names(tp: Any, union: TaggedUnion | None) -> None:
     """Raise `TypeError` for a `__stored_name__` that is invalid, or that a union would ignore."""
     classes = list(filter(is_typed_class, members(tp)))
-    tagged_by_name = [member.tp for member in union.members if not member.is_declared] if union else []
+    tagged_by_name = []
+    if union is not None:
+        tagged_by_name = [member.tp for member in union.members if not member.is_declared]
+
     for cls in classes:
         name = _chosen_name(cls)
         if name is None:
@@ -354,13 +396,18 @@ def unknown_type_fix(tag: Any) -> str:
 def _union_metadata(tp: Any) -> list[Any]:
     """Return the metadata of a union and of its nested unions, which no member has."""
     tp, metadata = unwrap(tp)
-    return metadata + [one for part in get_args(tp) for one in _union_metadata(part)] if is_union(tp) else []
+    if not is_union(tp):
+        return []
+    return metadata + [annotation for part in get_args(tp) for annotation in _union_metadata(part)]
 
 
 def _tags(info: Any) -> tuple[Any, ...]:
-    info = info.type if isinstance(info, inspect.Metadata) else info
-    is_tag = isinstance(info, inspect.LiteralType) and {type(one) for one in info.values} <= {str, int}
-    return tuple(info.values) if is_tag else ()
+    """Return the values of a field whose type is a Literal of strings or integers. Other types have none."""
+    if isinstance(info, inspect.Metadata):
+        info = info.type
+    if isinstance(info, inspect.LiteralType) and set(map(type, info.values)) <= {str, int}:
+        return tuple(info.values)
+    return ()
 
 
 def _named_member(tp: Any, fields: Mapping[str, Any]) -> UnionMember:
@@ -376,14 +423,14 @@ def _named_member(tp: Any, fields: Mapping[str, Any]) -> UnionMember:
     return UnionMember(tp, (stored_name(tp),), False)
 
 
-def _clash(found: list[UnionMember]) -> str | None:
+def _clash(union_members: list[UnionMember]) -> str | None:
     """Describe two members that have the same tag or the same class."""
-    for index, one in enumerate(found):
-        for other in found[:index]:
-            if class_of(one.tp) is class_of(other.tp):
-                return f"{other.tp} and {one.tp} are the same class at run time"
-            if shared := set(one.tags) & set(other.tags):
-                return f"{other.tp} and {one.tp} would both have the type {shared.pop()!r}"
+    for index, member in enumerate(union_members):
+        for other in union_members[:index]:
+            if class_of(member.tp) is class_of(other.tp):
+                return f"{other.tp} and {member.tp} are the same class at run time"
+            if shared := set(member.tags) & set(other.tags):
+                return f"{other.tp} and {member.tp} would both have the type {shared.pop()!r}"
     return None
 
 
@@ -391,53 +438,85 @@ def _omits_defaults(value: Any) -> bool:
     return msgspec.Struct in type(value).__mro__ and value.__struct_config__.omit_defaults
 
 
+_Variant = tuple[Codec, bytes]
+"""The codec of one class of a union, and the prefix with its tag, which is empty if the class writes the tag itself."""
+
+split_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+"""Splits a JSON object into its fields, without decoding their values."""
+
+
+def _tag_prefix(field: str, tag: Any) -> bytes:
+    """Return the start of a JSON object that has a tag and more fields: `{"type":"Paid",`."""
+    return msgspec.json.encode({field: tag})[:-1] + b","
+
+
 def _union_codec(union: TaggedUnion, is_sorted: bool) -> Codec:
     """Write `{"type":"Paid",` before the fields of a class that has no discriminator, and remove it for reading."""
-    field = union.field
-    by_tag: dict[Any, tuple[Codec, bytes]] = {}
-    by_class: dict[type, tuple[Codec, bytes]] = {}
+    by_tag: dict[Any, _Variant] = {}
+    by_class: dict[type, _Variant] = {}
     for member in union.members:
-        prefix = b"" if member.is_declared else msgspec.json.encode({field: member.tags[0]})[:-1] + b","
-        by_class[class_of(member.tp)] = entry = make_codec(member.tp, True, is_sorted), prefix
-        by_tag |= dict.fromkeys(member.tags, entry)
-    peek: Any = msgspec.json.Decoder(msgspec.defstruct("Tagged", [("tag", str | int)], rename={"tag": field})).decode
-    split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+        prefix = b"" if member.is_declared else _tag_prefix(union.field, member.tags[0])
+        variant = make_codec(member.tp, True, is_sorted), prefix
+        by_class[class_of(member.tp)] = variant
+        by_tag |= dict.fromkeys(member.tags, variant)
 
-    def tagged(tag: Any) -> tuple[Codec, bytes]:
+    def variant_of_tag(tag: Any) -> _Variant:
         if tag not in by_tag:
-            problem = f"Invalid value {tag!r}, expected one of {list(by_tag)} - at `$.{field}`"
+            problem = f"Invalid value {tag!r}, expected one of {list(by_tag)} - at `$.{union.field}`"
             if all(member.is_declared for member in union.members):
                 raise ValueError(problem)
             raise ValueError(f"{problem}. {unknown_type_fix(tag)}")
         return by_tag[tag]
 
-    def inherited(value: Any) -> tuple[Codec, bytes]:
+    return Codec(_union_encoder(union.field, by_class, variant_of_tag), _union_decoder(union.field, variant_of_tag))
+
+
+def _union_encoder(
+    field: str, by_class: dict[type, _Variant], variant_of_tag: Callable[[Any], _Variant]
+) -> Callable[[Any], bytes]:
+    def inherited_variant(value: Any) -> _Variant:
+        """Find the variant for a value of a subclass, of a generic class, or of a TypedDict."""
         base = next((cls for cls in type(value).__mro__ if cls in by_class), None)
         if base is not None:
             return by_class[base]
-        found = [cls for cls in by_class if generic_of(cls) in type(value).__mro__]
-        if len(found) > 1:
-            raise ValueError(f"its type arguments are unknown: create it as {' or '.join(map(type_name, found))}")
-        return by_class[found[0]] if found else tagged(value.get(field))
+        generics = [cls for cls in by_class if generic_of(cls) in type(value).__mro__]
+        if len(generics) > 1:
+            raise ValueError(f"its type arguments are unknown: create it as {' or '.join(map(type_name, generics))}")
+        if generics:
+            return by_class[generics[0]]
+        return variant_of_tag(value.get(field))
 
     def encode(value: Any) -> bytes:
-        codec, prefix = by_class.get(type(value)) or inherited(value)
+        codec, prefix = by_class.get(type(value)) or inherited_variant(value)
         data = codec.encode(value)
         if not data.startswith(b"{"):
             raise ValueError(f"it is not written as a JSON object, so it cannot have a `{field}` field")
-        if not prefix and _omits_defaults(value) and field not in split(data):
+
+        # A Struct that omits defaults may have left out its own discriminator.
+        if not prefix and _omits_defaults(value) and field not in split_fields(data):
             name = value.__struct_fields__[value.__struct_encode_fields__.index(field)]
-            prefix = msgspec.json.encode({field: getattr(value, name)})[:-1] + b","
+            prefix = _tag_prefix(field, getattr(value, name))
+
         if not prefix:
             return data
-        return prefix[:-1] + b"}" if data == b"{}" else prefix + data[1:]
+        if data == b"{}":
+            return prefix[:-1] + b"}"
+        return prefix + data[1:]
+
+    return encode
+
+
+def _union_decoder(field: str, variant_of_tag: Callable[[Any], _Variant]) -> Callable[[bytes], Any]:
+    only_tag = msgspec.defstruct("Tagged", [("tag", str | int)], rename={"tag": field})
+    peek: Any = msgspec.json.Decoder(only_tag).decode
 
     def decode(data: bytes) -> Any:
-        codec, prefix = tagged(peek(data).tag)
+        codec, prefix = variant_of_tag(peek(data).tag)
         if not prefix:
             return codec.decode(data)
         if data.startswith(prefix):
             return codec.decode(b"{" + data[len(prefix) :])
-        return codec.decode(msgspec.json.encode({name: raw for name, raw in split(data).items() if name != field}))
+        other_fields = {name: raw for name, raw in split_fields(data).items() if name != field}
+        return codec.decode(msgspec.json.encode(other_fields))
 
-    return Codec(encode, decode)
+    return decode

@@ -27,8 +27,6 @@ TAG_START: Final = b'{"type":"'
 _TAG_END: Final = TAG_START + b"\xff"
 """Sorts after every such record, because UTF-8 never has this byte."""
 
-_split_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-
 
 class _Candidate(NamedTuple):
     """A class that an untagged record may have."""
@@ -75,7 +73,7 @@ class UntaggedReader:
     def untagged_fields(self, data: bytes) -> dict[str, msgspec.Raw] | None:
         """Return the fields of a record if it is a JSON object without the union's tag."""
         try:
-            fields = _split_fields(data)
+            fields = codecs.split_fields(data)
         except (msgspec.MsgspecError, ValueError, RecursionError):
             return None
         if self._union is None:
@@ -196,7 +194,7 @@ class TaggedReader:
         """Remove the class's own tag from a record. Raises `ValueError` for what may be the tag of another class."""
         if not data.startswith(TAG_START) or not self._ignores_tags:
             return data
-        fields = _split_fields(data)
+        fields = codecs.split_fields(data)
         tag = msgspec.json.decode(fields.pop(codecs.TYPE_FIELD), type=str)
         if tag == codecs.stored_name(self._tp):
             return msgspec.json.encode(fields)

@@ -1,4 +1,8 @@
-"""Recognizes the kinds of types by their attributes, so that no library has to be imported for it."""
+"""Recognizes the kinds of types by their attributes, so that no library has to be imported for it.
+
+`tp` is a type as a user annotates it. A *model* is a class of Pydantic, and *metadata* are the extra arguments of
+`Annotated`.
+"""
 
 from collections.abc import Iterator, Mapping
 from operator import is_
@@ -17,17 +21,26 @@ def _is_alias(tp: Any) -> bool:
 
 
 def expand(tp: Any, bound: Mapping[Any, Any] | None = None, outer: tuple[Any, ...] = ()) -> Any:
-    """Replace aliases with their values, and the type variables in `bound`. A recursive alias is replaced once."""
+    """Replace aliases with their values, and the type variables in `bound`.
+
+    `outer` are the aliases that are being replaced already, so that a recursive one is replaced only once.
+    """
     if bound and isinstance(tp, TypeVar):
         return bound.get(tp, tp)
-    origin, args = get_origin(tp) or tp, get_args(tp)
+
+    origin = get_origin(tp) or tp
+    args = get_args(tp)
     if bound and is_model(tp):  # Pydantic's `Model[T]` is a class
         args = getattr(tp, "__pydantic_generic_metadata__", {}).get("parameters", ())
-    new = tuple(expand(arg, bound, outer) for arg in args)
+    expanded = tuple(expand(arg, bound, outer) for arg in args)
+
     if _is_alias(tp) and origin not in outer:
-        return expand(origin.__value__, dict(zip(origin.__type_params__, new, strict=False)), (*outer, origin))
+        arguments = dict(zip(origin.__type_params__, expanded, strict=False))
+        return expand(origin.__value__, arguments, (*outer, origin))
+    if all(map(is_, args, expanded)):
+        return tp
     generic: Any = Union if is_union(tp) else origin
-    return tp if all(map(is_, args, new)) else generic[new if len(new) > 1 else new[0]]
+    return generic[expanded] if len(expanded) > 1 else generic[expanded[0]]
 
 
 def unwrap(tp: Any) -> tuple[Any, list[Any]]:
@@ -63,7 +76,9 @@ def is_union(tp: Any) -> bool:
 
 def members(tp: Any) -> list[Any]:
     """Return the members of a union, including those of nested unions. Any other type is its own only member."""
-    return [member for part in get_args(bare(tp)) for member in members(part)] if is_union(bare(tp)) else [tp]
+    if not is_union(bare(tp)):
+        return [tp]
+    return [member for part in get_args(bare(tp)) for member in members(part)]
 
 
 def is_typed_class(tp: Any) -> bool:
@@ -120,12 +135,14 @@ def walk(tp: Any, seen: list[Any], *, into_classes: bool) -> Iterator[Any]:
         return
     seen.append(tp)
     yield tp
-    cls, parts = class_of(tp), get_args(tp)
+
+    cls = class_of(tp)
+    parts = get_args(tp)
     if is_typed_class(tp):
         if is_model(cls) or not into_classes:
             return
         parts += tuple(get_type_hints(cls, include_extras=True).values())
         defaults = [field.default for field in getattr(cls, "__dataclass_fields__", {}).values()]
-        yield from (one for one in defaults if type(one).__name__ == "FieldInfo")
+        yield from (default for default in defaults if type(default).__name__ == "FieldInfo")
     for part in parts:
         yield from walk(part, seen, into_classes=into_classes)

@@ -70,7 +70,7 @@ class BytesSerde(Immutable, Generic[B]):
         """Return the elements, in a new list."""
         if not self.is_identity and NoneType in set(map(type, datas)):
             raise failed_read(None, "bytes", "")
-        return list(datas)  # type: ignore[arg-type]  # as in deserialize
+        return list(datas)  # type: ignore[arg-type]  # B is `bytes | None` where null is carried
 
 
 def _bytes_fix(value: object) -> str:
@@ -134,7 +134,8 @@ class IntSerde(Immutable):
 
     def serialize(self, value: int, /) -> bytes:
         """Pack; raises `SerializationError` for other types, bool included, and for more than 64 bits."""
-        if not isinstance(value := plain(value), int) or isinstance(value, bool):
+        value = plain(value)
+        if not isinstance(value, int) or isinstance(value, bool):
             raise wrong_type(value, "int")
         try:
             return _LONG.pack(value)

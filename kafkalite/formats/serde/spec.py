@@ -50,7 +50,8 @@ def resolve(spec: Any, /, validate: bool = True) -> BatchSerde[Any]:
     """
     if type(validate) is not bool:
         raise ConfigError(f"validate={validate!r} is not valid: pass True or False")
-    return _resolved(spec) if validate else _adapted(_resolved(spec), is_key=False, validate=False)
+    serde = _resolved(spec)
+    return serde if validate else _adapted(serde, is_key=False, validate=False)
 
 
 def _uuid_types() -> list[Any]:
@@ -67,14 +68,18 @@ def _resolved(spec: Any) -> BatchSerde[Any]:
         return _PLAIN[tp]
     if not metadata and tp in _uuid_types():
         return UuidSerde(tp)
+
     if is_union(tp) and NoneType in get_args(tp):
         rest: Any = Union[tuple(part for part in get_args(tp) if part is not NoneType)]  # noqa: UP007
-        return _resolved(optional(cast("Any", Annotated[(rest, *metadata)]) if metadata else rest))
+        if metadata:
+            rest = cast("Any", Annotated[(rest, *metadata)])
+        return _resolved(optional(rest))
+
     if is_json_spec(spec):
         return cast("BatchSerde[Any]", json(spec))
     if not isinstance(spec, type) and _has(spec, *_SINGLE):
-        is_ours = _has(spec, "serialize_many", "deserialize_many") and hasattr(spec, "is_identity")
-        return cast("BatchSerde[Any]", spec) if is_ours else CustomSerde(spec)
+        is_batch_serde = _has(spec, "serialize_many", "deserialize_many") and hasattr(spec, "is_identity")
+        return cast("BatchSerde[Any]", spec) if is_batch_serde else CustomSerde(spec)
     raise ConfigError(f"{_shown(spec)} cannot be a topic's key= or value=: {_fix(spec)}")
 
 
@@ -228,7 +233,9 @@ def _shown(spec: Any) -> str:
     spec = expand(spec)
     if get_origin(spec) is Annotated:  # with its constraints, which the advice must keep
         return f"Annotated[{', '.join(map(type_name, get_args(spec)))}]"
-    return type_name(spec) if isinstance(spec, type) or get_args(spec) else brief(spec)
+    if isinstance(spec, type) or get_args(spec):
+        return type_name(spec)
+    return brief(spec)
 
 
 def _fix(spec: Any) -> str:
@@ -244,7 +251,9 @@ def _fix(spec: Any) -> str:
         return f"it has no method {missing[0]}(). {_USABLE}"
     if isinstance(spec, bytearray | memoryview) or spec is bytearray or spec is memoryview:
         return "use bytes."
-    return f"use kafkalite.json({_shown(spec)})." if _is_json_type(expand(spec)) else _USABLE
+    if _is_json_type(expand(spec)):
+        return f"use kafkalite.json({_shown(spec)})."
+    return _USABLE
 
 
 def _is_json_type(spec: Any) -> bool:

@@ -121,7 +121,9 @@ class TypedSerde(Immutable, Generic[T]):
         """What a user writes as `key=` or `value=` for this serde."""
         if self.tp is Any:
             return "kafkalite.JSON" if self.format == "json" else "kafkalite.MSGPACK"
-        return type_name(self.tp) if is_json_spec(self.tp) else f"kafkalite.json({type_name(self.tp)})"
+        if is_json_spec(self.tp):
+            return type_name(self.tp)
+        return f"kafkalite.json({type_name(self.tp)})"
 
     def codec(self) -> Converter:
         """Return the functions for the type, created on first use; raises `ConfigError` if that fails."""
@@ -135,11 +137,13 @@ class TypedSerde(Immutable, Generic[T]):
         if type(value) not in (codec.classes or (dict,)):
             value = plain(value)
         is_exact = self._check_class(codec, value)
+
         try:
             data = codec.encode(value)
-        except Exception as error:  # what a value's own hooks raise, and RecursionError, too
+        except Exception as error:  # also RecursionError, and whatever a value's own hooks raise
             interrupts.reraise()
             raise failed_write(value, self.name, error) from error
+
         try:
             if self.validates:
                 codec.check_value(value, data)
@@ -150,6 +154,7 @@ class TypedSerde(Immutable, Generic[T]):
         except Exception as error:
             interrupts.reraise()
             raise failed_write(value, self.name, str(error)) from error
+
         if not is_exact and not self.validates:
             self._check_reads_back(codec, value, data)
         return data
@@ -160,7 +165,10 @@ class TypedSerde(Immutable, Generic[T]):
             raise failed_read(None, self.name, "")
         codec = self.codec()
         try:
-            value: T = codec.decode(data if codec.tagged_reader is None else codec.tagged_reader.without_tag(data))
+            text = data
+            if codec.tagged_reader is not None:
+                text = codec.tagged_reader.without_tag(data)
+            value: T = codec.decode(text)
         except Exception as error:  # noqa: BLE001  (__post_init__ may raise anything)
             interrupts.reraise()
             value = self._decode_untagged(codec, data, error)
@@ -173,7 +181,8 @@ class TypedSerde(Immutable, Generic[T]):
     def _decode_untagged(self, codec: Converter, data: bytes, cause: Exception) -> Any:
         """Decode a record from before the type was a union. For any other, report why decoding has failed."""
         reader = codec.untagged_reader
-        if reader is None or (fields := reader.untagged_fields(data)) is None:
+        fields = None if reader is None else reader.untagged_fields(data)
+        if reader is None or fields is None:
             raise failed_read(data, self.name, codec.explain(cause)) from cause
         try:
             return reader.decode(data, fields)
@@ -185,7 +194,8 @@ class TypedSerde(Immutable, Generic[T]):
         """Encode each value."""
         codec = self.codec()
         kinds = set(map(type, values))
-        if kinds <= codec.classes if codec.classes is not None else kinds.isdisjoint(codec.refused):
+        has_exact_classes = kinds.isdisjoint(codec.refused) if codec.classes is None else kinds <= codec.classes
+        if has_exact_classes:
             try:
                 datas = list(map(codec.encode, values))
                 if self._accepts(codec, values, datas):
@@ -213,7 +223,7 @@ class TypedSerde(Immutable, Generic[T]):
             if codec.tagged_reader is not None and codec.tagged_reader.may_have_tags(datas):
                 texts = map(codec.tagged_reader.without_tag, texts)
             values = list(map(codec.decode, texts))
-        except Exception:  # noqa: BLE001  (as above)
+        except Exception:  # noqa: BLE001  (one by one finds the invalid record, and raises its error)
             interrupts.reraise()
             return [self.deserialize(data) for data in datas]
         if codec.classes is None and NoneType in set(map(type, values)):
@@ -229,8 +239,10 @@ class TypedSerde(Immutable, Generic[T]):
         if type(value) in codec.classes:
             return True
         if not isinstance(value, tuple(codec.classes)):
-            why = redefinition(value, codec.classes)
-            raise failed_write(value, self.name, why) if why else wrong_type(value, self.name)
+            reason = redefinition(value, codec.classes)
+            if reason:
+                raise failed_write(value, self.name, reason)
+            raise wrong_type(value, self.name)
         return False
 
     def _check_reads_back(self, codec: Converter, value: T, data: bytes) -> None:
@@ -295,7 +307,7 @@ def _typed_classes(tp: Any) -> list[type]:
 
 
 def _make_codec(serde: TypedSerde[Any]) -> Converter:
-    from kafkalite.formats.serde import codecs, evolution, validation  # noqa: PLC0415  (they import msgspec, see above)
+    from kafkalite.formats.serde import codecs, evolution, validation  # noqa: PLC0415  (msgspec is slow to import)
 
     classes = _classes(serde.tp)
     if classes is not None and NoneType in classes:
@@ -335,7 +347,7 @@ _CLASSES: dict[Any, frozenset[type] | None] = {
 
 def _classes(tp: Any) -> frozenset[type] | None:
     """Return the classes that values of `tp` have, or None where the class does not matter."""
-    from inspect import isabstract  # noqa: PLC0415  (like msgspec: slow to import, and rarely needed)
+    from inspect import isabstract  # noqa: PLC0415  (slow to import, and rarely needed)
 
     tp = bare(tp)
     origin = get_origin(tp)
@@ -357,7 +369,7 @@ def _classes(tp: Any) -> frozenset[type] | None:
 
 def _refuse_nulls(codec: Converter, values: Sequence[Any], datas: Sequence[bytes]) -> None:
     """Raise `ValueError` if a null in these JSON texts was a number, or is a whole text."""
-    import msgspec  # noqa: PLC0415  (as in _make_codec)
+    import msgspec  # noqa: PLC0415  (slow to import)
 
     may_have_nan = codec.finds_nan and _may_hold_not_finite(values)
     if may_have_nan and _holds_not_finite(msgspec.to_builtins(list(values), enc_hook=_float_or_text)):
@@ -375,7 +387,7 @@ def _may_hold_not_finite(values: Sequence[Any]) -> bool:
 
     This is faster than walking the values, but strings can cause false positives.
     """
-    import msgspec  # noqa: PLC0415  (as in _make_codec)
+    import msgspec  # noqa: PLC0415  (slow to import)
 
     try:
         return _NOT_FINITE.search(msgspec.msgpack.encode(list(values))) is not None
@@ -386,5 +398,8 @@ def _may_hold_not_finite(values: Sequence[Any]) -> bool:
 def _holds_not_finite(value: Any) -> bool:
     if isinstance(value, float):
         return not math.isfinite(value)
-    parts = value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else ()
-    return any(map(_holds_not_finite, parts))
+    if isinstance(value, dict):
+        return any(map(_holds_not_finite, value.values()))
+    if isinstance(value, list | tuple):
+        return any(map(_holds_not_finite, value))
+    return False

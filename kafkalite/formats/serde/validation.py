@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterator
 from datetime import datetime, time, timezone
 from decimal import Decimal
-from itertools import repeat, takewhile
+from itertools import takewhile
 from operator import eq
 from typing import Any, Final
 
@@ -37,17 +37,27 @@ def check_value(codec: Codec, value: Any, data: bytes) -> None:
         raise ValueError(f"it cannot be read back as that type: {explain(error)}") from error
     if _is_equal(value, read):
         return
-    for path, one, other in _differences(value, read, "$"):
-        _check_finite(one, path)
-        items, others = (one, other) if _kind(one) is _kind(other) is set else ([one], [other])
-        if why := max(map(redefinition, items, repeat(set(map(type, others)))), default=""):
-            raise ValueError(f"at `{path}`, {why}")
-        is_time = isinstance(one, datetime) and isinstance(other, datetime)
+
+    for path, written_part, read_part in _differences(value, read, "$"):
+        _check_finite(written_part, path)
+        reason = _redefinition_between(written_part, read_part)
+        if reason:
+            raise ValueError(f"at `{path}`, {reason}")
+        is_time = isinstance(written_part, datetime) and isinstance(read_part, datetime)
         fix = "Send whole microseconds in UTC" if is_time else "Send a value of the declared type"
         raise ValueError(
-            f"`{path}` is {_shown(one, other)}, but would be read back as {_shown(other, one)}. {fix}, "
+            f"`{path}` is {_shown(written_part, read_part)}, but would be read back as "
+            f"{_shown(read_part, written_part)}. {fix}, "
             "or pass validate=False to store.topic() to accept the difference."
         )
+
+
+def _redefinition_between(written: Any, read: Any) -> str:
+    """Explain that a value, or an item of a set, is read as another class of the same name. Otherwise return ""."""
+    if _kind(written) is set and _kind(read) is set:
+        read_classes = set(map(type, read))
+        return max((redefinition(item, read_classes) for item in written), default="")
+    return redefinition(written, {type(read)})
 
 
 def _check_finite(value: Any, path: str) -> None:
@@ -63,9 +73,12 @@ def _shown(value: Any, other: Any) -> str:
     if value is _MISSING:
         return "missing"
     text = _text(value)
-    start = max(0, sum(takewhile(bool, map(eq, text, _text(other)))) - _CONTEXT)
+    common_length = sum(takewhile(bool, map(eq, text, _text(other))))
+    start = max(0, common_length - _CONTEXT)
     end = start + 2 * _CONTEXT
-    return f"{type(value).__name__} {'...' * (start > 0)}{text[start:end]}{'...' * (end < len(text))}"
+    before = "..." if start > 0 else ""
+    after = "..." if end < len(text) else ""
+    return f"{type(value).__name__} {before}{text[start:end]}{after}"
 
 
 def _text(value: Any) -> str:
@@ -76,48 +89,55 @@ def _text(value: Any) -> str:
         return brief(value)
 
 
-def _is_equal(one: Any, other: Any) -> bool:
+def _is_equal(value: Any, other: Any) -> bool:
     try:
-        return bool(one == other or (one != one and other != other))  # noqa: PLR0124  (NaN)
+        return bool(value == other or (value != value and other != other))  # noqa: PLR0124  (NaN)
     except (TypeError, ValueError, ArithmeticError):  # such as an array, whose comparison has no truth value
         return False
 
 
-def _differences(one: Any, other: Any, path: str) -> Iterator[tuple[str, Any, Any]]:
+def _differences(value: Any, other: Any, path: str) -> Iterator[tuple[str, Any, Any]]:
     """Yield the innermost parts that differ. A NaN equals a NaN, and classes without `==` are compared by fields."""
-    if _is_equal(one, other):
+    if _is_equal(value, other):
         return
-    if _kind(one) is _kind(other) and isinstance(one, datetime | set | frozenset):
-        if _comparable(one) != _comparable(other):
-            yield path, one, other
+    if _kind(value) is _kind(other) and isinstance(value, datetime | set | frozenset):
+        if _comparable(value) != _comparable(other):
+            yield path, value, other
         return
-    parts, other_parts = parts_of(one), parts_of(other)
-    if parts is None or other_parts is None or _kind(one) is not _kind(other):
-        yield path, one, other
+
+    parts = parts_of(value)
+    other_parts = parts_of(other)
+    if parts is None or other_parts is None or _kind(value) is not _kind(other):
+        yield path, value, other
         return
     for step in parts | other_parts:
         yield from _differences(parts.get(step, _MISSING), other_parts.get(step, _MISSING), path + step)
-    if isinstance(one, dict) and len(one) != len(other):  # two keys are the same instant
-        yield path, one, other
+    if isinstance(value, dict) and len(value) != len(other):  # two keys are the same instant
+        yield path, value, other
 
 
 def _kind(value: Any) -> Any:
     """Return the class whose instances can be equal to a value."""
     if isinstance(value, frozenset):
         return set
-    return next(
-        (base for base in (dict, list, tuple, set, datetime) if isinstance(value, base)), generic_of(type(value))
-    )
+    for base in (dict, list, tuple, set, datetime):
+        if isinstance(value, base):
+            return base
+    return generic_of(type(value))
 
 
 def _comparable(value: Any) -> Any:
     """Give times a fixed offset: in a repeated or skipped hour, they equal no time in another zone (PEP 495)."""
-    if isinstance(value, datetime) and (offset := value.utcoffset()) is not None:
-        return value.replace(tzinfo=timezone(offset), fold=0)
+    if isinstance(value, datetime):
+        offset = value.utcoffset()
+        if offset is not None:
+            return value.replace(tzinfo=timezone(offset), fold=0)
     if isinstance(value, set | frozenset):
         return len(value), frozenset(map(_comparable, value))
     parts = parts_of(value)
-    return value if parts is None else (_kind(value), *map(_comparable, parts.values()))
+    if parts is None:
+        return value
+    return _kind(value), *map(_comparable, parts.values())
 
 
 def parts_of(value: Any) -> dict[str, Any] | None:
@@ -127,6 +147,7 @@ def parts_of(value: Any) -> dict[str, Any] | None:
         return {f"[{_text(name)}]": part for name, part in value.items()}
     if isinstance(value, list | tuple | deque):
         return {f"[{index}]": part for index, part in enumerate(value)}
+
     if is_model(cls):
         names = [*cls.__pydantic_fields__, *(getattr(value, "__pydantic_private__", None) or ())]
         names += getattr(value, "__pydantic_extra__", None) or ()
@@ -143,10 +164,12 @@ def parts_of(value: Any) -> dict[str, Any] | None:
 
 def check_key(codec: Codec, key: Any, data: bytes) -> None:
     """Raise unless `key` is the one spelling that is accepted among all equal keys, such as 1, 1.0 and True."""
-    if (again := codec.encode(codec.decode(data))) != data:
+    again = codec.encode(codec.decode(data))
+    if again != data:
         raise _ambiguous(f"it is written as {brief(data)}, and an equal key as {brief(again)}", "the declared types")
     if _MAY_BE_AMBIGUOUS.search(data) is None:
         return
+
     _check_spelling(key, "$")
     for path, number, variant in _with_one_int(msgspec.json.decode(data), "$"):
         try:
@@ -169,12 +192,17 @@ def _check_spelling(value: Any, path: str) -> None:
         raise _ambiguous(f"`{path}` equals the same time in other time zones", "UTC")
     if isinstance(value, Decimal) and value.is_finite():
         sign, digits, exponent = value.as_tuple()
-        if int(exponent) > 0 or (exponent and not digits[-1]) or (sign and not value):
+        has_trailing_zero = exponent != 0 and digits[-1] == 0
+        is_negative_zero = sign == 1 and not value
+        if int(exponent) > 0 or has_trailing_zero or is_negative_zero:
             raise _ambiguous(f"`{path}` is {value!r}", "its shortest form without an exponent, such as 1.5 or 100")
-    for step, part in (parts_of(list(value) if isinstance(value, set | frozenset) else value) or {}).items():
+
+    container = list(value) if isinstance(value, set | frozenset) else value
+    for step, part in (parts_of(container) or {}).items():
         _check_spelling(part, path + step)
-    for name in value if isinstance(value, dict) else ():
-        _check_spelling(name, path)
+    if isinstance(value, dict):
+        for name in value:
+            _check_spelling(name, path)
 
 
 def _with_one_int(value: Any, path: str) -> Iterator[tuple[str, Any, Any]]:
@@ -182,8 +210,9 @@ def _with_one_int(value: Any, path: str) -> Iterator[tuple[str, Any, Any]]:
     if isinstance(value, bool) or (isinstance(value, float) and value.is_integer()):
         yield path, value, int(value)
     elif isinstance(value, dict | list):
-        for step in value if isinstance(value, dict) else range(len(value)):
-            for found, number, variant in _with_one_int(value[step], f"{path}[{step!r}]"):
+        steps = value if isinstance(value, dict) else range(len(value))
+        for step in steps:
+            for number_path, number, variant in _with_one_int(value[step], f"{path}[{step!r}]"):
                 copy = value.copy()
                 copy[step] = variant
-                yield found, number, copy
+                yield number_path, number, copy
