@@ -37,7 +37,9 @@ class Chunk(NamedTuple):
     def without_tombstones(self) -> "Chunk":
         """Return the records that have a value."""
         values = self.columns.values
-        return self if all(values) else self.pick([index for index, value in enumerate(values) if value is not None])
+        if all(values):
+            return self
+        return self.pick([index for index, value in enumerate(values) if value is not None])
 
 
 class _Builder:
@@ -112,37 +114,44 @@ class ChunkFollower:
 
     def poll(self) -> Chunk | None:
         """Return the next chunk, or None if no record arrives within `POLL_SECONDS`."""
-        builder, positions = _Builder(), self._positions
+        builder = _Builder()
+        positions = self._positions
         ends: dict[int, int] = {}
         lagging: set[int] = set()
         for batch in self._batches:
             if not ends:
                 ends = self._topic.end_offsets()
                 lagging = {partition for partition, end in ends.items() if positions.get(partition, 0) < end}
-            position = positions[batch.partition] = batch.offsets[-1] + 1
+
+            position = batch.offsets[-1] + 1
+            positions[batch.partition] = position
             end = ends.get(batch.partition, 0)
             if position >= end:
                 lagging.discard(batch.partition)
             if builder.add(batch) or position > end or not lagging:
                 break
         else:
+            # No batch arrived in time, so the rest of these partitions holds nothing that a reader gets.
             positions |= {partition: ends[partition] for partition in lagging}
         return builder.build() if builder.partitions else None
 
     def __iter__(self) -> Iterator[Chunk]:
         while True:
-            if (chunk := self.poll()) is not None:
+            chunk = self.poll()
+            if chunk is not None:
                 yield chunk
 
 
 def latest(chunks: Iterable[Chunk]) -> Iterator[Chunk]:
     """Yield the last record of each key, oldest first, without tombstones. Keeps these records in memory."""
+    # A row is (partition, offset, timestamp, key, value, headers).
     by_key: dict[tuple[int, bytes | None], tuple[Any, ...]] = {}
     for chunk in chunks:
         for row in zip(chunk.partitions, *chunk.columns, strict=True):
             key = (row[0], row[3])
-            by_key.pop(key, None)
+            by_key.pop(key, None)  # so that the key moves to the end
             by_key[key] = row
+
     rows = [row for row in by_key.values() if row[4] is not None]
     for start in range(0, len(rows), CHUNK_RECORDS):
         partitions, *columns = zip(*rows[start : start + CHUNK_RECORDS], strict=True)

@@ -47,7 +47,9 @@ class Column:
 
     def widen(self, kind: Kind, reason: str, *, pinned: bool) -> bool:
         """Change the type, and return whether it changed. With `pinned`, only text becomes mixed."""
-        if kind == self.kind or (pinned and kind.family == "mixed" and self.kind.name not in ("NULL", "VARCHAR")):
+        if kind == self.kind:
+            return False
+        if pinned and kind.family == "mixed" and self.kind.name not in ("NULL", "VARCHAR"):
             return False
         self.kind = kind
         self.evidence.append(reason)
@@ -62,6 +64,7 @@ class Column:
         convert = self.kind.convert
         if not widens or (pinned and self.kind.family == "json"):
             convert = {"VARCHAR": kinds.ANY_TEXT, "JSON": kinds.ANY_JSON}.get(self.kind.name, self.kind).convert
+
         for index, value in enumerate(values):
             if type(value) is Undecodable:
                 misfits[index] = f"{self.field!r} cannot be decoded: {value.message}"
@@ -101,6 +104,7 @@ def assign_names(columns: Iterable[Column], reserved: Iterable[str]) -> dict[str
             column.name = column.field
             taken.add(fold(column.name))
             named[fold(column.name)] = column
+
     for column in renamed:
         candidates = (column.field.replace("\0", "") + f"_{number}" for number in count(1))
         column.name = next(name for name in candidates if fold(name) not in named)
@@ -115,23 +119,28 @@ class _Absent:
 class FastDecoder:
     """Decodes some fields of JSON objects and skips the others, if every value is as expected."""
 
-    def __init__(self, wanted: dict[str, Kind], absent: Collection[str], others: Collection[str] | None) -> None:
+    def __init__(self, selected: dict[str, Kind], absent: Collection[str], others: Collection[str] | None) -> None:
         """No value may have a field in `absent`. Unless `others` is None, it lists all other fields that may occur."""
-        types: dict[str, Any] = {
-            name: Any if kind.checked is None else kind.checked | None for name, kind in wanted.items()
-        }
-        self._is_usable = not any(map(_NEEDS_ESCAPE.search, [*wanted, *(others or ())]))  # msgspec rejects those
-        for names, tp in ((others or (), msgspec.Raw), (absent, _Absent)):
-            types |= {name: tp for name in names if name not in types}
+        types: dict[str, Any] = {}
+        for name, kind in selected.items():
+            types[name] = Any if kind.checked is None else kind.checked | None
+        for name in others or ():
+            types.setdefault(name, msgspec.Raw)
+        for name in absent:
+            types.setdefault(name, _Absent)
+
+        # msgspec rejects the names that JSON must escape.
+        self._is_usable = not any(map(_NEEDS_ESCAPE.search, [*selected, *(others or ())]))
         types = {name: tp for name, tp in types.items() if not _NEEDS_ESCAPE.search(name)}
+
         row_fields = [(f"c{number}", tp, None) for number, tp in enumerate(types.values())]
         rename = {f"c{number}": name for number, name in enumerate(types)}
         row = msgspec.defstruct("Row", row_fields, rename=rename, forbid_unknown_fields=others is not None, gc=False)
         self._decode: Callable[[Any], Any] = msgspec.json.Decoder(row, float_hook=msgspec.Raw).decode
-        self._count = len(wanted)
+        self._count = len(selected)
 
     def __call__(self, values: Sequence[bytes | None]) -> list[list[Any]] | None:
-        """Return the values of each wanted field, or None if a value is not as expected."""
+        """Return the values of each selected field, or None if a value is not as expected."""
         if not self._is_usable:
             return None
         try:

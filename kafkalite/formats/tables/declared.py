@@ -83,14 +83,18 @@ def read_declaration(store: StoreReader, name: str, topic_id: str) -> Declaratio
         topic = store.topic(TOPIC, create=False)
     except (UnknownTopicError, StorePermissionError):  # for a user who may not see them, columns are inferred
         return None
+
     # Read past the current end: compaction may remove a record as soon as its key has a later one.
     ranges = {number: range(offsets.start, MAX_OFFSET) for number, offsets in offset_ranges(topic).items() if offsets}
-    key, latest = KEY_PREFIX + name.encode(), None
+    key = KEY_PREFIX + name.encode()
+    latest = None
     for batch in read_ranges(topic, ranges):
         if key in batch.keys:
             latest = dict(zip(batch.keys, batch.values, strict=True))[key]
     declaration = entry(TOPIC, key, latest, Declaration)
-    return declaration if declaration is not None and declaration.topic_id == topic_id else None
+    if declaration is None or declaration.topic_id != topic_id:
+        return None
+    return declaration
 
 
 def parse_type(text: str) -> Kind:
@@ -113,7 +117,10 @@ def parse_columns(text: str) -> dict[str, Kind]:
 
 def unquoted(name: str) -> str:
     """Return the field name for a name from `parse_columns`."""
-    return name[1:-1] if name[:1] == name[-1:] == '"' and IDENTIFIER.fullmatch(name[1:-1]) else name
+    is_quoted = name.startswith('"') and name.endswith('"')
+    if is_quoted and IDENTIFIER.fullmatch(name[1:-1]):
+        return name[1:-1]
+    return name
 
 
 class _Parser:
@@ -121,11 +128,14 @@ class _Parser:
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._tokens = ["", *reversed([token for token in _TOKEN.findall(text) if token])]
+        tokens = [token for token in _TOKEN.findall(text) if token]  # a comment matches as an empty token
+        self._tokens = ["", *reversed(tokens)]
+        """The remaining tokens. The next one is the last."""
 
     def _accept(self, *tokens: str) -> bool:
         """Consume these tokens, if they are next."""
-        if [token.upper() for token in self._tokens[: -len(tokens) - 1 : -1]] != list(tokens):
+        upcoming = reversed(self._tokens[-len(tokens) :])
+        if [token.upper() for token in upcoming] != list(tokens):
             return False
         del self._tokens[-len(tokens) :]
         return True
@@ -135,8 +145,8 @@ class _Parser:
             raise self._expected(repr(token) if token else "the end")
 
     def _expected(self, what: str) -> QueryError:
-        found = repr(self._tokens[-1]) if self._tokens[-1] else "the end"
-        return QueryError(f"cannot parse {self._text.strip()!r}: expected {what}, found {found}")
+        actual = repr(self._tokens[-1]) if self._tokens[-1] else "the end"
+        return QueryError(f"cannot parse {self._text.strip()!r}: expected {what}, found {actual}")
 
     def _number(self) -> int:
         if not self._tokens[-1].isdecimal():
@@ -184,7 +194,8 @@ class _Parser:
             if self._accept("ARRAY", start):
                 kind = kinds.list_of(self.kind())
             elif self._accept("MAP", start):
-                if (key := self.kind()).family != "text":
+                key = self.kind()
+                if key.family != "text":
                     raise QueryError(f"a MAP cannot have {key.name} keys, because JSON has only strings: use VARCHAR")
                 self.expect(",")
                 kind = kinds.map_of(self.kind())
@@ -195,7 +206,8 @@ class _Parser:
         return None
 
     def _scalar(self) -> Kind:
-        name = _SPELLINGS.get(self._tokens[-1].upper(), self._tokens[-1].upper())
+        spelling = self._tokens[-1].upper()
+        name = _SPELLINGS.get(spelling, spelling)
         if name not in SCALARS and name != "DECIMAL":
             raise self._expected(f"a type ({', '.join(SCALARS)}, DECIMAL(p,s), ARRAY, MAP or STRUCT)")
         self._tokens.pop()
@@ -206,13 +218,15 @@ class _Parser:
         if name == "VARCHAR" and self._accept("("):  # DuckDB ignores the length too
             self._number()
             self.expect(")")
-        _ = self._accept("WITHOUT", "TIME", "ZONE") or self._accept("PRECISION")
+        if not self._accept("WITHOUT", "TIME", "ZONE"):
+            self._accept("PRECISION")
         return SCALARS[name]
 
     def _decimal(self) -> Kind:
         if not self._accept("("):
             return kinds.decimal(18, 3)  # DuckDB's default
-        precision, scale = self._number(), self._number() if self._accept(",") else 0
+        precision = self._number()
+        scale = self._number() if self._accept(",") else 0
         self.expect(")")
         if not 0 < precision <= MAX_DIGITS or scale > precision:
             raise QueryError(

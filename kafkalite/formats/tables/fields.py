@@ -1,6 +1,7 @@
 """The column types that a Python type or a registered schema describes.
 
-Lists, maps and nested records are JSON. This module needs pyarrow (extra `sql`).
+A `Kind` is the type of a column, and `join` gives the narrowest one that holds two others. Lists, maps and nested
+records are JSON, which is called `NESTED` here. This module needs pyarrow (extra `sql`).
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -102,10 +103,9 @@ def _class_fields(tp: Any) -> Iterator[tuple[str, Kind]]:
     for part in hints.members(tp):
         for name, info in (json_fields(part) or {}).items():
             kind = _type_kind(info)
-            yield (
-                name,
-                kinds.TEXT if kind is kinds.BLOB and hints.needs_pydantic(part) else kind,
-            )  # Pydantic writes UTF-8
+            if kind is kinds.BLOB and hints.needs_pydantic(part):
+                kind = kinds.TEXT  # Pydantic writes bytes as UTF-8
+            yield name, kind
 
 
 def _type_fields(info: inspect.Type) -> Iterator[tuple[str, Kind]]:
@@ -134,7 +134,10 @@ def _type_kind(info: inspect.Type) -> Kind:
             return _joined(_BY_CLASS.get(type(value), UNKNOWN) for value in info.values)
         case inspect.DateTimeType():
             return kinds.TIMESTAMP if info.tz is False else kinds.TIMESTAMPTZ
-    return _BY_TYPE.get(type(info)) or (NESTED_DECIMALS if _type_has_decimal(info, set()) else NESTED)
+
+    if type(info) in _BY_TYPE:
+        return _BY_TYPE[type(info)]
+    return NESTED_DECIMALS if _type_has_decimal(info, set()) else NESTED
 
 
 def _type_has_decimal(info: Any, seen: set[int]) -> bool:
@@ -156,10 +159,14 @@ def of_schema(schema: Schema) -> Description:
         from kafkalite.formats.tables import protobuf_fields  # noqa: PLC0415  (it needs the extra `registry`)
 
         return Description(protobuf_fields.of_message(schema.root), protobuf_fields.of_fields(schema.root))
+
     if schema.format == "AVRO":
         records = (part for part in _avro_branches(schema.root, schema.names) if part["type"] == "record")
-        members = ((one["name"], _avro_kind(one["type"], schema.names)) for part in records for one in part["fields"])
+        members = (
+            (field["name"], _avro_kind(field["type"], schema.names)) for part in records for field in part["fields"]
+        )
         return _described(_avro_kind(schema.root, schema.names), members)
+
     members = (
         (name, _json_kind(member, document, schema.names))
         for part, document in _json_branches(schema.root, schema.root, schema.names, set())
@@ -178,10 +185,13 @@ def _avro_branches(schema: Any, names: Mapping[str, Any]) -> list[dict[str, Any]
 def _avro_kind(schema: Any, names: Mapping[str, Any]) -> Kind:
     def kind(part: dict[str, Any]) -> Kind:
         if part.get("logicalType") == "decimal":
-            is_supported = part["precision"] <= MAX_DIGITS
-            return kinds.decimal(part["precision"], part.get("scale", 0)) if is_supported else kinds.MIXED_NUMBERS
+            if part["precision"] > MAX_DIGITS:
+                return kinds.MIXED_NUMBERS
+            return kinds.decimal(part["precision"], part.get("scale", 0))
         scalar = _AVRO.get(f"{part['type']} {part.get('logicalType')}") or _AVRO.get(part["type"])
-        return scalar or (NESTED_DECIMALS if _avro_has_decimal(part, names, set()) else NESTED)
+        if scalar is not None:
+            return scalar
+        return NESTED_DECIMALS if _avro_has_decimal(part, names, set()) else NESTED
 
     return _joined(map(kind, _avro_branches(schema, names)))
 
@@ -192,9 +202,8 @@ def _avro_has_decimal(schema: Any, names: Mapping[str, Any], seen: set[int]) -> 
             return True
         if "name" not in part or id(part) not in seen:  # only a named type can be recursive
             seen.add(id(part))
-            inner = [one["type"] for one in part.get("fields", ())] + [
-                part[k] for k in ("items", "values") if k in part
-            ]
+            inner = [field["type"] for field in part.get("fields", ())]
+            inner += [part[attribute] for attribute in ("items", "values") if attribute in part]
             if _avro_has_decimal(inner, names, seen):
                 return True
     return False
@@ -213,7 +222,9 @@ def _json_branches(
             yield from _json_branches(part, document, documents, seen)
     if "$ref" in schema:
         name, _, pointer = schema["$ref"].partition("#")
-        target = document = documents.get(name) if name else document
+        if name:
+            document = documents.get(name)
+        target = document
         for step in pointer.split("/")[1:]:
             target = target.get(step) if isinstance(target, dict) else None
         yield from _json_branches(target, document, documents, seen)
@@ -221,9 +232,10 @@ def _json_branches(
 
 def _json_kind(schema: Any, document: Any, documents: Mapping[str, Any]) -> Kind:
     """Return the type that a schema names. If it names none, the values decide."""
-    found: list[Kind] = []
+    named_kinds: list[Kind] = []
     for part, _ in _json_branches(schema, document, documents, set()):
-        types, detail = part.get("type", []), part.get("format") or part.get("contentEncoding")
+        types = part.get("type", [])
+        detail = part.get("format") or part.get("contentEncoding")
         names = [types] if isinstance(types, str) else types
-        found += [_JSON_SCHEMA.get(f"{name} {detail}") or _JSON_SCHEMA.get(name, UNKNOWN) for name in names]
-    return _joined(found)
+        named_kinds += [_JSON_SCHEMA.get(f"{name} {detail}") or _JSON_SCHEMA.get(name, UNKNOWN) for name in names]
+    return _joined(named_kinds)

@@ -79,19 +79,30 @@ def integer(name: str, arrow: pa.DataType, low: int, high: int) -> Kind:
         return value
 
     checked = Annotated[int, msgspec.Meta(ge=max(low, -(2**63)), le=min(high, 2**63 - 1))]
-    return Kind(name, arrow, convert, checked, "integer", len(str(high)), True, pa.types.is_decimal(arrow))
+    return Kind(
+        name,
+        arrow,
+        convert,
+        checked,
+        "integer",
+        digits=len(str(high)),
+        has_numbers=True,
+        needs_cast=pa.types.is_decimal(arrow),
+    )
 
 
 @cache
 def decimal(precision: int, scale: int) -> Kind:
     """Return a decimal type. A value that would have to be rounded does not fit."""
-    context, unit = Context(prec=precision, traps=[Inexact, InvalidOperation]), Decimal(1).scaleb(-scale)
+    context = Context(prec=precision, traps=[Inexact, InvalidOperation])
+    unit = Decimal(1).scaleb(-scale)
 
     def convert(value: Any) -> Decimal:
         return _decimal(value).quantize(unit, context=context)
 
     arrow = pa.decimal128(precision, scale)
-    return Kind(f"DECIMAL({precision},{scale})", arrow, convert, None, "decimal", precision - scale, True)
+    name = f"DECIMAL({precision},{scale})"
+    return Kind(name, arrow, convert, family="decimal", digits=precision - scale, has_numbers=True)
 
 
 def _decimal(value: Any) -> Decimal:
@@ -104,14 +115,20 @@ def _decimal(value: Any) -> Decimal:
 
 
 def _exact_float(value: Any) -> float:
-    if type(value) is Raw and math.isfinite(number := float(bytes(value))):
-        return number
-    return value if type(value) is float else float(SMALL_INTEGER.convert(value))
+    if type(value) is float:
+        return value
+    if type(value) is Raw:
+        number = float(bytes(value))
+        if math.isfinite(number):
+            return number
+    return float(SMALL_INTEGER.convert(value))
 
 
 def _any_float(value: Any) -> float:
     is_special = type(value) is str and value.lower().lstrip("+-") in ("nan", "inf", "infinity")
-    return float(value) if is_special or type(value) in (int, Decimal) else _exact_float(value)
+    if is_special or type(value) in (int, Decimal):
+        return float(value)
+    return _exact_float(value)
 
 
 def _json(value: Any) -> str:
@@ -140,10 +157,11 @@ def _duckdb_json(value: Any) -> str:
         return "[" + ",".join(map(_duckdb_json, value)) + "]"
     if type(value) not in (Raw, float):
         return _json(value)
+
     number = value if type(value) is float else float(bytes(value))
     if not math.isfinite(number):
         return json.dumps(value) if type(value) is float else _json(value)
-    if number and not 1e-6 <= abs(number) < 1e21:  # in this range, DuckDB writes no exponent
+    if number and not 1e-6 <= abs(number) < 1e21:  # DuckDB writes an exponent only outside this range
         return _json(number)
     digits = format(Decimal(repr(number)), "f")
     return digits if "." in digits else digits + ".0"
@@ -268,7 +286,7 @@ def widened(kind: Kind, value: Any) -> Kind:
         wider = join(kind, TIMESTAMP if value.tzinfo is None else TIMESTAMPTZ)
     elif type(value) in (Raw, float, int):
         candidates = (SMALL_INTEGER, BIGINT, HUGEINT, DOUBLE, MIXED_NUMBERS)
-        wider = join(kind, next(one for one in candidates if fits(one, value)))
+        wider = join(kind, next(candidate for candidate in candidates if fits(candidate, value)))
     else:
         wider = join(kind, _BY_CLASS.get(type(value), MIXED))
     return wider if fits(wider, value) else join(wider, MIXED)
@@ -276,17 +294,22 @@ def widened(kind: Kind, value: Any) -> Kind:
 
 def join(first: Kind, second: Kind) -> Kind:
     """Return the narrowest type that holds the values of two types."""
-    if first is UNKNOWN or second is UNKNOWN or first == second:
-        return second if first is UNKNOWN else first
+    if first is UNKNOWN:
+        return second
+    if second is UNKNOWN or first == second:
+        return first
+
     families = {first.family, second.family}
     digits = max(first.digits, second.digits)
     if families == {"integer"}:
-        return next((one for one in (SMALL_INTEGER, BIGINT) if digits <= one.digits), HUGEINT)
+        return next((kind for kind in (SMALL_INTEGER, BIGINT) if digits <= kind.digits), HUGEINT)
     if families <= {"integer", "decimal"}:
-        scale = max(one.arrow.scale for one in (first, second) if one.family == "decimal")
+        scale = max(kind.arrow.scale for kind in (first, second) if kind.family == "decimal")
         return decimal(min(digits + scale, MAX_DIGITS), scale)
     if families <= {"integer", "float"} and digits <= SMALL_INTEGER.digits:
         return DOUBLE
+
+    has_numbers = first.has_numbers or second.has_numbers
     if families == {"json"}:
-        return NESTED_DECIMALS if first.has_numbers or second.has_numbers else NESTED
-    return MIXED_NUMBERS if first.has_numbers or second.has_numbers else MIXED
+        return NESTED_DECIMALS if has_numbers else NESTED
+    return MIXED_NUMBERS if has_numbers else MIXED

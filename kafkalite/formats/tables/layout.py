@@ -12,6 +12,9 @@ r"""Records as Arrow: the columns of a topic, and its records as rows.
 In the text of keys and headers, `\xNN` stands for a byte that is not UTF-8, and `\x5c` for a backslash that would
 otherwise start such an escape. Different bytes therefore have different text.
 
+A column *widens* when a value does not fit its type. It becomes *mixed* if no type holds all of its values, which are
+then text. A *fixed* layout has declared types for its fields, and a *frozen* one accepts no change at all.
+
 msgspec decodes only the requested fields of a chunk. If any value is not as expected, the chunk is decoded again, one
 value at a time, and the columns widen. This module needs pyarrow (extra `sql`).
 """
@@ -21,6 +24,7 @@ import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -86,7 +90,9 @@ class _Reading:
     """The state of one attempt to decode a chunk."""
 
     def __init__(self, chunk: Chunk, *, find_fields: bool, pinned: bool, kept: Collection[str] = ()) -> None:
-        self.chunk, self.find_fields, self.pinned = chunk, find_fields, pinned
+        self.chunk = chunk
+        self.find_fields = find_fields
+        self.pinned = pinned
         self.kept = kept
         """The fields whose types must not change."""
         self.values: dict[Column, Sequence[Any]] = {}
@@ -115,23 +121,30 @@ class Layout:
         `words` are the names that a query uses. `known` is an earlier result of `types`.
         """
         self.topic = topic
-        self._words, self._folded_words = set(words), set(map(fold, words))
+        self._words = set(words)
+        self._folded_words = set(map(fold, words))
         self.shows_tombstones = not self._folded_words.isdisjoint(("_is_tombstone", "_value", "_value_bytes"))
         """Whether the query names a column that tells a tombstone from a row of nulls. Otherwise it skips them."""
+
         self._known = dict(known or {})
         key_type, _, key_format = self._known.get("_key", "").partition(_KEY_FORMAT)
-        self._schemas = schemas = Schemas(store)
-        self._keys = Loader(_KEY_SERDES.get(key_format, serdes[0]), schemas, topic)
-        self._values = Loader(serdes[1], schemas)
+        key_serde, value_serde = serdes
+        self._schemas = Schemas(store)
+        self._keys = Loader(_KEY_SERDES.get(key_format, key_serde), self._schemas, topic)
+        self._values = Loader(value_serde, self._schemas)
         if key_format and self._keys.format != key_format:
             raise QueryError(f"the query reads the keys of {topic!r} with a custom serde: pass its handle in topics=")
-        self.key = Column("_key", starting_kind(key_type) if key_type else fields.of_type(self._keys.tp).whole, "_key")
+
+        key_kind = starting_kind(key_type) if key_type else fields.of_type(self._keys.tp).whole
+        self.key = Column("_key", key_kind, "_key")
         self.columns: dict[str, Column] = {}
         """The columns of the fields, by field name."""
         self.is_declared = self._values.tp is not Any or self._values.format == "str"
         """Whether the set of columns is given, so that other fields are ignored."""
-        self._is_fixed = self._is_frozen = False
+        self._is_fixed = False
+        self._is_frozen = False
         self._start(None if self.is_declared else declaration)
+
         self.omitted_field: str | None = None
         """A field that has no column because there are `MAX_FIELDS` already."""
         self.first_unreadable: str | None = None
@@ -144,13 +157,17 @@ class Layout:
         self._name_columns()
 
     def _start(self, declaration: Declaration | None) -> None:
+        """Create the first columns. A later source replaces the types of an earlier one."""
         if declaration is not None and declaration.fixed:
-            self.is_declared = self._is_fixed = True
+            self.is_declared = True
+            self._is_fixed = True
             for name, text in declaration.types.items():
                 ignores_case = IDENTIFIER.fullmatch(name) is not None
                 self.columns[unquoted(name)] = Column(unquoted(name), parse_type(text), ignores_case=ignores_case)
+
         described = fields.of_type(self._values.tp).fields
         self.columns |= {name: Column(name, kind, evidence=["its Python type"]) for name, kind in described.items()}
+
         stored = {} if declaration is None or declaration.fixed else declaration.types
         for name, text in {**stored, **self._known}.items():
             column = self.columns.get(name)
@@ -163,9 +180,8 @@ class Layout:
         self._named = assign_names(self.columns.values(), METADATA_COLUMNS)
         names = [column.name for column in self.columns.values()]
         requested = self._folded_words if self.columns else {"_value", *self._folded_words}
-        self.schema = self.select(
-            names + [one for one in METADATA_COLUMNS if one not in ON_REQUEST or one in requested]
-        )
+        names += [name for name in METADATA_COLUMNS if name not in ON_REQUEST or name in requested]
+        self.schema = self.select(names)
 
     def column(self, name: str) -> Column | None:
         """Return the column of a field or of the key by its SQL name."""
@@ -176,12 +192,17 @@ class Layout:
         return pa.schema([(name, self._arrow_type(name)) for name in names])
 
     def _arrow_type(self, name: str) -> pa.DataType:
-        if (column := self.column(name)) is not None:
+        column = self.column(name)
+        if column is not None:
             return self._shown_kind(column).arrow
-        return pa.int64() if name == "_value" and self._values.format == "int" else METADATA_COLUMNS[name]
+        if name == "_value" and self._values.format == "int":
+            return pa.int64()
+        return METADATA_COLUMNS[name]
 
     def _shown_kind(self, column: Column) -> Kind:
-        return kinds.TEXT if column is self.key and column.kind is UNKNOWN else column.kind
+        if column is self.key and column.kind is UNKNOWN:
+            return kinds.TEXT
+        return column.kind
 
     def key_bytes(self, value: object) -> bytes | None:
         """Return the only key whose `_key` can equal a value, or None if there may be several."""
@@ -190,7 +211,9 @@ class Layout:
         if type(value) is not str or self.key.kind is not kinds.TEXT or self._keys.format not in ("bytes", "str"):
             return None
         with self._lock:
-            return None if self._keys.format == "bytes" and self._schemas.may_have_keys() else to_bytes(value)
+            if self._keys.format == "bytes" and self._schemas.may_have_keys():
+                return None
+            return to_bytes(value)
 
     def types(self) -> dict[str, str]:
         """Return the SQL type of each field and of the key."""
@@ -207,7 +230,7 @@ class Layout:
     @property
     def named(self) -> list[str]:
         """The columns of fields and of the key that the query names."""
-        return [one.name for one in (*self.columns.values(), self.key) if fold(one.name) in self._folded_words]
+        return [column.name for column in (*self.columns.values(), self.key) if fold(column.name) in self._folded_words]
 
     def projection(self, names: Iterable[str]) -> list[str]:
         """Return the SQL select items that give these Arrow columns their SQL types."""
@@ -217,7 +240,9 @@ class Layout:
             kind = kinds.TEXT if column is None else self._shown_kind(column)
             if kind is UNKNOWN and fold(name) not in self._folded_words:
                 return f"CAST({quoted(name)} AS JSON) AS {quoted(name)}"
-            return f"CAST({quoted(name)} AS {kind.name}) AS {quoted(name)}" if kind.needs_cast else quoted(name)
+            if kind.needs_cast:
+                return f"CAST({quoted(name)} AS {kind.name}) AS {quoted(name)}"
+            return quoted(name)
 
         return list(map(item, names))
 
@@ -233,7 +258,8 @@ class Layout:
                 column.kind = kinds.TEXT if column is self.key else kinds.ANY_JSON
             elif column.kind is kinds.SMALL_INTEGER:
                 column.kind = kinds.BIGINT
-        self._is_fixed = self._is_frozen = True
+        self._is_fixed = True
+        self._is_frozen = True
         self._name_columns()
 
     # Reading
@@ -262,11 +288,14 @@ class Layout:
         reading = _Reading(chunk, find_fields=find_fields, pinned=pinned)
         with self._changing():
             used = [*names, *checked]
-            self._decode(reading, [*self._named, "_key", "_error"] if "_error" in used else used)
+            if "_error" in used:  # any column may cause an error
+                used = [*self._named, "_key", "_error"]
+            self._decode(reading, used)
+
             arrays = {name: self._array(reading, name) for name in set(names) - {"_error"}}
             if "_error" in names:
-                errors, size = reading.invalid | reading.unreadable, len(chunk.partitions)
-                arrays["_error"] = pa.array(list(map(errors.get, range(size))), pa.string())
+                errors = reading.invalid | reading.unreadable
+                arrays["_error"] = pa.array(list(map(errors.get, range(len(chunk.partitions)))), pa.string())
             batch = pa.record_batch([arrays[name] for name in names], schema=self.select(names))
         return Decoded(batch, reading.invalid, reading.unreadable)
 
@@ -275,8 +304,8 @@ class Layout:
         """Hold the lock, and update the version and the schema if the columns change."""
 
         def signature() -> list[Any]:
-            found = map(self._shown_kind, (self.key, *self.columns.values()))
-            return [self.omitted_field is None, *((kind.name, kind.family, kind.has_numbers) for kind in found)]
+            shown = map(self._shown_kind, (self.key, *self.columns.values()))
+            return [self.omitted_field is None, *((kind.name, kind.family, kind.has_numbers) for kind in shown)]
 
         with self._lock:
             before = signature()
@@ -289,59 +318,74 @@ class Layout:
 
     def _decode(self, reading: _Reading, names: Sequence[str]) -> None:
         """Decode the key and the fields among these columns into `reading`."""
-        wanted = list(dict.fromkeys(self._named[fold(name)] for name in names if fold(name) in self._named))
-        needs_fields = wanted or (not self.is_declared and (reading.find_fields or "_error" in names))
-        if needs_fields and not self._decode_fast(reading, wanted):
-            self._decode_slowly(reading, wanted)
+        selected = list(dict.fromkeys(self._named[fold(name)] for name in names if fold(name) in self._named))
+        needs_fields = selected or (not self.is_declared and (reading.find_fields or "_error" in names))
+        if needs_fields and not self._decode_fast(reading, selected):
+            self._decode_slowly(reading, selected)
         if "_key" in names:
             self._decode_keys(reading)
         if reading.unreadable and self.first_unreadable is None:
             index, message = next(iter(reading.unreadable.items()))
             self.first_unreadable = f"{reading.chunk.place(index)}: {message}"
 
-    def _decode_fast(self, reading: _Reading, wanted: Sequence[Column]) -> bool:
+    def _decode_fast(self, reading: _Reading, selected: Sequence[Column]) -> bool:
         """Decode these fields if all values are JSON objects that the layout already describes."""
         if self._values.format not in ("bytes", "json"):
             return False
+
         by_field: dict[str, Kind] = {}
-        for column in wanted:
-            spellings = (
-                [name for name in self._seen if name.lower() == column.field.lower()] if column.ignores_case else []
-            )
+        for column in selected:
+            spellings = []
+            if column.ignores_case:
+                spellings = [name for name in self._seen if name.lower() == column.field.lower()]
             if len(spellings) > 1:
                 return False
             by_field[spellings[0] if spellings else column.field] = column.kind
-        sees_all = any(one.ignores_case for one in wanted) or (reading.find_fields and not self.is_declared)
+
+        # The decoder fails on a field that could change the layout, so that `_decode_slowly` gets to see it.
+        finds_new_fields = reading.find_fields and not self.is_declared
+        sees_all = finds_new_fields or any(column.ignores_case for column in selected)
         key = (tuple(by_field), *(kind.checked for kind in by_field.values()), sees_all, len(self._seen))
         if key not in self._decoders:
             variants = {variant for name in by_field for variant in _likely_spellings(name)}
-            absent = set() if self.is_declared else (self._words | variants) - set(self.columns) - self._seen
-            self._decoders[key] = FastDecoder(by_field, sorted(absent), sorted(self._seen) if sees_all else None)
+            absent: set[str] = set()
+            if not self.is_declared:
+                absent = (self._words | variants) - set(self.columns) - self._seen
+            others = sorted(self._seen) if sees_all else None
+            self._decoders[key] = FastDecoder(by_field, sorted(absent), others)
+
         decoded = self._decoders[key](reading.chunk.columns.values)
         if decoded is None:
             return False
-        for column, values in zip(wanted, decoded, strict=True):
-            reading.values[column] = values if column.kind.checked else self._convert(reading, column, values)
+        for column, values in zip(selected, decoded, strict=True):
+            if column.kind.checked:  # msgspec has converted them already
+                reading.values[column] = values
+            else:
+                reading.values[column] = self._convert(reading, column, values)
         return True
 
-    def _decode_slowly(self, reading: _Reading, wanted: Sequence[Column]) -> None:
+    def _decode_slowly(self, reading: _Reading, selected: Sequence[Column]) -> None:
         """Decode each value completely, and add columns for new fields."""
-        count = len(self.columns)
-        loaded = self._values.load(reading.chunk.columns.values, lambda *found: self._describe(reading, *found))
+        old_count = len(self.columns)
+        loaded = self._values.load(reading.chunk.columns.values, partial(self._describe, reading))
         rows = [value if type(value) is dict else {} for value in loaded]
+
         for index, row in enumerate(rows):
             if not self._seen.issuperset(row):
                 for name in row:
                     self._add(reading, name, index)
+
         for index, value in enumerate(loaded):
             if type(value) is Undecodable and (value.is_unreadable or self.columns):
                 reading.report(index, "value", value)
             elif value is not None and type(value) is not dict and self.columns:
                 reading.report(index, "value", Undecodable("it is not an object, so it has no fields"))
-        for column in [*wanted, *list(self.columns.values())[count:]]:
+
+        new_columns = list(self.columns.values())[old_count:]
+        for column in [*selected, *new_columns]:
             get = kinds.get_ignoring_case if column.ignores_case else dict.get
             reading.values[column] = self._convert(reading, column, [get(row, column.field) for row in rows])
-        if len(self.columns) > count:
+        if new_columns:
             self._name_columns()
 
     def _add(self, reading: _Reading, name: str, index: int, *, is_described: bool = False) -> Column | None:
@@ -364,7 +408,13 @@ class Layout:
         if (is_key, schema) in self._described or self._is_frozen:
             return
         description = fields.of_schema(schema)
-        described = {"_key": description.whole} if is_key else {} if self._is_fixed else description.fields
+        if is_key:
+            described = {"_key": description.whole}
+        elif self._is_fixed:
+            described = {}
+        else:
+            described = description.fields
+
         for name, kind in described.items():
             column = self.key if is_key else self._add(reading, name, index, is_described=True)
             if column is not None and name not in reading.kept:
@@ -380,11 +430,15 @@ class Layout:
         return converted
 
     def _decode_keys(self, reading: _Reading) -> None:
-        keys, is_plain = reading.chunk.columns.keys, self._keys.format in ("bytes", "str")
-        if is_plain and self.key.kind is kinds.TEXT and (array := _plain_text(keys)) is not None:
-            reading.values[self.key] = array
-            return
-        loaded = self._keys.load(keys, lambda *found: self._describe(reading, *found, is_key=True))
+        keys = reading.chunk.columns.keys
+        is_plain = self._keys.format in ("bytes", "str")
+        if is_plain and self.key.kind is kinds.TEXT:
+            array = _plain_text(keys)
+            if array is not None:
+                reading.values[self.key] = array
+                return
+
+        loaded = self._keys.load(keys, partial(self._describe, reading, is_key=True))
         for index, (data, key) in enumerate(zip(keys, loaded, strict=True)):
             if is_plain and not self._keys.has_schema(data):
                 loaded[index] = to_text(data)
@@ -394,10 +448,13 @@ class Layout:
         reading.values[self.key] = self._convert(reading, self.key, loaded)
 
     def _array(self, reading: _Reading, name: str) -> pa.Array:
-        chunk, arrow = reading.chunk, self._arrow_type(name)
-        if (column := self.column(name)) is not None:
+        chunk = reading.chunk
+        arrow = self._arrow_type(name)
+        column = self.column(name)
+        if column is not None:
             values = reading.values[column]
             return values if isinstance(values, pa.Array) else pa.array(values, arrow)
+
         match name:
             case "_timestamp":
                 return _times(chunk.columns.timestamps_ms)
@@ -412,10 +469,15 @@ class Layout:
 
     def _whole_values(self, reading: _Reading) -> pa.Array:
         """Return `_value`: text as it is, and other formats as JSON."""
-        items, is_text = reading.chunk.columns.values, self._values.format in ("bytes", "str", "json")
-        if is_text and (array := _plain_text(items)) is not None:
-            return array
-        is_int, whole = self._values.format == "int", list[Any]()
+        items = reading.chunk.columns.values
+        is_text = self._values.format in ("bytes", "str", "json")
+        if is_text:
+            array = _plain_text(items)
+            if array is not None:
+                return array
+
+        is_int = self._values.format == "int"
+        whole: list[Any] = []
         for index, (data, value) in enumerate(zip(items, self._values.load(items), strict=True)):
             is_encoded = not is_text or self._values.has_schema(data)
             if is_encoded and type(value) is Undecodable:
@@ -450,7 +512,8 @@ def table_serdes(
 
 def _likely_spellings(name: str) -> tuple[str, ...]:
     """Return a name in other cases, as in `Name` and `ID`. Each one to watch for slows down decoding by about 1%."""
-    return name.lower(), name.upper() if len(name) <= MAX_ACRONYM else name, name[:1].swapcase() + name[1:]
+    uppercase = name.upper() if len(name) <= MAX_ACRONYM else name
+    return name.lower(), uppercase, name[:1].swapcase() + name[1:]
 
 
 def sample(topic: TopicReader) -> Iterator[Chunk]:
@@ -461,7 +524,9 @@ def sample(topic: TopicReader) -> Iterator[Chunk]:
     ranges = offset_ranges(topic)
     count = SAMPLE_RECORDS // max(1, len(ranges)) + 1
     filled = [number for number, offsets in ranges.items() if offsets]
-    ranges = {number: ranges[number] for number in filled[:: 1 + len(filled) // (SAMPLE_RECORDS + 1)]}
+    stride = 1 + len(filled) // (SAMPLE_RECORDS + 1)
+    ranges = {number: ranges[number] for number in filled[::stride]}
+
     heads = {number: offsets[:count] for number, offsets in ranges.items()}
     tails = {number: offsets[count:][-count:] for number, offsets in ranges.items()}
     for number, chunk in enumerate(from_batches(chain(read_ranges(topic, heads), read_ranges(topic, tails)))):
@@ -472,7 +537,9 @@ def sample(topic: TopicReader) -> Iterator[Chunk]:
 
 def to_text(data: bytes | None) -> str | None:
     """Return the text form of a key or a header value."""
-    return None if data is None else _ESCAPE.sub(rb"\\x5cx\1", data).decode("utf-8", "backslashreplace")
+    if data is None:
+        return None
+    return _ESCAPE.sub(rb"\\x5cx\1", data).decode("utf-8", "backslashreplace")
 
 
 def to_bytes(text: str) -> bytes:
@@ -493,10 +560,12 @@ def _plain_text(items: Sequence[bytes | None]) -> pa.Array | None:
 
 
 def _header_map(headers: HeaderTuple) -> Sequence[tuple[str, str | None]]:
-    return [(name, to_text(value)) for name, value in dict(headers).items()] if headers else ()
+    if not headers:
+        return ()
+    return [(name, to_text(value)) for name, value in dict(headers).items()]
 
 
 def _times(timestamps_ms: Sequence[int]) -> pa.Array:
     if timestamps_ms and (max(timestamps_ms) > LATEST_MS or min(timestamps_ms) < EARLIEST_MS):
-        timestamps_ms = [min(max(stamp, EARLIEST_MS), LATEST_MS) for stamp in timestamps_ms]
+        timestamps_ms = [min(max(timestamp, EARLIEST_MS), LATEST_MS) for timestamp in timestamps_ms]
     return pa.array(timestamps_ms, pa.timestamp("ms", tz="UTC")).cast(METADATA_COLUMNS["_timestamp"])

@@ -42,7 +42,9 @@ class Loader:
 
     def __init__(self, serde: BatchSerde[Any], schemas: Schemas, key_of: str | None = None) -> None:
         """`key_of` is the topic's name if the data are keys. Keys without a serde or a schema stay bytes."""
-        self._serde = serde = serde.inner if isinstance(serde, OptionalSerde) else serde
+        if isinstance(serde, OptionalSerde):
+            serde = serde.inner
+        self._serde = serde
         self._schemas = schemas
         self._key_of = key_of
         self.tp: Any = _declared_type(serde)
@@ -87,8 +89,10 @@ class Loader:
 
 def _declared_type(serde: BatchSerde[Any]) -> Any:
     """Return the type that determines the columns, or `Any` if the data determine them."""
+    if isinstance(serde, IntSerde):
+        return int
     if not isinstance(serde, TypedSerde | UuidSerde):
-        return int if isinstance(serde, IntSerde) else Any
+        return Any
     has_no_fields = needs_pydantic(serde.tp) and None in map(json_fields, members(serde.tp))
     return Any if has_no_fields or class_of(serde.tp) is dict else serde.tp
 
@@ -101,6 +105,7 @@ def _lists(value: Any) -> Any:
 
 
 def _guarded(decode: Callable[[Any], Any], data: bytes | Raw) -> Any:
+    """Decode data, and return an `Undecodable` in place of an error."""
     try:
         return decode(data)
     except UnsupportedError:  # an extra is missing

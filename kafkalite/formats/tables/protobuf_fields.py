@@ -47,15 +47,19 @@ def of_fields(message: Any) -> dict[str, Kind]:
 def _of_field(field: Any) -> Kind:
     if field.message_type is None:
         return kinds.NESTED if field.is_repeated else _SCALARS[field.type]
-    return _nested(field.message_type) if field.is_repeated else of_message(field.message_type)
+    if field.is_repeated:
+        return _nested(field.message_type)
+    return of_message(field.message_type)
 
 
 def _nested(message: Any) -> Kind:
-    pending, seen = [message], {message}
-    for each in pending:  # the list grows
-        if each.full_name == DECIMAL:
+    """Return the JSON type of a message, which depends on whether it contains a decimal at any depth."""
+    pending = [message]
+    seen = {message}
+    for descriptor in pending:  # the list grows while the loop runs
+        if descriptor.full_name == DECIMAL:
             return kinds.NESTED_DECIMALS
-        types = {field.message_type for field in each.fields} - seen - {None}
+        types = {field.message_type for field in descriptor.fields} - seen - {None}
         seen |= types
         pending += types
     return kinds.NESTED

@@ -43,7 +43,8 @@ class StoreReader(Protocol):
 
 def offset_ranges(topic: TopicReader) -> dict[int, range]:
     """Return each partition's offsets, from the log start offset to the last stable offset."""
-    starts, ends = topic.beginning_offsets(), topic.end_offsets()
+    starts = topic.beginning_offsets()
+    ends = topic.end_offsets()
     return {partition: range(start, max(start, ends.get(partition, 0))) for partition, start in starts.items()}
 
 

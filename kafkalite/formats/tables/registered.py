@@ -8,8 +8,7 @@ The schemas are in the topic `_schemas` of the same store (see `registry.subject
 """
 
 import json
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final, Literal
@@ -25,7 +24,7 @@ from kafkalite.errors import (
 )
 from kafkalite.extras import Extra
 from kafkalite.formats import decoded
-from kafkalite.formats.tables.readers import StoreReader, offset_ranges
+from kafkalite.formats.tables.readers import RawBatch, StoreReader, offset_ranges
 
 TOPIC: Final = "_schemas"
 HEADER_SIZE: Final = 5
@@ -81,11 +80,17 @@ class Schemas:
             DeserializationError: The data does not match its schema, or the schema is missing.
             UnsupportedError: The extra `registry` is not installed.
         """
-        if data is None or not is_registered(data) or not (key_of is None or self.is_key(key_of, data)):
+        if data is None or not is_registered(data):
             return data
-        read, content = self.schema_of(data).read, data[HEADER_SIZE:]
+        if key_of is not None and not self.is_key(key_of, data):
+            return data
+
+        read = self.schema_of(data).read
+        content = data[HEADER_SIZE:]
         try:
-            return decoded.to_json(read(content)) if read else msgspec.json.format(content, indent=-1)
+            if read is None:  # it is JSON already
+                return msgspec.json.format(content, indent=-1)
+            return decoded.to_json(read(content))
         except Exception as error:  # each format has its own errors
             interrupts.reraise()
             raise DeserializationError(str(error) or type(error).__name__) from error
@@ -112,7 +117,9 @@ class Schemas:
     def schema_of(self, data: bytes) -> Schema:
         """Return the schema that the header names. Raises `DeserializationError`, which may be `UnreadableError`."""
         schema_id = _schema_id(data)
-        parsed = self._parsed.get(schema_id) or self._parsed.setdefault(schema_id, self._parse(schema_id))
+        parsed = self._parsed.get(schema_id)
+        if parsed is None:
+            parsed = self._parsed.setdefault(schema_id, self._parse(schema_id))
         if isinstance(parsed, str):
             raise UnreadableError(parsed)
         return parsed(data)
@@ -126,13 +133,15 @@ class Schemas:
         kind = registered.get("schemaType") or "AVRO"
         if kind not in _PARSERS:
             return f"schema {schema_id} is of type {kind}: only {', '.join(_PARSERS)} can be read"
+
         referenced: dict[tuple[str, str, int], Any] = {}
         try:
             self._collect(registered, referenced)
-            with (
-                Extra(f"decoding {kind.title()}", "registry", *_PACKAGES[kind]) if kind in _PACKAGES else nullcontext()
-            ):
-                return _PARSERS[kind](registered, [(name, each) for (name, _, _), each in referenced.items()])
+            dependencies = [(name, schema) for (name, _, _), schema in referenced.items()]
+            if kind not in _PACKAGES:
+                return _PARSERS[kind](registered, dependencies)
+            with Extra(f"decoding {kind.title()}", "registry", *_PACKAGES[kind]):
+                return _PARSERS[kind](registered, dependencies)
         except (UnreadableError, UnsupportedError, OSError, MemoryError):  # these may be temporary
             raise
         except Exception as error:  # noqa: BLE001  (each parser has its own errors)
@@ -141,14 +150,15 @@ class Schemas:
 
     def _collect(self, schema: Any, referenced: dict[tuple[str, str, int], Any]) -> None:
         """Add the schemas that a schema refers to, by name, subject and version, dependencies first."""
-        for one in schema.get("references") or ():
-            reference = one["name"], one["subject"], one["version"]
-            if reference[1:] not in self._by_version:
-                raise UnreadableError(f"its schema refers to {one['subject']!r}, which is not in the topic {TOPIC!r}")
+        for listed in schema.get("references") or ():
+            reference = listed["name"], listed["subject"], listed["version"]
+            _, subject, version = reference
+            if (subject, version) not in self._by_version:
+                raise UnreadableError(f"its schema refers to {subject!r}, which is not in the topic {TOPIC!r}")
             if reference not in referenced:
-                referenced[reference] = self._by_version[reference[1:]]
+                referenced[reference] = self._by_version[subject, version]
                 self._collect(referenced[reference], referenced)
-                referenced[reference] = referenced.pop(reference)
+                referenced[reference] = referenced.pop(reference)  # moves it after its own dependencies
 
     def _catch_up(self) -> None:
         """Read the schemas that were registered since the last call."""
@@ -159,23 +169,30 @@ class Schemas:
             topic = self._store.topic(TOPIC, create=False)
         except UnknownTopicError:
             return
+
         offsets = offset_ranges(topic)[0]
         start = max(offsets.start, self._end)
-        batches = topic.batches(start={0: start}, until="end") if start < offsets.stop else ()
+        batches: Iterable[RawBatch] = ()
+        if start < offsets.stop:
+            batches = topic.batches(start={0: start}, until="end")
         for batch in batches:
             for key, value in zip(batch.keys, batch.values, strict=True):
                 is_schema = (decoded.entry(TOPIC, key, key, dict) or {}).get("keytype") == "SCHEMA"
                 if is_schema and value and decoded.entry(TOPIC, key, value, decoded.Registered):
-                    schema = json.loads(value)
-                    self._by_id[schema["id"]] = self._by_version[schema["subject"], schema["version"]] = schema
-                    self._subjects.add(schema["subject"])
-                    if not schema["subject"].endswith("-value"):
-                        self._key_ids.add(schema["id"])
+                    self._add(json.loads(value))
         self._end = offsets.stop
+
+    def _add(self, schema: Any) -> None:
+        subject = schema["subject"]
+        self._by_id[schema["id"]] = schema
+        self._by_version[subject, schema["version"]] = schema
+        self._subjects.add(subject)
+        if not subject.endswith("-value"):
+            self._key_ids.add(schema["id"])
 
 
 def _parse_json(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[[bytes], Schema]:
-    documents = {name: json.loads(each["schema"]) for name, each in referenced}
+    documents = {name: json.loads(dependency["schema"]) for name, dependency in referenced}
     schema = Schema("JSON", json.loads(registered["schema"]), documents, None)
     return lambda _: schema
 
@@ -183,7 +200,7 @@ def _parse_json(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[
 def _parse_avro(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[[bytes], Schema]:
     from kafkalite.formats import avro  # noqa: PLC0415  (it needs the extra)
 
-    root, names = avro.parse(registered["schema"], (each["schema"] for _, each in referenced))
+    root, names = avro.parse(registered["schema"], (dependency["schema"] for _, dependency in referenced))
     schema = Schema("AVRO", root, names, avro.reader(root, names))
     return lambda _: schema
 
@@ -191,7 +208,7 @@ def _parse_avro(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[
 def _parse_protobuf(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[[bytes], Schema]:
     from kafkalite.formats.protobuf import descriptors, values  # noqa: PLC0415  (they need the extra)
 
-    sources = tuple(descriptors.source_of(*each) for each in referenced)
+    sources = tuple(descriptors.source_of(*dependency) for dependency in referenced)
     loaded = descriptors.load(descriptors.source_of("", registered).schema, sources)
 
     @cache
