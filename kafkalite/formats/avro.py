@@ -77,8 +77,8 @@ _PRIMITIVES: Final[Mapping[str, _Read]] = {
 def parse(text: str, referenced: Iterable[str]) -> tuple[Any, dict[str, Any]]:
     """Return a schema and its named types, given the schemas that it uses, dependencies first."""
     names: dict[str, Any] = {}
-    for each in dict.fromkeys(referenced):
-        parse_into(names, json.loads(each))
+    for referenced_text in dict.fromkeys(referenced):
+        parse_into(names, json.loads(referenced_text))
     return parse_into(names, json.loads(text)), names
 
 
@@ -94,9 +94,10 @@ def parse_into(names: dict[str, Any], document: Any) -> Any:
     try:
         return parse_schema(document, names, _force=True)
     finally:
-        for part in (*empty, *names.values()) if empty else ():
-            if part.pop(_EMPTY, False):
-                part["size"] = 0
+        if empty:
+            for part in (*empty, *names.values()):
+                if part.pop(_EMPTY, False):
+                    part["size"] = 0
 
 
 def bounded(document: Any) -> Any:
@@ -109,13 +110,17 @@ def bounded(document: Any) -> Any:
 def _parts(document: Any) -> list[tuple[Any, int]]:
     """Return the types and fields of a schema's JSON, each with an upper bound for the length of its namespace."""
     parts = [(document, 0)]
-    for part, length in parts:  # the list grows
+    for part, length in parts:  # the list grows while the loop runs
         if isinstance(part, list):
-            parts += [(each, length) for each in part]
+            parts += [(item, length) for item in part]
         elif isinstance(part, dict):
-            name, namespace = part.get("name"), part.get("namespace")
-            own = len(namespace) if isinstance(namespace, str) else 0
-            inner = max(length, own, name.rfind(".") if isinstance(name, str) else 0)
+            name = part.get("name")
+            namespace = part.get("namespace")
+            inner = length
+            if isinstance(namespace, str):
+                inner = max(inner, len(namespace))
+            if isinstance(name, str):
+                inner = max(inner, name.rfind("."))
             parts += [(part[key], inner) for key in ("type", "fields", "items", "values") if key in part]
     return parts
 
@@ -125,13 +130,15 @@ def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:
     named: dict[str, _Read] = {}
     named |= {name: _compile(schema, named) for name, schema in names.items()}
     is_bytes = root == "bytes" or (isinstance(root, dict) and root["type"] == "bytes")
-    read_root = _logical(root, _Input.read) if is_bytes else _compile(root, named)  # Confluent writes no length
+    # Confluent's serializers write a value of the type bytes without its length.
+    read_root = _logical(root, _Input.read) if is_bytes else _compile(root, named)
 
     def read(content: bytes) -> Any:
         data = _Input(content)
         data.count = ValueBudget(len(content)).spend
         value = read_root(data)
-        if rest := data.read():
+        rest = data.read()
+        if rest:
             raise DeserializationError(f"it has {len(rest)} more bytes than its schema describes")
         return value
 
@@ -140,7 +147,9 @@ def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:
 
 def _compile(schema: Any, named: Mapping[str, _Read]) -> _Read:
     if isinstance(schema, str):
-        return _PRIMITIVES.get(schema) or (lambda data: named[schema](data))  # noqa: PLW0108  (it may be recursive)
+        if schema in _PRIMITIVES:
+            return _PRIMITIVES[schema]
+        return lambda data: named[schema](data)  # noqa: PLW0108  (a recursive type is not compiled yet)
     if isinstance(schema, list):
         branches = [_compile(branch, named) for branch in schema]
         return lambda data: data.choose(branches)(data)
@@ -162,7 +171,8 @@ def _compile_type(schema: dict[str, Any], named: Mapping[str, _Read]) -> _Read:
             item = _compile(schema["items"], named)
             return lambda data: [item(data) for _ in data.items()]
         case "map":
-            key, value = _PRIMITIVES["string"], _compile(schema["values"], named)
+            key = _PRIMITIVES["string"]
+            value = _compile(schema["values"], named)
             return lambda data: {key(data): value(data) for _ in data.items()}
         case "enum":
 
@@ -180,8 +190,10 @@ def _compile_type(schema: dict[str, Any], named: Mapping[str, _Read]) -> _Read:
 def _logical(schema: Any, read: _Read) -> _Read:
     """Add the conversion to a schema's logical type, if it has one."""
     name = schema.get("logicalType") if isinstance(schema, dict) else None
-    convert = name and LOGICAL_READERS.get(f"{schema['type']}-{name}")
-    if not convert:
+    if not name:
+        return read
+    convert = LOGICAL_READERS.get(f"{schema['type']}-{name}")
+    if convert is None:
         return read
 
     def read_logical(data: _Input) -> Any:

@@ -108,7 +108,9 @@ def json_encoder(convert_unknown: Callable[[Any], Any]) -> Callable[[Any], bytes
 
     def encode_finite(value: Any) -> bytes:
         text = encode(value)
-        return encode(_finite(value)) if b"null" in text else text  # msgspec writes them as null
+        if b"null" in text:  # msgspec writes NaN and the infinities as null
+            return encode(_finite(value))
+        return text
 
     return encode_finite
 
@@ -120,7 +122,9 @@ def _finite(value: Any) -> Any:
         return list(map(_finite, value))
     if type(value) is OutOfRange:
         return _finite(value.stored)
-    return json.dumps(value) if type(value) is float and not math.isfinite(value) else value
+    if type(value) is float and not math.isfinite(value):
+        return json.dumps(value)
+    return value
 
 
 to_json: Final = json_encoder(lambda value: value.stored if type(value) is OutOfRange else str(value))

@@ -31,7 +31,9 @@ def as_text(value: object, blob: Callable[[bytes], str] = readable_blob) -> str:
     if isinstance(value, datetime):
         return value.isoformat(sep=" ")
     if isinstance(value, timedelta):
-        return f"-{as_text(-value)}" if -timedelta(days=1) < value < timedelta() else str(value).replace(",", "")
+        if -timedelta(days=1) < value < timedelta():  # Python would write "-1 day, 23:00:00" for minus one hour
+            return f"-{as_text(-value)}"
+        return str(value).replace(",", "")
     if isinstance(value, bytes):
         return blob(value)
     if isinstance(value, dict | list | tuple):
@@ -49,7 +51,9 @@ def for_json(value: object, blob: Callable[[bytes], str] = readable_blob) -> obj
         return {as_text(key, blob): for_json(part, blob) for key, part in value.items()}
     if isinstance(value, list | tuple):
         return [for_json(part, blob) for part in value]
-    return value.isoformat() if isinstance(value, datetime) else as_text(value, blob)
+    if isinstance(value, datetime):
+        return value.isoformat()
+    return as_text(value, blob)
 
 
 def csv_line(values: Iterable[object]) -> str:
@@ -58,14 +62,17 @@ def csv_line(values: Iterable[object]) -> str:
 
 
 def _csv_field(text: str) -> str:
-    return '"' + text.replace('"', '""') + '"' if _NEEDS_QUOTES.search(text) else text
+    if not _NEEDS_QUOTES.search(text):
+        return text
+    return '"' + text.replace('"', '""') + '"'
 
 
 def unique_names(columns: Sequence[str]) -> list[str]:
     """Rename repeated columns as DuckDB does: `id`, `id_1`, `id_2`."""
     names: list[str] = []
     for column in columns:
-        name, number = column, 0
+        name = column
+        number = 0
         while name in names or (number and name in columns):
             number += 1
             name = f"{column}_{number}"

@@ -4,6 +4,10 @@ The function reads `raw` from the position `at`, sets the fields of `value`, and
 Adjacent fields of fixed size are unpacked by one call: they wait in `_fixed` until something of variable size
 follows. The first byte of a varint is such a field too, since most varints have only one.
 
+In the generated code, `end` is the size of `raw`, and `left` is the number of items that may still be read. A `target`
+is the source text of the variable or attribute that receives a value, and a `code` is a format character of `struct`.
+A *flexible* version writes lengths as varints, and has tagged fields (KIP-482).
+
 Reading trusts nothing. Bytes that are not a valid message raise `ValueError`, `IndexError` or `struct.error`. A length
 is compared with the bytes that remain before anything is allocated. Small items grow when they become objects, so their
 number is limited too: the caller passes the limit, and tagged fields count as items.
@@ -38,6 +42,8 @@ def compile_decoder(struct: type[Struct], version: int, is_flexible: bool) -> De
 
 
 class _Decoding(SourceBuilder):
+    """Emits the body of a decoder. Each `take` method emits the code that reads one value into a target."""
+
     def __init__(self, version: int, is_flexible: bool) -> None:
         super().__init__(
             unpack_from=unpack_from, varint=varint, skip=_skip_tagged, new=object.__new__, bad=_refuse, many=_too_many
@@ -84,6 +90,7 @@ class _Decoding(SourceBuilder):
                 self._take_nested(kind, target, is_nullable)
 
     def _take_length(self, is_flexible: bool, code: str = "i") -> str:
+        """Emit the code that reads a length, which is -1 for null. Return the name of its variable."""
         length = self.name()
         self._fixed.append(("B" if is_flexible else code, length))
         self.unpack()
@@ -95,29 +102,38 @@ class _Decoding(SourceBuilder):
     def _take_bytes(
         self, target: str, content: str, is_nullable: bool, is_flexible: bool, limit: int | None = None
     ) -> None:
-        length, end = self._take_length(is_flexible, "h" if limit else "i"), self.name()
+        """Emit the code that reads a length and its bytes. `content` converts them, given their end as `{0}`."""
+        length = self._take_length(is_flexible, "h" if limit else "i")
+        end = self.name()
         self.line(f"{end} = at + {length}")
-        if is_nullable:
-            self.line(f"if {length} == -1: {target} = None")
+        keyword = self._take_null(length, target, is_nullable)
         is_long = f" or {length} > {limit}" if limit else ""
-        self.line(f"{'el' * is_nullable}if {length} < 0 or {end} > end{is_long}: bad({length}, at, end)")
+        self.line(f"{keyword} {length} < 0 or {end} > end{is_long}: bad({length}, at, end)")
         self.line(f"else: {target} = {content.format(end)}; at = {end}")
 
+    def _take_null(self, length: str, target: str, is_nullable: bool) -> str:
+        """Emit the branch for null, if that is allowed. Return the keyword that starts the next branch."""
+        if not is_nullable:
+            return "if"
+        self.line(f"if {length} == -1: {target} = None")
+        return "elif"
+
     def _take_count(self, target: str, is_nullable: bool, size: int = 1) -> str:
-        """Read how many items an array has, each of at least `size` bytes; the code that reads them must follow in an
-        `else`.
+        """Emit the code that reads how many items an array has, each of at least `size` bytes.
+
+        The code that reads the items must follow in an `else`.
         """
         count = self._take_length(self.is_flexible)
-        if is_nullable:
-            self.line(f"if {count} == -1: {target} = None")
-        self.line(f"{'el' * is_nullable}if {count} < 0 or {count} * {size} > end - at: bad({count}, at, end)")
+        keyword = self._take_null(count, target, is_nullable)
+        self.line(f"{keyword} {count} < 0 or {count} * {size} > end - at: bad({count}, at, end)")
         self.line(f"elif {count} > left: many({count}, at, limit)")
         return count
 
     @contextmanager
     def _items(self, target: str, is_nullable: bool, empty: str, whole: str) -> Iterator[str]:
         """Emit a loop; the code emitted inside the block reads one item into the yielded collection."""
-        count, items = self._take_count(target, is_nullable), self.name()
+        count = self._take_count(target, is_nullable)
+        items = self.name()
         with self.block("else:"):
             self.line(f"left -= {count}; {items} = {empty}")
             with self.block(f"for _ in range({count}):"):
@@ -132,14 +148,16 @@ class _Decoding(SourceBuilder):
                 self.line(f"{target} = unpack_from(f'>{{{count}}}{item.code}', raw, at)")
                 self.line(f"at += {size} * {count}; left -= {count}")
             return
-        one = self.name()
+
+        element = self.name()
         with self._items(target, is_nullable, "[]", "tuple({0})") as items:
-            self.take(item, one)
+            self.take(item, element)
             self.unpack()
-            self.line(f"{items}.append({one})")
+            self.line(f"{items}.append({element})")
 
     def _take_table(self, table: Table, target: str, is_nullable: bool) -> None:
-        key, content = self.name(), self.name()
+        key = self.name()
+        content = self.name()
         with self._items(target, is_nullable, "{}", "{0}") as entries:
             self.take(table.key, key)
             self.take(table.value, content)
@@ -159,6 +177,7 @@ class _Decoding(SourceBuilder):
                 self._take_nested(struct, target, is_nullable=False)
                 self.unpack()
             return
+
         inner = self.name()
         self.line(f"{inner} = {target} = new({self.constant(struct)})")
         self.take_struct(fields_of(struct), inner)
@@ -167,7 +186,9 @@ class _Decoding(SourceBuilder):
         count = self.name()
         self._fixed.append(("B", count))
         self.unpack()
-        tag, end = self.name(), self.name()
+
+        tag = self.name()
+        end = self.name()
         with self.block(f"if {count}:"):
             self.line(f"{count}, at = varint(raw, at - 1); left -= {count}")
             self.line(f"if left < 0: many({count}, at, limit)")

@@ -3,6 +3,9 @@
 The function appends to `out`, the last of `chunks`. Adjacent fields of fixed size are packed by one call: they wait
 in `_fixed` until something of variable size follows. Pieces of records go into `chunks` as they are, and a new `out`
 begins after them.
+
+In the methods here, `value` is the source text of the expression to write, and a `code` is a format character of
+`struct`. A *flexible* version writes lengths as varints, and has tagged fields (KIP-482).
 """
 
 from collections.abc import Callable, Sequence
@@ -42,6 +45,8 @@ def compile_encoder(struct: type[Struct], version: int, is_flexible: bool) -> En
 
 
 class _Encoding(SourceBuilder):
+    """Emits the body of an encoder. Each `put` method emits the code that writes one value."""
+
     def __init__(self, version: int, is_flexible: bool) -> None:
         super().__init__(pack=pack, put_varint=put_varint, refuse=_refuse, UUID_SIZE=UUID_SIZE)
         self.version = version
@@ -54,7 +59,10 @@ class _Encoding(SourceBuilder):
         if self._fixed:
             layout = Layout(">" + "".join(code for code, _ in self._fixed))
             values = ", ".join(value for _, value in self._fixed if value)
-            packed = f"{self.constant(layout.pack)}({values})" if values else repr(layout.pack())
+            if values:
+                packed = f"{self.constant(layout.pack)}({values})"
+            else:
+                packed = repr(layout.pack())  # only pad bytes, which are the same for every message
             self.line(f"{self._out} += {packed}")
             self._fixed.clear()
 
@@ -98,7 +106,9 @@ class _Encoding(SourceBuilder):
         return content
 
     def _measure(self, value: str, is_nullable: bool, converted: str, measure: str = "len") -> tuple[str, str]:
-        content, length = self.name(), self.name()
+        """Emit the code that converts a value and takes its length, or -1 for null. Return the names of both."""
+        content = self.name()
+        length = self.name()
         if is_nullable:
             self.line(f"{content} = {value}")
             self.line(f"if {content} is None: {content} = b''; {length} = -1")
@@ -125,17 +135,21 @@ class _Encoding(SourceBuilder):
     def _put_array(self, item: Type, value: str, is_nullable: bool) -> None:
         items = self._put_length(value, is_nullable)
         if isinstance(item, Fixed) and item.is_number:
-            one = self.constant(Layout(f">{item.code}").pack)  # most arrays of numbers have one: it is faster
-            self.line(f"if len({items}) == 1: {self._out} += {one}(*{items})")
+            # Most arrays of numbers have a single item, for which a compiled format is faster.
+            pack_single = self.constant(Layout(f">{item.code}").pack)
+            self.line(f"if len({items}) == 1: {self._out} += {pack_single}(*{items})")
             self.line(f"elif {items}: {self._out} += pack(f'>{{len({items})}}{item.code}', *{items})")
             return
-        one = self.name()
-        with self.block(f"for {one} in {items}:"):
-            self.put(item, one)
+
+        element = self.name()
+        with self.block(f"for {element} in {items}:"):
+            self.put(item, element)
             self.pack()
 
     def _put_table(self, table: Table, value: str, is_nullable: bool) -> None:
-        entries, key, content = self._put_length(value, is_nullable), self.name(), self.name()
+        entries = self._put_length(value, is_nullable)
+        key = self.name()
+        content = self.name()
         with self.block(f"for {key}, {content} in {entries}.items() if {entries} else ():"):
             self.put(table.key, key)
             self.put(table.value, content)
@@ -158,13 +172,17 @@ class _Encoding(SourceBuilder):
 
     def _put_tagged(self, fields: Sequence[FieldSpec], value: str) -> None:
         if not fields:
-            self._fixed.append(("x", ""))  # their number, 0
+            self._fixed.append(("x", ""))  # a pad byte is 0, the number of tagged fields
             return
+
         self.pack()
-        tagged, outer = self.name(), self._out
+        tagged = self.name()
+        outer = self._out
         self.line(f"{tagged} = []")
         for field in sorted(fields, key=lambda field: field.tag or 0):
-            content, self._out = self.name(), self.name()
+            # A tagged field is preceded by its size, so it is written to a buffer of its own first.
+            content = self.name()
+            self._out = self.name()
             self.line(f"{content} = {value}.{field.name}")
             with self.block(f"if {self._differs(content, field)}:"):
                 self.line(f"{self._out} = bytearray()")
@@ -176,6 +194,7 @@ class _Encoding(SourceBuilder):
         self.line(f"else: {outer}.append(0)")
 
     def _differs(self, content: str, field: FieldSpec) -> str:
+        """Return the source of the condition that a tagged field does not have its default."""
         default = self.constant(field.default)
         if field.default == ():
             return f"{content} is None or len({content})"

@@ -107,8 +107,12 @@ def field(versions: str = "0+", *, default: Any = MISSING, tag: int | None = Non
 
 def versions_of(text: str) -> range:
     """Return the versions that "9+", "0-12" or "4" mean."""
-    first, dash, last = text.removesuffix("+").partition("-")
-    return range(int(first), (NEWEST if text.endswith("+") else int(last if dash else first)) + 1)
+    if text.endswith("+"):
+        return range(int(text.removesuffix("+")), NEWEST + 1)
+    first, dash, last = text.partition("-")
+    if not dash:
+        last = first
+    return range(int(first), int(last) + 1)
 
 
 _versions: dict[type, dict[str, VersionRange]] = {}
@@ -132,10 +136,15 @@ class Struct:
 
     def __init__(self, **values: Any) -> None:
         """Compile the constructor of this class, which replaces this one, and call it."""
-        cls, source, parameters = type(self), SourceBuilder(), []
+        cls = type(self)
+        source = SourceBuilder()
+        parameters = []
         for name in _names(cls):
             default = getattr(cls, name, MISSING)
-            parameters.append(name if default is MISSING else f"{name}={source.constant(default)}")
+            if default is MISSING:
+                parameters.append(name)
+            else:
+                parameters.append(f"{name}={source.constant(default)}")
             source.line(f"self.{name} = {name}")
         head = f"__init__(self, *, {', '.join(parameters)})"
         cls.__init__ = source.function(head, f"make {cls.__name__}")  # type: ignore[method-assign]
@@ -188,17 +197,18 @@ def fields_of(struct: type[Struct]) -> tuple[FieldSpec, ...]:
 
 def _field_of(struct: type[Struct], name: str, hint: Any) -> FieldSpec:
     default = getattr(struct, name, MISSING)
-    said = _versions[struct].get(name, VersionRange(ALL, default, None, ALL))
-    is_everywhere = said.versions == ALL and said.tag is None
+    declared = _versions[struct].get(name, VersionRange(ALL, default, None, ALL))
+    is_everywhere = declared.versions == ALL and declared.tag is None
     assert is_everywhere or default is not MISSING, f"{struct.__name__}.{name} needs a default"
     if NoneType not in get_args(hint):
-        return FieldSpec(name, _type_of(hint), said.versions, range(0), default, said.tag)
+        return FieldSpec(name, _type_of(hint), declared.versions, range(0), default, declared.tag)
     hint = next(option for option in get_args(hint) if option is not NoneType)
-    return FieldSpec(name, _type_of(hint), said.versions, said.nullable, default, said.tag)
+    return FieldSpec(name, _type_of(hint), declared.versions, declared.nullable, default, declared.tag)
 
 
 def _type_of(hint: Any) -> Type:
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
     if origin is Annotated:
         kind: Type = hint.__metadata__[0]
         return kind

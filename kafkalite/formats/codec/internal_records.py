@@ -123,7 +123,8 @@ def check_group_id(name: str, *, may_be_empty: bool = False) -> None:
         size = len(name.encode())
     except UnicodeEncodeError as error:
         raise InvalidGroupIdError(f"the group id {name[:80]!r} is not Unicode: choose another name") from error
-    if not (size or may_be_empty) or size > MAX_GROUP_ID_SIZE or "\0" in name:
+    is_too_short = size == 0 and not may_be_empty
+    if is_too_short or size > MAX_GROUP_ID_SIZE or "\0" in name:
         what = "a NUL in it" if "\0" in name else f"{size} bytes in UTF-8"
         raise InvalidGroupIdError(
             f"the group id {name[:80]!r} has {what}: choose a name of 1 to {MAX_GROUP_ID_SIZE} bytes without NUL"
@@ -213,10 +214,13 @@ class OffsetCommits:
         """Return the offset and the topic id of a commit; None when a newer version wrote it."""
         if len(value) == self.WITH_TOPIC_ID.size:
             version, offset, _, size, _, *tagged, topic_id = self.WITH_TOPIC_ID.unpack(value)
+            # An empty string has the length byte 1. There is one tagged field, with the tag 0.
             if (version, size, tagged) == (4, 1, [1, 0, UUID_SIZE]):
                 return offset, topic_id
         record = decode(CONSUMER_OFFSETS, key, value)
-        return (record.offset, record.topic_id) if isinstance(record, OffsetCommit) else None
+        if not isinstance(record, OffsetCommit):
+            return None
+        return record.offset, record.topic_id
 
     def value(
         self,
@@ -239,6 +243,8 @@ class OffsetCommits:
                 commit_timestamp_ms=commit_timestamp_ms,
                 topic_id=topic_id,
             ).value()
+
+        # The order is that of `BARE` and `WITH_TOPIC_ID`. The 1 before the timestamp is the empty metadata.
         if topic_id == NO_TOPIC_ID:
             return self.BARE.pack(4, offset, leader_epoch, 1, commit_timestamp_ms, 0)
         return self.WITH_TOPIC_ID.pack(4, offset, leader_epoch, 1, commit_timestamp_ms, 1, 0, UUID_SIZE, topic_id)

@@ -20,7 +20,7 @@ class SourceBuilder:
 
     @contextmanager
     def block(self, head: str) -> Iterator[None]:
-        """What is appended meanwhile stands in a block under `head`."""
+        """Append `head`, and indent the lines that are appended inside the `with` statement."""
         self.line(head)
         self._depth += 1
         yield
@@ -38,7 +38,7 @@ class SourceBuilder:
         return name
 
     def function(self, head: str, title: str) -> Callable[..., Any]:
-        """Return the function, compiled; `title` stands in tracebacks."""
+        """Compile the function with this signature. `title` is its file name in tracebacks."""
         source = "\n".join([f"def {head}:", *self._lines])
         exec(compile(source, f"<{title}>", "exec"), self._constants)  # noqa: S102 (made of our own tables)
         function: Callable[..., Any] = self._constants[head.partition("(")[0]]

@@ -88,6 +88,7 @@ def _run(arguments: list[str], source: Path, fds: list[int]) -> None:
         )
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"the Protobuf compiler did not finish in {MAX_WAIT_SECONDS} s: try again") from None
+
     errors = child.stderr.decode(errors="replace").replace(source.as_posix(), FILE_NAME).strip()
     if child.returncode < 0:
         raise ValueError(

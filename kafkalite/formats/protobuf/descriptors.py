@@ -88,11 +88,12 @@ def load(schema: str, references: tuple[SchemaSource, ...]) -> LoadedSchema:
 
 def _check_names(file: Any) -> None:
     """Refuse long names of scopes, which the pool copies into the full name of everything that they contain."""
-    total, parts = 0, [(file, len(file.package))]
-    for part, length in parts:  # the list grows
+    total = 0
+    parts = [(file, len(file.package))]
+    for part, length in parts:  # the list grows while the loop runs
         total += length
         inner = length if part is file else length + len(part.name)
-        parts += [(one, inner) for name in _MEMBERS for one in getattr(part, name, ())]
+        parts += [(member, inner) for name in _MEMBERS for member in getattr(part, name, ())]
     if total > MAX_NAME_CHARACTERS:
         raise ValueError(f"the full names of its members have more than {MAX_NAME_CHARACTERS} characters: shorten them")
 
@@ -116,14 +117,15 @@ def _imports(names: Iterable[str], files: Mapping[str, Any]) -> list[Any]:
     seen: set[str] = set()
     stack = [(name, False) for name in names]
     while stack:
-        name, is_ready = stack.pop()
+        name, is_ready = stack.pop()  # a file is ready once its imports are in `ordered`
         if name not in files:
             raise ValueError(f"it imports {name!r}: register that file, and add a reference with this name")
         if is_ready:
             ordered.append(files[name])
         elif name not in seen:
             seen.add(name)
-            stack += [(name, True), *((each, False) for each in files[name].dependency)]
+            stack.append((name, True))
+            stack += [(imported, False) for imported in files[name].dependency]
     return ordered
 
 
@@ -137,17 +139,19 @@ def canonical(schema: str) -> str:
         proto.ClearField(name)
     proto.syntax = proto.syntax or "proto2"
     _normalize_fields(proto.extension)
+
     for message in all_messages(proto.message_type):
         for field in message.field:
             if field.proto3_optional:  # its oneof is synthetic
                 field.ClearField("oneof_index")
-        del message.oneof_decl[
-            max((f.oneof_index + 1 for f in message.field if f.HasField("oneof_index")), default=0) :
-        ]
+        oneof_counts = [field.oneof_index + 1 for field in message.field if field.HasField("oneof_index")]
+        del message.oneof_decl[max(oneof_counts, default=0) :]
         _normalize_fields(message.field)
         _normalize_fields(message.extension)
-    for method in (method for service in proto.service for method in service.method):
-        method.options.SetInParent()  # protoc distinguishes `;` from `{}`
+
+    for service in proto.service:
+        for method in service.method:
+            method.options.SetInParent()  # protoc distinguishes `;` from `{}`
     return encode(proto)
 
 

@@ -67,6 +67,10 @@ def _message(name: str, /, **types: str) -> dict[str, Any]:
 
 
 def _field(name: str, number: int, declared: str) -> dict[str, Any]:
+    """Describe a field. `declared` is a scalar type or a message's full name, followed by `[]` if it is repeated."""
     kind = declared.removesuffix("[]")
-    field = {"name": name, "number": number, "label": "LABEL_OPTIONAL" if kind == declared else "LABEL_REPEATED"}
-    return field | ({"type": "TYPE_MESSAGE", "type_name": kind} if "." in kind else {"type": f"TYPE_{kind.upper()}"})
+    label = "LABEL_OPTIONAL" if kind == declared else "LABEL_REPEATED"
+    field = {"name": name, "number": number, "label": label}
+    if "." in kind:
+        return field | {"type": "TYPE_MESSAGE", "type_name": kind}
+    return field | {"type": f"TYPE_{kind.upper()}"}

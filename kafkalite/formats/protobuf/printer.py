@@ -43,9 +43,11 @@ class _Printer:
             yield f'syntax = "{self._syntax}";'
         if proto.package:
             yield f"package {proto.package};"
+
         modifiers = dict.fromkeys(proto.weak_dependency, "weak ") | dict.fromkeys(proto.public_dependency, "public ")
         yield from (f"import {modifiers.get(index, '')}{_quoted(name)};" for index, name in enumerate(proto.dependency))
         yield from self._statements(proto.options)
+
         scope = f".{proto.package}" if proto.package else ""
         for block in (
             *(self._message(message, scope) for message in proto.message_type),
@@ -58,24 +60,33 @@ class _Printer:
 
     def _message(self, message: Any, scope: str) -> list[str]:
         scope = f"{scope}.{message.name}"
+
+        # The map entries at the end are written as `map<…>` fields instead of as messages.
         nested = list(message.nested_type)
         entries = {}
         while nested and nested[-1].options.map_entry:
             entry = nested.pop()
             entries[f"{scope}.{entry.name}"] = entry
+
         body = self._statements(message.options)
-        body += (line for each in nested for line in self._message(each, scope))
-        body += (line for each in message.enum_type for line in self._enum(each))
+        for nested_message in nested:
+            body += self._message(nested_message, scope)
+        for enum in message.enum_type:
+            body += self._enum(enum)
         for index, fields in groupby(message.field, _oneof_index):
             lines = [self._field(field, entries) for field in fields]
             if index is not None:
                 oneof = message.oneof_decl[index]
                 lines = _block(f"oneof {oneof.name}", self._statements(oneof.options) + lines)
             body += lines
-        for each in message.extension_range:
-            body.append(f"extensions {_range(each.start, each.end - 1)}{_brackets(self._options(each.options))};")
-        body += (line for block in self._extensions(message.extension) for line in block)
-        body += (f"reserved {_range(each.start, each.end - 1)};" for each in message.reserved_range)
+
+        for numbers in message.extension_range:
+            options = _brackets(self._options(numbers.options))
+            body.append(f"extensions {_range(numbers.start, numbers.end - 1)}{options};")
+        for block in self._extensions(message.extension):
+            body += block
+        for numbers in message.reserved_range:
+            body.append(f"reserved {_range(numbers.start, numbers.end - 1)};")
         return _block(f"{_visibility(message)}message {message.name}", body + self._reserved_names(message))
 
     def _field(self, field: Any, entries: Mapping[str, Any]) -> str:
@@ -85,11 +96,16 @@ class _Printer:
         if field.HasField("json_name") and field.json_name != default_json_name(field.name):
             options.insert(0, f"json_name = {_quoted(field.json_name)}")
         if field.HasField("default_value"):
-            value = field.default_value  # that of bytes is already escaped
+            value = field.default_value  # the default of a bytes field is already escaped
             default = {Field.TYPE_STRING: _quoted(value), Field.TYPE_BYTES: f'"{value}"'}.get(field.type, value)
             options.insert(0, f"default = {default}")
+
         entry = entries.get(field.type_name)
-        kind = self._label(field) + _type(field) if entry is None else f"map<{', '.join(map(_type, entry.field))}>"
+        if entry is None:
+            kind = self._label(field) + _type(field)
+        else:
+            key_and_value = ", ".join(map(_type, entry.field))
+            kind = f"map<{key_and_value}>"
         return f"{kind} {field.name} = {field.number}{_brackets(options)};"
 
     def _label(self, field: Any) -> str:
@@ -102,11 +118,13 @@ class _Printer:
     def _enum(self, enum: Any) -> list[str]:
         body = self._statements(enum.options)
         body += (f"{value.name} = {value.number}{_brackets(self._options(value.options))};" for value in enum.value)
-        body += (f"reserved {each.start} to {each.end};" for each in enum.reserved_range)
+        body += (f"reserved {numbers.start} to {numbers.end};" for numbers in enum.reserved_range)
         return _block(f"{_visibility(enum)}enum {enum.name}", body + self._reserved_names(enum))
 
     def _reserved_names(self, owner: Any) -> list[str]:
-        return [f"reserved {name if self._syntax == 'editions' else _quoted(name)};" for name in owner.reserved_name]
+        if self._syntax == "editions":
+            return [f"reserved {name};" for name in owner.reserved_name]
+        return [f"reserved {_quoted(name)};" for name in owner.reserved_name]
 
     def _extensions(self, fields: Iterable[Any]) -> Iterator[list[str]]:
         for extendee, group in groupby(fields, lambda field: field.extendee):
@@ -115,27 +133,33 @@ class _Printer:
     def _service(self, service: Any) -> list[str]:
         body = self._statements(service.options)
         for method in service.method:
-            request = "stream " * method.client_streaming + method.input_type
-            response = "stream " * method.server_streaming + method.output_type
+            request = _rpc_type(method.input_type, method.client_streaming)
+            response = _rpc_type(method.output_type, method.server_streaming)
             body += _block(f"rpc {method.name}({request}) returns ({response})", self._statements(method.options))
         return _block(f"service {service.name}", body)
 
     def _statements(self, options: Any) -> list[str]:
-        return [f"option {each};" for each in self._options(options)]
+        return [f"option {option};" for option in self._options(options)]
 
     def _options(self, options: Any) -> list[str]:
         """Return `name = value` for each option. Only the schema's own pool knows its custom options."""
         data = options.SerializeToString()
         if not data:
             return []
-        with contextlib.suppress(KeyError):  # it has none unless it imports descriptor.proto
+        with contextlib.suppress(KeyError):  # a schema has no custom options unless it imports descriptor.proto
             descriptor = self._pool.FindMessageTypeByName(options.DESCRIPTOR.full_name)
             options = message_factory.GetMessageClass(descriptor).FromString(data)
-        return [
-            f"{f'({field.full_name})' if field.is_extension else field.name} = {_constant(field, each)}"
-            for field, value in options.ListFields()
-            for each in (value if field.is_repeated else [value])
-        ]
+
+        assignments = []
+        for field, value in options.ListFields():
+            name = f"({field.full_name})" if field.is_extension else field.name
+            items = value if field.is_repeated else [value]
+            assignments += [f"{name} = {_constant(field, item)}" for item in items]
+        return assignments
+
+
+def _rpc_type(name: str, is_streaming: bool) -> str:
+    return f"stream {name}" if is_streaming else name
 
 
 def _constant(field: Any, value: Any) -> str:
@@ -147,7 +171,10 @@ def _constant(field: Any, value: Any) -> str:
 
 
 def _oneof_index(field: Any) -> int | None:
-    return field.oneof_index if field.HasField("oneof_index") and not field.proto3_optional else None
+    """Return the index of a field's oneof. The oneof that protoc makes for an `optional` field does not count."""
+    if field.HasField("oneof_index") and not field.proto3_optional:
+        return int(field.oneof_index)
+    return None
 
 
 def _type(field: Any) -> str:
@@ -159,7 +186,11 @@ def _visibility(owner: Any) -> str:
 
 
 def _range(first: int, last: int) -> str:
-    return str(first) if first == last else f"{first} to {'max' if last >= MAX_FIELD_NUMBER else last}"
+    if first == last:
+        return str(first)
+    if last >= MAX_FIELD_NUMBER:
+        return f"{first} to max"
+    return f"{first} to {last}"
 
 
 def _brackets(options: list[str]) -> str:

@@ -13,9 +13,11 @@ if __name__ == "__main__":
         import resource
 
         def _limit(kind: int, value: int) -> bool:
+            """Set a soft limit, and return whether the system has accepted it."""
             hard = resource.getrlimit(kind)[1]
+            soft = value if hard == resource.RLIM_INFINITY else min(value, hard)
             try:
-                resource.setrlimit(kind, (value if hard == resource.RLIM_INFINITY else min(value, hard), hard))
+                resource.setrlimit(kind, (soft, hard))
             except (OSError, ValueError):
                 return False
             return True
@@ -23,6 +25,8 @@ if __name__ == "__main__":
         seconds, step = map(int, sys.argv[1:3])
         _limit(resource.RLIMIT_CORE, 0)
         _limit(resource.RLIMIT_CPU, seconds)
+
+        # Find the lowest multiple of the memory limit that is accepted. Above the first, it is what is already in use.
         size = next(size for size in range(step, 1 << 47, step) if _limit(resource.RLIMIT_AS, size))
         if size > step:
             _limit(resource.RLIMIT_AS, size + step)

@@ -65,26 +65,30 @@ def _read_varint(data: bytes, start: int) -> tuple[int, int]:
 
 def message_at(schema: Any, path: tuple[int, ...]) -> Any:
     """Return the `Descriptor` at a path in a loaded schema. Raises `DeserializationError`."""
-    protos, descriptors = schema.proto.message_type, schema.file.message_types_by_name
+    protos = schema.proto.message_type
+    descriptors = schema.file.message_types_by_name
     for index in path:
         if index >= len(protos):
             raise DeserializationError(f"its schema has no message at the indexes {list(path)}")
         descriptor = descriptors[protos[index].name]
-        protos, descriptors = protos[index].nested_type, descriptor.nested_types_by_name
+        protos = protos[index].nested_type
+        descriptors = descriptor.nested_types_by_name
     return descriptor
 
 
 def reader(descriptor: Any) -> Callable[[bytes], Any]:
     """Return a function that decodes messages of a type, including the indexes before them."""
     parse = message_factory.GetMessageClass(descriptor).FromString
-    converters, widths = _Converters(), _widths(descriptor)
+    converters = _Converters()
+    widths = _widths(descriptor)
     widest = max(widths.values(), default=0)
 
     def read(data: bytes) -> Any:
         may_be_large = len(data) * widest > MAX_PARSED_FIELDS
         if may_be_large and sum(data.count(byte) * width for byte, width in widths.items()) > MAX_PARSED_FIELDS:
             raise DeserializationError(f"its nested messages may have more than {MAX_PARSED_FIELDS} fields in total")
-        message = parse(data[read_path(data)[1] :])
+        _, message_start = read_path(data)
+        message = parse(data[message_start:])
         if not message.IsInitialized():
             raise DeserializationError(f"it lacks the required fields {message.FindInitializationErrors()}")
         return converters.convert(message, ValueBudget(max(len(data), SPARSE_BYTES)))
@@ -95,10 +99,14 @@ def reader(descriptor: Any) -> Callable[[bytes], Any]:
 def _widths(descriptor: Any) -> Mapping[int, int]:
     """Return the bytes that may begin a nested message, each with the most fields that such a message has."""
     widths: dict[int, int] = {}
-    types, seen = [descriptor], {descriptor}
-    for each in types:  # the list grows
-        for field in (one for one in each.fields if one.message_type is not None):
-            tag = (field.number << 3 | (3 if field.type == field.TYPE_GROUP else 2)) & 0x7F
+    types = [descriptor]
+    seen = {descriptor}
+    for message_type in types:  # the list grows while the loop runs
+        for field in message_type.fields:
+            if field.message_type is None:
+                continue
+            wire_type = 3 if field.type == field.TYPE_GROUP else 2  # "start group" or "length-delimited"
+            tag = (field.number << 3 | wire_type) & 0x7F
             for byte in (tag, tag | 0x80):  # any varint may be padded
                 widths[byte] = max(widths.get(byte, 0), len(field.message_type.fields))
             if field.message_type not in seen:
@@ -115,7 +123,8 @@ class _Converters:
 
     def convert(self, message: Any, allowance: ValueBudget) -> Any:
         descriptor = message.DESCRIPTOR
-        if special := _SPECIAL.get(descriptor.full_name):
+        special = _SPECIAL.get(descriptor.full_name)
+        if special is not None:
             try:
                 return special(message)
             except (ValueError, ArithmeticError):
@@ -130,12 +139,13 @@ class _Converters:
 
         def convert_message(message: Any, allowance: ValueBudget) -> dict[str, Any]:
             allowance.spend(weight)
-            return {
-                name: None
-                if has_presence and not message.HasField(name)
-                else convert(getattr(message, name), allowance)
-                for name, has_presence, convert in fields
-            }
+            converted: dict[str, Any] = {}
+            for name, has_presence, convert in fields:
+                if has_presence and not message.HasField(name):
+                    converted[name] = None
+                else:
+                    converted[name] = convert(getattr(message, name), allowance)
+            return converted
 
         return convert_message
 
@@ -144,11 +154,16 @@ class _Converters:
             convert = self._for_item(field.message_type.fields_by_number[2])
             return lambda items, allowance: {_map_key(key): convert(items[key], allowance) for key in sorted(items)}
         convert = self._for_item(field)
-        return (lambda items, allowance: [convert(one, allowance) for one in items]) if field.is_repeated else convert
+        if field.is_repeated:
+            return lambda items, allowance: [convert(item, allowance) for item in items]
+        return convert
 
     def _for_item(self, field: Any) -> _Convert:
+        if field.message_type is not None:
+            return self.convert
         if field.enum_type is None:
-            return self.convert if field.message_type is not None else lambda value, _: value
+            return lambda value, _: value
+
         names = {value.number: value.name for value in reversed(field.enum_type.values)}  # the first alias wins
 
         def name_of(number: int, allowance: ValueBudget) -> str:
