@@ -1,4 +1,9 @@
-"""The handlers of Confluent's REST API. Each is a pure function from the state to a response and new records."""
+"""The handlers of Confluent's REST API. Each is a pure function from the state to a response and new records.
+
+A *subject* is a name with a list of schema *versions*. Its *level* is the compatibility that a new version must have,
+and its *mode* says whether it may be changed. A deletion is first *soft*, which only hides a version, and may then be
+made permanent. A *live* version is one that is not deleted. `fields` are a schema with its type and references.
+"""
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -61,10 +66,13 @@ class Request(NamedTuple):
 
     def page(self, entries: list[Any]) -> list[Any]:
         """Return the part of a list that `offset` and `limit` select. A limit below 1 means none."""
-        offset, limit = self.query.get("offset", "0"), self.query.get("limit", "-1")
+        offset = self.query.get("offset", "0")
+        limit = self.query.get("limit", "-1")
         if not re.fullmatch(r"\d{1,10} -?\d{1,10}", f"{offset} {limit}"):
             raise ApiError(400, f"Invalid offset {offset!r} or limit {limit!r}: use integers, and an offset from 0")
-        return entries[int(offset) :][: int(limit) if int(limit) > 0 else None]
+
+        remaining = entries[int(offset) :]
+        return remaining[: int(limit)] if int(limit) > 0 else remaining
 
     def check_query(self) -> None:
         """Raise `ApiError` if a query parameter asks for something that no handler does."""
@@ -85,17 +93,20 @@ Outcome = tuple[Any, Sequence[Change]]
 def route(method: str, path: str) -> tuple[Callable[[RegistryState, Request], Outcome], list[str]]:
     """Return the handler of a request, and the path segments that match `*`. Raises `ApiError`."""
     parts = [unquote(part) for part in path.strip("/").split("/")]
-    methods = []
+    other_methods = []
     for (route_method, pattern), handler in ROUTES.items():
         segments = pattern.split("/")
-        if len(segments) == len(parts) and all(
-            segment in ("*", part) for segment, part in zip(segments, parts, strict=True)
-        ):
-            if route_method == method:
-                return handler, [part for segment, part in zip(segments, parts, strict=True) if segment == "*"]
-            methods.append(route_method)
-    if methods:
-        raise ApiError(405, f"HTTP 405 Method Not Allowed: use {' or '.join(methods)}")
+        if len(segments) != len(parts):
+            continue
+        pairs = list(zip(segments, parts, strict=True))
+        if not all(segment in ("*", part) for segment, part in pairs):
+            continue
+        if route_method == method:
+            return handler, [part for segment, part in pairs if segment == "*"]
+        other_methods.append(route_method)
+
+    if other_methods:
+        raise ApiError(405, f"HTTP 405 Method Not Allowed: use {' or '.join(other_methods)}")
     raise ApiError(404, f"HTTP 404 Not Found: kafkalite's schema registry does not support {path}")
 
 
@@ -115,9 +126,11 @@ def _subject_names(subjects: RegistryState, request: Request) -> list[str]:
 
 def _list_versions(subjects: RegistryState, request: Request) -> Outcome:
     deleted = request.is_deleted_only or request.flag("deleted")
-    subjects.version(request.path[0], None, deleted=deleted)
+    subjects.version(request.path[0], None, deleted=deleted)  # raises for an unknown subject
     versions = subjects.versions(request.path[0], deleted=deleted)
-    return request.page([each.number for each in versions if each.is_deleted or not request.is_deleted_only]), ()
+    if request.is_deleted_only:
+        versions = [version for version in versions if version.is_deleted]
+    return request.page([version.number for version in versions]), ()
 
 
 def _version_of(subjects: RegistryState, request: Request, *, deleted: bool = False) -> Version:
@@ -141,7 +154,8 @@ def _sent_schema(
 ) -> tuple[Fields, Version | None]:
     """Return the request's schema, and the newest of these versions that has it. Any other schema must be valid."""
     fields = schema.from_request(request.body, subjects.dependencies_of, subjects.latest_number)
-    if (version := subjects.find(fields, reversed(versions))) is None:
+    version = subjects.find(fields, reversed(versions))
+    if version is None:
         schema.check(fields, subjects.dependencies_of(fields))
     return fields, version
 
@@ -173,16 +187,16 @@ def _fields(subjects: RegistryState, request: Request, version: Version) -> Fiel
 
 def _text(subjects: RegistryState, request: Request, version: Version) -> Any:
     fields = _fields(subjects, request, version)
-    return (
-        fields["schema"].encode() if fields.get("schemaType") == schema.PROTOBUF else schema.document(fields["schema"])
-    )
+    if fields.get("schemaType") == schema.PROTOBUF:
+        return fields["schema"].encode()
+    return schema.document(fields["schema"])
 
 
 def look_up_schema(subjects: RegistryState, request: Request) -> Outcome:
     """Return the version of a subject that has the request's schema."""
     (subject,) = request.path
     _, version = _sent_schema(subjects, request, subjects.versions(subject, deleted=request.flag("deleted")))
-    subjects.version(subject, None, deleted=request.flag("deleted"))
+    subjects.version(subject, None, deleted=request.flag("deleted"))  # raises for an unknown subject
     if version is None:
         raise ApiError(api_error.SCHEMA_NOT_FOUND, "Schema not found")
     return _describe(subjects, request, version), ()
@@ -195,10 +209,12 @@ def register(subjects: RegistryState, request: Request) -> Outcome:
     versions = subjects.versions(subject)
     fields, version = _sent_schema(subjects, request, versions)
     for name in UNSUPPORTED_FIELDS:
-        if (value := request.body.get(name)) and (name, value) != ("id", -1):
+        value = request.body.get(name)
+        if value and (name, value) != ("id", -1):
             _refuse(f"The field {name!r} of a registration")
     if version is not None:
         return _describe(subjects, request, version), ()
+
     _check_writable(subjects, subject)
     differences = _differences(subjects, subject, fields, versions)
     if differences:
@@ -207,11 +223,14 @@ def register(subjects: RegistryState, request: Request) -> Outcome:
             f"Schema being registered is incompatible with an earlier schema for subject '{subject}', "
             f"compatibility {_level(subjects, subject)}: {'; '.join(differences)}",
         )
+
+    # A schema that any subject already has keeps its id and its GUID.
     known = subjects.find(fields, subjects.all_versions())
-    number = max((each.number for each in subjects.versions(subject, deleted=True)), default=0) + 1
-    version = new_version(subject, number, subjects.next_id() if known is None else known.schema_id, fields)
-    if known is not None:
-        version = version._replace(guid=known.guid)
+    number = max((earlier.number for earlier in subjects.versions(subject, deleted=True)), default=0) + 1
+    if known is None:
+        version = new_version(subject, number, subjects.next_id(), fields)
+    else:
+        version = new_version(subject, number, known.schema_id, fields)._replace(guid=known.guid)
     return _describe(subjects, request, version), [version.change(is_deleted=False)]
 
 
@@ -223,8 +242,10 @@ def _check_subject(subject: str) -> None:
 def _delete_subject(subjects: RegistryState, request: Request) -> Outcome:
     (subject,) = request.path
     _check_writable(subjects, subject)
-    live, versions = subjects.versions(subject), subjects.versions(subject, deleted=True)
+    live = subjects.versions(subject)
+    versions = subjects.versions(subject, deleted=True)
     subjects.version(subject, None, deleted=True)  # raises for an unknown subject
+
     if request.flag("permanent"):
         if live:
             raise ApiError(
@@ -232,15 +253,19 @@ def _delete_subject(subjects: RegistryState, request: Request) -> Outcome:
                 f"Subject '{subject}' was not deleted first before being permanently deleted",
             )
         return [version.number for version in versions], [(version.key, None) for version in versions]
+
     if not live:
         raise ApiError(
             api_error.SUBJECT_SOFT_DELETED, f"Subject '{subject}' was soft deleted. Set permanent=true to delete it"
         )
+
     _check_unreferenced(subjects, live)
     last = live[-1].number
     changes: list[Change] = [(key_of("DELETE_SUBJECT", subject), encoded({"subject": subject, "version": last}))]
-    changes += [(key_of("CONFIG", subject), None)] if subject in subjects.levels else []
-    changes += [(key_of("MODE", subject), None)] if subject in subjects.modes else []
+    if subject in subjects.levels:
+        changes.append((key_of("CONFIG", subject), None))
+    if subject in subjects.modes:
+        changes.append((key_of("MODE", subject), None))
     return [version.number for version in live], changes
 
 
@@ -248,12 +273,14 @@ def _delete_version(subjects: RegistryState, request: Request) -> Outcome:
     version = _version_of(subjects, request, deleted=True)
     _check_writable(subjects, version.subject)
     label = f"Subject '{version.subject}' Version {version.number}"
+
     if request.flag("permanent"):
         if not version.is_deleted:
             raise ApiError(
                 api_error.VERSION_NOT_SOFT_DELETED, f"{label} was not deleted first before being permanently deleted"
             )
         return version.number, [(version.key, None)]
+
     if version.is_deleted:
         raise ApiError(
             api_error.VERSION_SOFT_DELETED, f"{label} was soft deleted. Set permanent=true to delete permanently"
@@ -279,14 +306,14 @@ def _check_unreferenced(subjects: RegistryState, versions: Iterable[Version]) ->
 def _with_id(subjects: RegistryState, request: Request) -> list[Version]:
     """Return the versions that have the id or GUID in the path."""
     text = request.path[0].lower()
-    versions = sorted(each for each in subjects.all_versions() if text in (str(each.schema_id), each.guid))
+    versions = sorted(version for version in subjects.all_versions() if text in (str(version.schema_id), version.guid))
     if not versions:
         raise ApiError(api_error.SCHEMA_NOT_FOUND, f"Schema {text} not found")
     return versions
 
 
 def _live_with_id(subjects: RegistryState, request: Request) -> list[Version]:
-    return [each for each in _with_id(subjects, request) if request.flag("deleted") or not each.is_deleted]
+    return [version for version in _with_id(subjects, request) if request.flag("deleted") or not version.is_deleted]
 
 
 def _get_schema(subjects: RegistryState, request: Request) -> Outcome:
@@ -299,19 +326,21 @@ def _get_schema_text(subjects: RegistryState, request: Request) -> Outcome:
 
 
 def _get_subjects_of_schema(subjects: RegistryState, request: Request) -> Outcome:
-    return request.page(sorted({each.subject for each in _live_with_id(subjects, request)})), ()
+    return request.page(sorted({version.subject for version in _live_with_id(subjects, request)})), ()
 
 
 def _get_versions_of_schema(subjects: RegistryState, request: Request) -> Outcome:
     versions = request.page(_live_with_id(subjects, request))
-    return [{"subject": each.subject, "version": each.number} for each in versions], ()
+    return [{"subject": version.subject, "version": version.number} for version in versions], ()
 
 
 def _list_schemas(subjects: RegistryState, request: Request) -> Outcome:
     names = _subject_names(subjects, request)
-    latest = -1 if request.flag("latestOnly") else None
-    versions = [subjects.versions(name, deleted=request.flag("deleted"))[latest:] for name in names]
-    page = request.page([version for each in versions for version in each])
+    versions = []
+    for name in names:
+        of_subject = subjects.versions(name, deleted=request.flag("deleted"))
+        versions += of_subject[-1:] if request.flag("latestOnly") else of_subject
+    page = request.page(versions)
     return [_describe(subjects, request, version) for version in page], ()
 
 
@@ -333,22 +362,26 @@ def _differences(subjects: RegistryState, subject: str, fields: Fields, versions
     def is_timed_out() -> bool:
         return thread_time() > deadline
 
-    for version in versions if level.endswith("_TRANSITIVE") else versions[-1:]:
+    compared = versions if level.endswith("_TRANSITIVE") else versions[-1:]
+    for version in compared:
         if is_timed_out():
             return [*messages, f"the schemas are too large to be compared in {MAX_COMPARISON_SECONDS:g} s"]
         if reads_old:
             difference = schema.difference(fields, version.fields, subjects.dependencies_of, is_timed_out)
-            messages += [f"the new schema cannot read version {version.number}: {difference}"] if difference else []
+            if difference:
+                messages.append(f"the new schema cannot read version {version.number}: {difference}")
         if is_read_by_old:
             difference = schema.difference(version.fields, fields, subjects.dependencies_of, is_timed_out)
-            messages += [f"version {version.number} cannot read the new schema: {difference}"] if difference else []
+            if difference:
+                messages.append(f"version {version.number} cannot read the new schema: {difference}")
     return messages
 
 
 def _test_version(subjects: RegistryState, request: Request) -> Outcome:
     subject, text = request.path
-    is_new = _is_latest(text) and not subjects.versions(subject)  # then any schema is compatible
-    return _test(subjects, request, [] if is_new else [_version_of(subjects, request)])
+    if _is_latest(text) and not subjects.versions(subject):
+        return _test(subjects, request, [])  # any schema is compatible with a new subject
+    return _test(subjects, request, [_version_of(subjects, request)])
 
 
 def _test_versions(subjects: RegistryState, request: Request) -> Outcome:
@@ -356,9 +389,13 @@ def _test_versions(subjects: RegistryState, request: Request) -> Outcome:
 
 
 def _test(subjects: RegistryState, request: Request, versions: Sequence[Version]) -> Outcome:
+    """Respond whether the request's schema is compatible with these versions."""
     fields, _ = _sent_schema(subjects, request, subjects.versions(request.path[0]))
     differences = _differences(subjects, request.path[0], fields, versions)
-    return {"is_compatible": not differences} | ({"messages": differences} if request.flag("verbose") else {}), ()
+    response: dict[str, Any] = {"is_compatible": not differences}
+    if request.flag("verbose"):
+        response["messages"] = differences
+    return response, ()
 
 
 # Settings
@@ -382,6 +419,7 @@ def _set_level(_: RegistryState, request: Request) -> Outcome:
     for name, value in settings.items():
         if value and name not in ("compatibility", "compatibilityLevel"):  # clients send back what they read
             _refuse(f"The setting {name!r}")
+
     requested = settings.get("compatibility")
     level = requested.upper() if isinstance(requested, str) else None
     if level not in LEVELS:

@@ -59,6 +59,7 @@ def parse(document: Any, references: Iterable[Any]) -> AvroSchema:
 def check(document: Any, schema: AvroSchema) -> None:
     """Apply the rules of the specification that fastavro does not enforce. Raises `ValueError`."""
     _check_fields(document)
+
     types = [schema.root]
     for name, definition in schema.names.items():
         fields = definition.get("fields", ())
@@ -74,13 +75,22 @@ def check(document: Any, schema: AvroSchema) -> None:
         if any(field.get("order", ORDERS[0]) not in ORDERS for field in fields):
             raise ValueError(f"the order of a field of {name} is not one of {', '.join(ORDERS)}")
         types += [field["type"] for field in fields]
-    for each in types:  # the list grows
-        if isinstance(each, list):
-            _check_union(each)
-            types += each
-        elif isinstance(each, dict) and each["type"] in ("array", "map"):
-            types.append(each["items" if each["type"] == "array" else "values"])
+
+    _check_nested_unions(types)
     _check_defaults(schema.names)
+
+
+def _check_nested_unions(types: list[Any]) -> None:
+    """Check the unions among these types, also inside unions, arrays and maps."""
+    pending = list(types)
+    for schema in pending:  # the list grows while the loop runs
+        if isinstance(schema, list):
+            _check_union(schema)
+            pending += schema
+        elif isinstance(schema, dict) and schema["type"] == "array":
+            pending.append(schema["items"])
+        elif isinstance(schema, dict) and schema["type"] == "map":
+            pending.append(schema["values"])
 
 
 def _check_defaults(names: Mapping[str, Any]) -> None:
@@ -90,17 +100,21 @@ def _check_defaults(names: Mapping[str, Any]) -> None:
     def fits(value: Any, schema: Any) -> bool:
         nonlocal steps
         schema = _resolve(schema, names)
-        scanned = (value, schema.get("symbols"), schema.get("fields")) if isinstance(schema, dict) else (value,)
-        steps += 1 + sum(len(each) for each in scanned if isinstance(each, str | list)) // 100
+        # A long string or list takes time to scan, so it counts as several steps.
+        scanned = [value]
+        if isinstance(schema, dict):
+            scanned += [schema.get("symbols"), schema.get("fields")]
+        steps += 1 + sum(len(part) for part in scanned if isinstance(part, str | list)) // 100
         if steps > MAX_STEPS:
             raise TimeoutError
+
         if isinstance(schema, list):
             return any(fits(value, branch) for branch in schema)
         match _type(schema), value:
             case "array", list():
-                return all(fits(each, schema["items"]) for each in value)
+                return all(fits(item, schema["items"]) for item in value)
             case "map", dict():
-                return all(fits(each, schema["values"]) for each in value.values())
+                return all(fits(item, schema["values"]) for item in value.values())
             case "record" | "error", dict():
                 return all(
                     fits(value[field["name"]], field["type"]) if field["name"] in value else "default" in field
@@ -137,10 +151,12 @@ def _is_scalar_of(value: Any, schema: Any) -> bool:
 def _check_union(branches: list[Any]) -> None:
     if any(isinstance(branch, list) for branch in branches):
         raise ValueError("a union contains another union")
-    names = Counter(
-        branch["name"] if isinstance(branch, dict) and branch["type"] in NAMED else _type(branch) for branch in branches
-    )
-    if repeated := [name for name, count in names.items() if count > 1]:
+    names: Counter[str] = Counter()
+    for branch in branches:
+        is_named = isinstance(branch, dict) and branch["type"] in NAMED
+        names[branch["name"] if is_named else _type(branch)] += 1
+    repeated = [name for name, count in names.items() if count > 1]
+    if repeated:
         raise ValueError(f"a union contains {repeated[0]} twice")
 
 
@@ -149,9 +165,12 @@ def _check_fields(schema: Any) -> None:
     is_record = isinstance(schema, dict) and schema.get("type") in ("record", "error")
     if is_record and type(schema.get("fields")) is not list:
         raise ValueError(f"the record {schema.get('name')} needs an array of fields")
-    parts = [schema.get(name) for name in ("type", "fields", "items", "values")] if isinstance(schema, dict) else schema
-    for part in parts if isinstance(parts, list) else ():
-        _check_fields(part)
+    if isinstance(schema, dict):
+        for name in ("type", "fields", "items", "values"):
+            _check_fields(schema.get(name))
+    elif isinstance(schema, list):
+        for part in schema:
+            _check_fields(part)
 
 
 def normalize(schema: Any, namespace: str = "") -> Any:
@@ -160,25 +179,39 @@ def normalize(schema: Any, namespace: str = "") -> Any:
     The Java library writes the shortest possible names, while handwritten schemas may use any form.
     """
     if isinstance(schema, str):
-        return schema if schema in PRIMITIVE or "." in schema or not namespace else f"{namespace}.{schema}"
+        return schema if schema in PRIMITIVE else _qualified(schema, namespace)
     if isinstance(schema, list):
         return [normalize(branch, namespace) for branch in schema]
     if not isinstance(schema, dict):
         return schema
     if schema.keys() == {"type"}:
         return normalize(schema["type"], namespace)
+
     result = dict(schema)
     if schema.get("type") in NAMED:
         declared = result.pop("namespace", namespace)
-        result["name"] = name = normalize(schema.get("name"), declared if isinstance(declared, str) else "")
-        namespace = str(name).rpartition(".")[0]
+        result["name"] = normalize(schema.get("name"), declared if isinstance(declared, str) else "")
+        namespace = str(result["name"]).rpartition(".")[0]
+
     fields = result.get("fields")
     if isinstance(fields, list):
-        result["fields"] = [
-            field | {"type": normalize(field.get("type"), namespace)} if isinstance(field, dict) else field
-            for field in fields
-        ]
-    return result | {part: normalize(result[part], namespace) for part in ("items", "values") if part in result}
+        result["fields"] = [_normalize_field(field, namespace) for field in fields]
+    for part in ("items", "values"):
+        if part in result:
+            result[part] = normalize(result[part], namespace)
+    return result
+
+
+def _normalize_field(field: Any, namespace: str) -> Any:
+    if not isinstance(field, dict):
+        return field
+    return field | {"type": normalize(field.get("type"), namespace)}
+
+
+def _qualified(name: str, namespace: str) -> str:
+    if "." in name or not namespace:
+        return name
+    return f"{namespace}.{name}"
 
 
 def difference(reader: AvroSchema, writer: AvroSchema, is_timed_out: Callable[[], bool] = never) -> str | None:
@@ -187,6 +220,8 @@ def difference(reader: AvroSchema, writer: AvroSchema, is_timed_out: Callable[[]
 
 
 class _Resolution:
+    """One comparison of two schemas. It remembers pairs of records by their names: the reader's and the writer's."""
+
     def __init__(self, reader: AvroSchema, writer: AvroSchema, is_timed_out: Callable[[], bool]) -> None:
         self._is_timed_out = is_timed_out
         self._reader = reader
@@ -206,7 +241,8 @@ class _Resolution:
     def _compare(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
         """Yield the differences. For a union, only the first one."""
         self._steps += 1
-        reader, writer = _resolve(reader, self._reader.names), _resolve(writer, self._writer.names)
+        reader = _resolve(reader, self._reader.names)
+        writer = _resolve(writer, self._writer.names)
         if self._steps > MAX_STEPS or self._is_timed_out():
             yield "the schemas are too large to be compared"
         elif isinstance(writer, list):
@@ -218,7 +254,10 @@ class _Resolution:
             yield f"{path or '/'}: no branch of the reader's union can read {_type(writer)}"
 
     def _compare_types(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
-        kind, written, location = _type(reader), _type(writer), path or "/"
+        kind = _type(reader)
+        written = _type(writer)
+        location = path or "/"
+
         if kind != written:
             if kind not in PROMOTIONS.get(written, ()):
                 yield f"{location}: a reader of {kind} cannot read {written}"
@@ -255,7 +294,7 @@ class _Resolution:
 
     def _compare_field(self, field: Any, written: Mapping[str, Any], path: str) -> Iterator[str]:
         path = f"{path}/{field['name']}"
-        name = next((each for each in (field["name"], *_aliases(field)) if each in written), None)
+        name = next((candidate for candidate in (field["name"], *_aliases(field)) if candidate in written), None)
         if name is not None:
             yield from self._compare(field["type"], written[name], path)
         elif "default" not in field:
@@ -280,10 +319,12 @@ def _decimal(schema: Any) -> tuple[Any, Any] | None:
 def _names_match(reader: Any, writer: Any) -> bool:
     """Return whether the unqualified names are equal, or the reader has the writer's name as an alias."""
     namespace, _, name = reader["name"].rpartition(".")
-    aliases = [alias if "." in alias or not namespace else f"{namespace}.{alias}" for alias in _aliases(reader)]
+    aliases = [_qualified(alias, namespace) for alias in _aliases(reader)]
     return name == writer["name"].rpartition(".")[2] or writer["name"] in aliases
 
 
 def _aliases(schema: Any) -> list[str]:
     aliases = schema.get("aliases")
-    return [alias for alias in aliases if isinstance(alias, str)] if isinstance(aliases, list) else []
+    if not isinstance(aliases, list):
+        return []
+    return [alias for alias in aliases if isinstance(alias, str)]

@@ -87,7 +87,8 @@ def key(value: Any) -> tuple[str, Any]:
         return "array", tuple(map(key, value))
     if type(value) in (int, float):
         number = _number(value)
-        return "integer" if number.denominator == 1 else "number", number
+        kind = "integer" if number.denominator == 1 else "number"
+        return kind, number
     return {bool: "boolean", str: "string"}.get(type(value), "null"), value
 
 
@@ -122,7 +123,7 @@ def _draft(document: Any) -> int | None:
 def _check_form(document: Any, draft: int) -> None:
     """Validate a schema against its metaschema. The library is never asked to follow a client's references."""
     if not isinstance(document, dict | bool):
-        raise ValueError("a schema is an object or a boolean")  # noqa: TRY004  (a value that a client sent)
+        raise ValueError("a schema is an object or a boolean")  # noqa: TRY004  (a client sent the value)
     if draft == 3:
         raise ValueError("draft 3 of JSON Schema is not supported: use draft 7 or 2020-12")
     try:
@@ -134,7 +135,9 @@ def _check_form(document: Any, draft: int) -> None:
 @lru_cache
 def _metaschema(draft: int) -> Any:
     name = next(name for name, number in _DRAFTS.items() if number == draft)
-    uri = f"http://json-schema.org/{name}/schema#" if draft <= 7 else f"https://json-schema.org/draft/{name}/schema"
+    old_uri = f"http://json-schema.org/{name}/schema#"
+    new_uri = f"https://json-schema.org/draft/{name}/schema"
+    uri = old_uri if draft <= 7 else new_uri
     return jsonschema_rs.validator_for({"$schema": uri, "$ref": uri}, validate_formats=False)
 
 
@@ -145,6 +148,8 @@ class _Scope(NamedTuple):
 
 
 class _Translator:
+    """Translates one schema and the documents that it refers to. Subschemas are identified by their `id()`."""
+
     def __init__(self, document: Any, references: Mapping[str, Any], *, is_strict: bool) -> None:
         self._documents = {**references, "": document}
         self._is_strict = is_strict
@@ -154,15 +159,18 @@ class _Translator:
         self._scopes: dict[int, _Scope] = {}
         self._nodes: dict[int, SchemaNode] = {}
         self._pending: list[Any] = []
-        for name, each in self._documents.items():
-            self._index(each, _Scope(name, _draft(each)))
+        for name, indexed in self._documents.items():
+            self._index(indexed, _Scope(name, _draft(indexed)))
 
     def run(self) -> SchemaNode:
         root = self._node(self._documents[""])
-        for schema in self._pending:  # the list grows
+        for schema in self._pending:  # the list grows while the loop runs
             self._nodes[id(schema)].constraints += self._constraints(schema)
+
         in_place = {
-            node: [part for each in node.constraints if each.keyword in _IN_PLACE for part in each.nodes]
+            node: [
+                part for constraint in node.constraints if constraint.keyword in _IN_PLACE for part in constraint.nodes
+            ]
             for node in self._nodes.values()
         }
         try:
@@ -176,25 +184,30 @@ class _Translator:
         if isinstance(schema, list):
             for part in schema:
                 self._index(part, scope)
-        elif isinstance(schema, dict):
-            if isinstance(uri := schema.get("id" if scope.draft == 4 else "$id"), str):
-                address, _, anchor = uri.partition("#")
-                scope = _Scope(urljoin(scope.base, address), _draft(schema) or scope.draft)
-                self._by_uri.setdefault(f"{scope.base}#{anchor}" if anchor else scope.base, schema)
-            for keyword in schema.keys() & {"$anchor", "$dynamicAnchor"}:
-                self._by_uri[f"{scope.base}#{schema[keyword]}"] = schema
-            self._scopes[id(schema)] = scope
-            for keyword, value in schema.items():
-                if keyword not in _DATA:
-                    self._index(
-                        list(value.values()) if keyword in _SCHEMA_MAPS and type(value) is dict else value, scope
-                    )
+            return
+        if not isinstance(schema, dict):
+            return
+
+        uri = schema.get("id" if scope.draft == 4 else "$id")
+        if isinstance(uri, str):
+            address, _, anchor = uri.partition("#")
+            scope = _Scope(urljoin(scope.base, address), _draft(schema) or scope.draft)
+            self._by_uri.setdefault(f"{scope.base}#{anchor}" if anchor else scope.base, schema)
+        for keyword in schema.keys() & {"$anchor", "$dynamicAnchor"}:
+            self._by_uri[f"{scope.base}#{schema[keyword]}"] = schema
+        self._scopes[id(schema)] = scope
+
+        for keyword, value in schema.items():
+            if keyword in _SCHEMA_MAPS and type(value) is dict:
+                self._index(list(value.values()), scope)
+            elif keyword not in _DATA:
+                self._index(value, scope)
 
     def _node(self, schema: Any) -> SchemaNode:
         if isinstance(schema, bool):
             return SchemaNode() if schema else NOTHING
         if not isinstance(schema, dict):
-            raise ValueError(f"{json.dumps(schema)[:100]} is not a schema")  # noqa: TRY004  (as above)
+            raise ValueError(f"{json.dumps(schema)[:100]} is not a schema")  # noqa: TRY004  (a client sent the value)
         if id(schema) not in self._nodes:
             self._nodes[id(schema)] = SchemaNode()
             self._pending.append(schema)
@@ -206,18 +219,20 @@ class _Translator:
 
     def _reference(self, reference: str, scope: _Scope) -> Constraint:
         address, _, fragment = reference.partition("#")
-        uri = next((each for each in (urljoin(scope.base, address), address) if each in self._by_uri), None)
+        candidates = (urljoin(scope.base, address), address)
+        uri = next((candidate for candidate in candidates if candidate in self._by_uri), None)
         if uri is None and "//json-schema.org/" in address:
             return Constraint("metaschema", reference)
+
         try:
             target = self._by_uri[uri or address]
             if fragment.startswith("/"):
-                for step in unquote(fragment).split("/")[1:]:
-                    target = target[int(step) if type(target) is list else step.replace("~1", "/").replace("~0", "~")]
+                target = _follow_pointer(target, unquote(fragment))
             elif fragment:
                 target = self._by_uri[f"{self._scopes[id(target)].base}#{fragment}"]
         except (LookupError, TypeError, ValueError):
             raise ValueError(f"the $ref {reference!r} cannot be resolved: fix it, or add a reference") from None
+
         if id(target) not in self._scopes:
             self._index(target, scope)
         return Constraint("allOf", None, (self._node(target),))
@@ -228,13 +243,21 @@ class _Translator:
         if self._is_strict and scope.draft is None:
             for part in _newer_subschemas(schema):
                 _check_form(part, 7)
+
         if "$ref" in schema:
             yield self._reference(schema["$ref"], scope)
-        for pattern in [*schema.get("patternProperties", ()), *([schema["pattern"]] if "pattern" in schema else ())]:
+        for pattern in schema.get("patternProperties", ()):
             self._check_pattern(pattern)
+        if "pattern" in schema:
+            self._check_pattern(schema["pattern"])
+
         yield from _value_constraints(schema)
         yield from self._object_constraints(schema)
         yield from self._array_constraints(schema)
+        yield from self._logical_constraints(schema)
+        yield from self._contextual_constraints(schema, whole, scope)
+
+    def _logical_constraints(self, schema: Mapping[str, Any]) -> Iterator[Constraint]:
         for keyword in ("allOf", "anyOf", "oneOf"):
             if keyword in schema:
                 yield Constraint(keyword, None, tuple(map(self._node, schema[keyword])))
@@ -242,8 +265,12 @@ class _Translator:
             yield Constraint("not", None, (self._node(schema["not"]),))
         if "if" in schema:
             yield Constraint("if", None, tuple(self._child(schema, keyword) for keyword in ("if", "then", "else")))
-        # What these keywords accept depends on their context, so they are equal only if that is. In 2019-09,
-        # `contains` evaluates no items.
+
+    def _contextual_constraints(
+        self, schema: Mapping[str, Any], whole: dict[str, Any], scope: _Scope
+    ) -> Iterator[Constraint]:
+        """Yield the keywords whose meaning depends on their context. Two are equal only if their contexts are too."""
+        # The constraint's value tells draft 2019-09 apart, in which `contains` evaluates no items.
         for keyword in ("unevaluatedProperties", "unevaluatedItems"):
             if keyword in schema and _has_applicators(schema):
                 yield Constraint(keyword, scope.draft == 2019, (self._node(schema[keyword]), self._node(whole)))
@@ -262,6 +289,7 @@ class _Translator:
             raise ValueError(f"its patterns take more than {MAX_PATTERN_SECONDS:g} s to compile: use fewer")
         if len(pattern) > MAX_PATTERN_CHARACTERS:
             raise ValueError(f"a pattern has {len(pattern)} characters: use at most {MAX_PATTERN_CHARACTERS}")
+
         started = thread_time()
         try:
             # Only the syntax is checked. `matcher` refuses the original, so no proof relies on this approximation.
@@ -273,30 +301,37 @@ class _Translator:
         self._pattern_seconds += thread_time() - started
 
     def _object_constraints(self, schema: Mapping[str, Any]) -> Iterator[Constraint]:
-        named, patterns = (dict(sorted(schema.get(each, {}).items())) for each in ("properties", "patternProperties"))
-        others = self._child(
-            schema, "additionalProperties", *([] if _has_applicators(schema) else ["unevaluatedProperties"])
-        )
+        named = dict(sorted(schema.get("properties", {}).items()))
+        patterns = dict(sorted(schema.get("patternProperties", {}).items()))
+        unevaluated = [] if _has_applicators(schema) else ["unevaluatedProperties"]
+        others = self._child(schema, "additionalProperties", *unevaluated)
         if named or patterns or others is not ANYTHING:
             nodes = (*map(self._node, [*named.values(), *patterns.values()]), others)
             positions = {name: index for index, name in enumerate(named)}
             yield Constraint("properties", (positions, tuple(patterns)), nodes)
+
         if schema.get("required"):
             yield Constraint("required", frozenset(schema["required"]))
         if "propertyNames" in schema:
             yield Constraint("propertyNames", None, (self._node(schema["propertyNames"]),))
         for keyword in ("dependencies", "dependentRequired", "dependentSchemas"):
             for name, value in sorted(schema.get(keyword, {}).items()):
-                node = (
-                    SchemaNode([Constraint("required", frozenset(value))]) if type(value) is list else self._node(value)
-                )
+                if type(value) is list:
+                    node = SchemaNode([Constraint("required", frozenset(value))])
+                else:
+                    node = self._node(value)
                 yield Constraint("dependencies", name, (node,))
 
     def _array_constraints(self, schema: Mapping[str, Any]) -> Iterator[Constraint]:
-        is_tuple = isinstance(schema.get("items"), list)
-        prefix = schema["items"] if is_tuple else schema.get("prefixItems", ())
+        is_tuple = isinstance(schema.get("items"), list)  # the form before draft 2020-12
         unevaluated = [] if _has_applicators(schema) else ["unevaluatedItems"]
-        others = self._child(schema, "additionalItems" if is_tuple else "items", *unevaluated)
+        if is_tuple:
+            prefix = schema["items"]
+            others = self._child(schema, "additionalItems", *unevaluated)
+        else:
+            prefix = schema.get("prefixItems", ())
+            others = self._child(schema, "items", *unevaluated)
+
         if prefix or others is not ANYTHING:
             yield Constraint("items", None, (*map(self._node, prefix), others))
         if "additionalItems" in schema and not is_tuple:  # it has no effect, but Confluent's registry compares it
@@ -304,6 +339,14 @@ class _Translator:
         if "contains" in schema:
             counts = _number(schema.get("minContains", 1)), float(schema.get("maxContains", math.inf))
             yield Constraint("contains", counts, (self._node(schema["contains"]),))
+
+
+def _follow_pointer(target: Any, pointer: str) -> Any:
+    """Return the part of a document that a JSON pointer names (RFC 6901)."""
+    for step in pointer.split("/")[1:]:
+        name = step.replace("~1", "/").replace("~0", "~")
+        target = target[int(step)] if type(target) is list else target[name]
+    return target
 
 
 def _effective(schema: dict[str, Any], draft: int | None) -> dict[str, Any]:
@@ -333,24 +376,32 @@ def _has_applicators(schema: Mapping[str, Any]) -> bool:
 
 def _value_constraints(schema: Mapping[str, Any]) -> Iterator[Constraint]:
     if "type" in schema:
-        types = frozenset([schema["type"]] if isinstance(schema["type"], str) else schema["type"])
-        yield Constraint("type", types | {"integer"} if "number" in types else types)
+        declared = schema["type"]
+        types = frozenset([declared] if isinstance(declared, str) else declared)
+        if "number" in types:
+            types |= {"integer"}
+        yield Constraint("type", types)
     if "enum" in schema:
         yield Constraint("enum", frozenset(map(key, schema["enum"])))
     if "const" in schema:
         yield Constraint("enum", frozenset([key(schema["const"])]))
-    for keyword in ("minimum", "maximum"):
-        exclusive = schema.get(f"exclusive{keyword.title()}", False)  # in draft 4, a flag
-        if keyword in schema:
-            yield Constraint(keyword, (_number(schema[keyword]), exclusive is True))
-        if not isinstance(exclusive, bool):
-            yield Constraint(keyword, (_number(exclusive), True))
-    for keyword in (side + size for side in ("min", "max") for size in SIZES):
-        if keyword in schema:
-            yield Constraint(keyword, (_number(schema[keyword]), False))
+    yield from _limit_constraints(schema)
     if "multipleOf" in schema:
         yield Constraint("multipleOf", _number(schema["multipleOf"]))
     if "pattern" in schema:
         yield Constraint("pattern", schema["pattern"])
     if schema.get("uniqueItems"):
         yield Constraint("uniqueItems")
+
+
+def _limit_constraints(schema: Mapping[str, Any]) -> Iterator[Constraint]:
+    for keyword in ("minimum", "maximum"):
+        exclusive = schema.get(f"exclusive{keyword.title()}", False)  # a flag in draft 4, and a limit in later ones
+        if keyword in schema:
+            yield Constraint(keyword, (_number(schema[keyword]), exclusive is True))
+        if not isinstance(exclusive, bool):
+            yield Constraint(keyword, (_number(exclusive), True))
+
+    for keyword in (side + size for side in ("min", "max") for size in SIZES):
+        if keyword in schema:
+            yield Constraint(keyword, (_number(schema[keyword]), False))

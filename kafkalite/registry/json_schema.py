@@ -4,6 +4,9 @@ The check is a proof: each constraint of the reader must follow from the constra
 rule shows that, the premises are split into cases: the branches of an `anyOf` or a `oneOf`, the values of an `enum`, or
 the types. What cannot be proved is reported as a difference, with the constraint that failed.
 
+The *goal* is the reader's constraint that is being proved. A *choice* is an `anyOf` or a `oneOf`. A *problem* is the
+text that says why a proof failed: a path in the schema, a colon, and a reason. It is None if the proof succeeded.
+
 Schemas may be recursive, so a claim is assumed while it is being proved. That is sound, because a claim can recur only
 for a part of the document.
 """
@@ -47,7 +50,7 @@ def difference(reader: SchemaNode, writer: SchemaNode, is_timed_out: Callable[[]
         return str(error)
     except RecursionError:
         return "the schemas are nested too deeply to be compared"
-    return problem and f"#{problem}"
+    return _at("#", problem)
 
 
 class _Proof:
@@ -69,6 +72,7 @@ class _Proof:
         self._step()
         if claim in self._assumed or claim in self._refuted:
             return self._refuted.get(claim)
+
         count = len(self._assumed)
         self._assumed[claim] = None
         if problem := _first(problems):
@@ -79,7 +83,7 @@ class _Proof:
 
     def accepts(self, reader: SchemaNode, premises: Premises) -> str | None:
         """Prove that the reader accepts every value that satisfies the premises."""
-        return self._claim((reader, premises), (self._follows(each, premises) for each in _flatten([reader])))
+        return self._claim((reader, premises), (self._follows(goal, premises) for goal in _flatten([reader])))
 
     def _is_same(self, first: Constraint, second: Constraint) -> bool:
         if (first.keyword, len(first.nodes), first.value) != (second.keyword, len(second.nodes), second.value):
@@ -100,28 +104,41 @@ class _Proof:
         types = _types(premises)
         if types.isdisjoint(_APPLIES_TO.get(goal.keyword, TYPES)):
             return None
-        if any(self._is_same(goal, each) for each in _having(premises, goal.keyword)):
+        if any(self._is_same(goal, premise) for premise in _having(premises, goal.keyword)):
             return None
+
         problem = self._apply_rule(goal, premises, types)
         if problem is None or self._lacks_property(premises, types):
             return None
         if goal in NOTHING.constraints and self._is_negated(premises):
             return None
-        if goal.keyword in ("anyOf", "oneOf") and (choices := _having(premises, goal.keyword)):
-            return _first(self._follows(goal, case) for case in self._changed_cases(goal, choices[0], premises))
+
+        # No rule proves the goal, so it must follow in each case of the premises.
+        if goal.keyword in ("anyOf", "oneOf"):
+            choices = _having(premises, goal.keyword)
+            if choices:
+                return _first(self._follows(goal, case) for case in self._changed_cases(goal, choices[0], premises))
         cases = _cases(premises, types, by_type=goal.keyword in ("anyOf", "oneOf", "not", "if"))
-        return problem if cases is None else _first(self._follows(goal, case) for case in cases)
+        if cases is None:
+            return problem
+        return _first(self._follows(goal, case) for case in cases)
 
     def _changed_cases(self, goal: Constraint, choice: Constraint, premises: Premises) -> Iterator[Premises]:
         """Split on a choice, but omit the branches that the reader's choice has too, unless a new one may overlap."""
-        added, kept = list(goal.nodes), set()
+        added = list(goal.nodes)
+        kept = set()
         for index, node in enumerate(choice.nodes):
-            if twin := next((each for each in added if self._is_same_node(each, node)), None):
+            twin = next((branch for branch in added if self._is_same_node(branch, node)), None)
+            if twin is not None:
                 added.remove(twin)
                 kept.add(index)
+
         for index in range(len(choice.nodes)):
             case = _case(premises, choice, index)
-            if index not in kept or (goal.keyword == "oneOf" and not all(self._excludes(each, case) for each in added)):
+            needs_proof = index not in kept
+            if not needs_proof and goal.keyword == "oneOf":
+                needs_proof = not all(self._excludes(branch, case) for branch in added)
+            if needs_proof:
                 yield case
 
     def _lacks_property(self, premises: Premises, types: frozenset[str]) -> bool:
@@ -132,18 +149,23 @@ class _Proof:
 
     def _is_negated(self, premises: Premises) -> bool:
         """Return whether the premises imply a schema that one of them negates."""
-        others = tuple(each for each in premises if each.keyword != "not")
-        return any(self.accepts(node, others) is None for each in _having(premises, "not") for node in each.nodes)
+        others = tuple(premise for premise in premises if premise.keyword != "not")
+        negated = (node for negation in _having(premises, "not") for node in negation.nodes)
+        return any(self.accepts(node, others) is None for node in negated)
 
     def _excludes(self, node: SchemaNode, premises: Premises) -> bool:
+        """Return whether no value satisfies both the node and the premises."""
         return self.accepts(NOTHING, _with(premises, node)) is None
 
     def _apply_rule(self, goal: Constraint, premises: Premises, types: frozenset[str]) -> str | None:
         match goal.keyword:
             case "type":
                 rejected = " or ".join(sorted(types - goal.value))
-                problem = f": the type {rejected} is rejected" if goal.value else ": no value is allowed"
-                return problem if rejected else None
+                if not rejected:
+                    return None
+                if not goal.value:
+                    return ": no value is allowed"
+                return f": the type {rejected} is rejected"
             case "required":
                 missing = goal.value - _required(premises)
                 return f": the property {min(missing)!r} is required" if missing else None
@@ -153,27 +175,37 @@ class _Proof:
                 return _first(self._item_problems(goal, premises))
             case "anyOf" | "oneOf":
                 return self._choose_branch(goal, premises)
+
         holds = self._holds(goal, premises) if goal.nodes else _value_rule(goal, premises, types)
         return None if holds else f": {goal.keyword} may reject documents that were valid"
 
     def _holds(self, goal: Constraint, premises: Premises) -> bool:
-        node, similar = goal.nodes[0], _having(premises, goal.keyword)
+        """Return whether a constraint with subschemas follows from the premises."""
+        node = goal.nodes[0]
+        similar = _having(premises, goal.keyword)
         match goal.keyword:
             case "not":
                 return self._excludes(node, premises)
             case "if":
-                _, then, otherwise = goal.nodes
-                return any(self._is_wider_conditional(goal, each) for each in similar) or (
-                    not self.accepts(then, _with(premises, node))
-                    and not (self.accepts(otherwise, premises) and self.accepts(node, premises))
-                )
+                if any(self._is_wider_conditional(goal, premise) for premise in similar):
+                    return True
+                return self._holds_in_both_branches(goal, premises)
             case "propertyNames":
-                return not self.accepts(node, (_ONLY["string"], *_flatten(each.nodes[0] for each in similar)))
+                name_premises = (_ONLY["string"], *_flatten(premise.nodes[0] for premise in similar))
+                return not self.accepts(node, name_premises)
             case "dependencies" | "additionalItems":
-                return not self.accepts(node, _flatten(each.nodes[0] for each in similar if each.value == goal.value))
+                written = _flatten(premise.nodes[0] for premise in similar if premise.value == goal.value)
+                return not self.accepts(node, written)
             case "contains":
-                return any(self._is_wider_count(goal, each) for each in similar)
+                return any(self._is_wider_count(goal, premise) for premise in similar)
         return False
+
+    def _holds_in_both_branches(self, goal: Constraint, premises: Premises) -> bool:
+        """Return whether `then` follows where the condition holds, and either `else` or the condition always does."""
+        condition, then, otherwise = goal.nodes
+        if self.accepts(then, _with(premises, condition)) is not None:
+            return False
+        return self.accepts(otherwise, premises) is None or self.accepts(condition, premises) is None
 
     def _is_subset(self, inner: SchemaNode, outer: SchemaNode) -> bool:
         return self.accepts(outer, _flatten([inner])) is None
@@ -182,46 +214,61 @@ class _Proof:
         return self._is_subset(goal.nodes[0], premise.nodes[0]) and all(map(self._is_subset, premise.nodes, goal.nodes))
 
     def _is_wider_count(self, goal: Constraint, premise: Constraint) -> bool:
-        (minimum, maximum), (node,), (written,) = goal.value, goal.nodes, premise.nodes
+        minimum, maximum = goal.value
+        (node,) = goal.nodes
+        (written,) = premise.nodes
         if minimum > premise.value[0] or maximum < premise.value[1]:
             return False
         return self._is_subset(written, node) and (maximum == math.inf or self._is_subset(node, written))
 
     def _choose_branch(self, goal: Constraint, premises: Premises) -> str | None:
+        """Prove that a branch of a choice accepts the premises, and for `oneOf`, that no other one does."""
         problems = []
         for index, branch in enumerate(goal.nodes):
             if problem := self.accepts(branch, premises):
                 problems.append(f"/{goal.keyword}/{index}{problem}")
                 continue
-            for other, rival in enumerate(goal.nodes if goal.keyword == "oneOf" else ()):
-                if other != index and not self._excludes(rival, premises):
-                    return f": a document may match both branches {index} and {other} of oneOf"
+            if goal.keyword == "oneOf":
+                for other, rival in enumerate(goal.nodes):
+                    if other != index and not self._excludes(rival, premises):
+                        return f": a document may match both branches {index} and {other} of oneOf"
             return None
+
         deepest = max(problems, key=lambda problem: problem.count("/"), default=":")
-        return deepest if deepest.endswith("accepts it)") else f"{deepest} (no branch of {goal.keyword} accepts it)"
+        if deepest.endswith("accepts it)"):  # a nested choice has already added the remark
+            return deepest
+        return f"{deepest} (no branch of {goal.keyword} accepts it)"
 
     def _property_problems(self, goal: Constraint, premises: Premises) -> Iterator[str | None]:
         written = _having(premises, "properties")
-        for name in sorted({name for each in (goal, *written) for name in each.value[0]}):
+        for name in sorted({name for constraint in (goal, *written) for name in constraint.value[0]}):
             self._step()
             for node in _property_nodes(goal, name):
                 yield _at(f"/properties/{name}", self.accepts(node, _property_premises(premises, name)))
+
         # A property that no schema names matches a pattern, or is an additional one.
         patterns = _patterns(goal)
         for pattern, node in [*patterns.items(), (None, goal.nodes[-1])]:
-            problems = [
-                _first(self.accepts(node, _flatten([each])) for each in _candidates(premise, pattern, patterns))
-                for premise in written
-            ] or [self.accepts(node, ())]
-            if all(problems):
-                yield _at("/additionalProperties" if pattern is None else f"/patternProperties/{pattern}", problems[0])
+            problems = []
+            for premise in written:
+                candidates = _candidates(premise, pattern, patterns)
+                problems.append(_first(self.accepts(node, _flatten([candidate])) for candidate in candidates))
+            if not written:
+                problems.append(self.accepts(node, ()))
+            if all(problems):  # one premise without a problem is enough
+                path = "/additionalProperties" if pattern is None else f"/patternProperties/{pattern}"
+                yield _at(path, problems[0])
 
     def _item_problems(self, goal: Constraint, premises: Premises) -> Iterator[str | None]:
         written = _having(premises, "items")
-        count = max(len(each.nodes) for each in (goal, *written))
-        for index in range(int(min(count, _bound(premises, "maxItems")[0]))):
-            reader, *writers = (each.nodes[min(index, len(each.nodes) - 1)] for each in (goal, *written))
-            yield _at("/items" if index == count - 1 else f"/items/{index}", self.accepts(reader, _flatten(writers)))
+        constraints = (goal, *written)
+        count = max(len(constraint.nodes) for constraint in constraints)
+        max_items = _bound(premises, "maxItems")[0]
+        for index in range(int(min(count, max_items))):
+            # The last node of a constraint applies to all remaining items.
+            reader, *writers = (constraint.nodes[min(index, len(constraint.nodes) - 1)] for constraint in constraints)
+            path = "/items" if index == count - 1 else f"/items/{index}"
+            yield _at(path, self.accepts(reader, _flatten(writers)))
 
 
 def _first(problems: Iterable[str | None]) -> str | None:
@@ -229,7 +276,7 @@ def _first(problems: Iterable[str | None]) -> str | None:
 
 
 def _at(path: str, problem: str | None) -> str | None:
-    return problem and path + problem
+    return path + problem if problem else None
 
 
 # Premises
@@ -240,13 +287,13 @@ def _flatten(nodes: Iterable[SchemaNode]) -> Premises:
     constraints = []
     pending = list(nodes)
     seen = set(pending)
-    for node in pending:  # the list grows
-        for each in node.constraints:
-            if each.keyword == "allOf":
-                pending += [part for part in each.nodes if part not in seen]
-                seen.update(each.nodes)
+    for node in pending:  # the list grows while the loop runs
+        for constraint in node.constraints:
+            if constraint.keyword == "allOf":
+                pending += [part for part in constraint.nodes if part not in seen]
+                seen.update(constraint.nodes)
             else:
-                constraints.append(each)
+                constraints.append(constraint)
     return tuple(dict.fromkeys(constraints))
 
 
@@ -255,56 +302,73 @@ def _with(premises: Premises, node: SchemaNode) -> Premises:
 
 
 def _having(premises: Premises, keyword: str) -> list[Constraint]:
-    return [each for each in premises if each.keyword == keyword]
+    return [premise for premise in premises if premise.keyword == keyword]
 
 
 def _required(premises: Premises) -> set[str]:
-    return {name for each in _having(premises, "required") for name in each.value}
+    return {name for premise in _having(premises, "required") for name in premise.value}
 
 
 def _values(premises: Premises) -> frozenset[Any] | None:
     """Return the keys of the only values that are allowed, if the premises list them."""
-    sets = [each.value for each in _having(premises, "enum")]
+    sets = [premise.value for premise in _having(premises, "enum")]
     return frozenset.intersection(*sets) if sets else None
 
 
 def _bound(premises: Premises, keyword: str, *, is_integer: bool = False) -> tuple[Any, bool]:
     """Return the tightest limit, negated for a lower one so that less is tighter, and whether it is inclusive."""
     sign = -1 if keyword.startswith("min") else 1
-    limits = [(sign * each.value[0], not each.value[1]) for each in _having(premises, keyword)]
+    limits = [(sign * premise.value[0], not premise.value[1]) for premise in _having(premises, keyword)]
     if is_integer:
-        limits = [(math.floor(limit) if is_inclusive else math.ceil(limit) - 1, True) for limit, is_inclusive in limits]
-    return min(limits, default=(0 if sign < 0 and keyword != "minimum" else math.inf, True))
+        limits = [(_integer_limit(limit, is_inclusive), True) for limit, is_inclusive in limits]
+    if keyword.startswith("min") and keyword != "minimum":  # a size is never negative
+        return min(limits, default=(0, True))
+    return min(limits, default=(math.inf, True))
+
+
+def _integer_limit(limit: Fraction, is_inclusive: bool) -> int:
+    """Return the greatest integer that an upper limit allows."""
+    return math.floor(limit) if is_inclusive else math.ceil(limit) - 1
 
 
 def _types(premises: Premises) -> frozenset[str]:
     """Return the types that a value can have."""
-    types = TYPES.intersection(*(each.value for each in _having(premises, "type")))
-    if (values := _values(premises)) is not None:
+    types = TYPES.intersection(*(premise.value for premise in _having(premises, "type")))
+    values = _values(premises)
+    if values is not None:
         types &= {kind for kind, _ in values}
-    keywords = {each.keyword for each in premises}
+
+    # No value has a type whose limits contradict each other.
+    keywords = {premise.keyword for premise in premises}
     for lower, upper in _LIMITS:
         if lower in keywords and upper in keywords:
-            (low, includes_low), (high, includes_high) = _bound(premises, lower), _bound(premises, upper)
-            if -low > high or (-low == high and not (includes_low and includes_high)):
+            negated_low, includes_low = _bound(premises, lower)
+            high, includes_high = _bound(premises, upper)
+            low = -negated_low
+            if low > high or (low == high and not (includes_low and includes_high)):
                 types -= _APPLIES_TO[lower]
     return types
 
 
 def _cases(premises: Premises, types: frozenset[str], *, by_type: bool) -> Iterable[Premises] | None:
     """Split the premises into cases that together cover them, or return None if that is not possible."""
-    for choice in (*_having(premises, "anyOf"), *_having(premises, "oneOf")):
-        return (_case(premises, choice, index) for index in range(len(choice.nodes)))
+    choices = (*_having(premises, "anyOf"), *_having(premises, "oneOf"))
+    if choices:
+        return (_case(premises, choices[0], index) for index in range(len(choices[0].nodes)))
+
     values = _values(premises)
     if values is not None and not _having(premises, "value"):
-        others = tuple(each for each in premises if each.keyword != "enum")
+        others = tuple(premise for premise in premises if premise.keyword != "enum")
         return (_with(others, _exactly(value)) for value in sorted(values, key=repr))
-    return ((*premises, _ONLY[kind]) for kind in sorted(types)) if by_type and len(types) > 1 else None
+
+    if by_type and len(types) > 1:
+        return ((*premises, _ONLY[kind]) for kind in sorted(types))
+    return None
 
 
 def _case(premises: Premises, choice: Constraint, index: int) -> Premises:
     """Replace a choice with one of its branches. For a `oneOf`, no other branch matches."""
-    case = _with(tuple(each for each in premises if each is not choice), choice.nodes[index])
+    case = _with(tuple(premise for premise in premises if premise is not choice), choice.nodes[index])
     return (*case, _negation(choice, index)) if choice.keyword == "oneOf" else case
 
 
@@ -317,12 +381,14 @@ def _negation(choice: Constraint, index: int) -> Constraint:
 def _exactly(value: tuple[str, Any]) -> SchemaNode:
     """Return constraints that describe one value, given its key."""
     kind, content = value
+    # The keyword "value" marks premises that are already split by value.
     constraints = [Constraint("value"), Constraint("enum", frozenset([value]))]
     if kind in _NUMBERS:
         constraints += [Constraint(keyword, (content, False)) for keyword in ("minimum", "maximum")]
         constraints.append(Constraint("multipleOf", content))
-    for size in (size for size, sized in SIZES.items() if sized == kind):
-        constraints += [Constraint(side + size, (len(content), False)) for side in ("min", "max")]
+    for size, sized_kind in SIZES.items():
+        if sized_kind == kind:
+            constraints += [Constraint(side + size, (len(content), False)) for side in ("min", "max")]
     if kind == "array":
         constraints.append(Constraint("items", None, (*map(_exactly, content), NOTHING)))
     if kind == "object":
@@ -334,14 +400,17 @@ def _exactly(value: tuple[str, Any]) -> SchemaNode:
 
 def _value_rule(goal: Constraint, premises: Premises, types: frozenset[str]) -> bool:
     """Return whether a constraint without subschemas follows from the premises."""
-    values, is_integer = _values(premises), "number" not in types
+    values = _values(premises)
+    is_integer = "number" not in types
     match goal.keyword:
         case "enum":
             if values is None:
                 return all(kind in _FINITE and _FINITE[kind] <= goal.value for kind in types)
             return all(value in goal.value for value in values if value[0] in types)
         case "multipleOf":
-            factors = [each.value for each in _having(premises, "multipleOf")] + [Fraction(1)] * is_integer
+            factors = [premise.value for premise in _having(premises, "multipleOf")]
+            if is_integer:
+                factors.append(Fraction(1))
             return any(factor % goal.value == 0 for factor in factors)
         case "pattern":
             return values is not None and len(values) == 1 and _matches(goal.value, next(iter(values))[1])
@@ -376,7 +445,7 @@ def _property_nodes(constraint: Constraint, name: str) -> Sequence[SchemaNode]:
 
 
 def _property_premises(premises: Premises, name: str) -> Premises:
-    return _flatten(node for each in _having(premises, "properties") for node in _property_nodes(each, name))
+    return _flatten(node for premise in _having(premises, "properties") for node in _property_nodes(premise, name))
 
 
 def _candidates(premise: Constraint, pattern: str | None, excluded: Iterable[str]) -> list[SchemaNode]:
@@ -384,7 +453,5 @@ def _candidates(premise: Constraint, pattern: str | None, excluded: Iterable[str
     patterns = _patterns(premise)
     if pattern in patterns:
         return [patterns[pattern]]
-    return [
-        *(node for each, node in patterns.items() if pattern is not None or each not in excluded),
-        premise.nodes[-1],
-    ]
+    nodes = [node for written, node in patterns.items() if pattern is not None or written not in excluded]
+    return [*nodes, premise.nodes[-1]]

@@ -33,14 +33,16 @@ def difference(reader: LoadedSchema, writer: LoadedSchema, is_timed_out: Callabl
     """Explain why the reader's schema cannot read the writer's data, or return None if it can."""
     if reader.file.package != writer.file.package:
         return f"the reader's package is {reader.file.package!r}, the writer's is {writer.file.package!r}"
+
     messages = {message.full_name: message for message in _messages(reader.file.message_types_by_name)}
     pairs = []
     for written in _messages(writer.file.message_types_by_name):
         if written.full_name not in messages:
             return f"the reader lacks the message {written.full_name}"
         pairs.append((messages[written.full_name], written))
+
     seen = set(pairs)
-    for message, written in pairs:  # the list grows by the types of fields
+    for message, written in pairs:  # the types of fields are added while the loop runs
         if is_timed_out():
             return "the schemas are too large to be compared"
         if problem := next(_compare_messages(message, written), None):
@@ -66,7 +68,8 @@ def _common_fields(reader: Any, writer: Any) -> list[tuple[Any, Any]]:
 
 
 def _compare_messages(reader: Any, writer: Any) -> Iterator[str]:
-    fields, written = reader.fields_by_number, writer.fields_by_number
+    fields = reader.fields_by_number
+    written = writer.fields_by_number
     for field in reader.fields:
         if field.is_required and not (field.number in written and written[field.number].is_required):
             yield f"the reader requires {_describe(field)}, which the writer may omit"
@@ -80,9 +83,12 @@ def _compare_messages(reader: Any, writer: Any) -> Iterator[str]:
 
 
 def _compare_fields(reader: Any, writer: Any) -> str | None:
-    (kind, encoding), (written, written_encoding) = _TYPES[reader.type], _TYPES[writer.type]
+    kind, encoding = _TYPES[reader.type]
+    written, written_encoding = _TYPES[writer.type]
+    if is_map(reader) and is_map(writer):
+        return None
     if is_map(reader) or is_map(writer):
-        return None if is_map(reader) and is_map(writer) else "it is a map in only one of the schemas"
+        return "it is a map in only one of the schemas"
     if encoding != written_encoding:
         return f"a reader of {kind} cannot read {written}"
     if reader.is_repeated != writer.is_repeated and kind not in _NOT_PACKED:
@@ -93,11 +99,13 @@ def _compare_fields(reader: Any, writer: Any) -> str | None:
 
 
 def _compare_oneofs(reader: Any, writer: Any) -> Iterator[str]:
-    fields, written = reader.fields_by_number, writer.fields_by_number
+    fields = reader.fields_by_number
+    written = writer.fields_by_number
     for oneof in reader.oneofs:
         members = [written[field.number] for field in oneof.fields if field.number in written]
         if len({field.containing_oneof or field for field in members}) > 1:
             yield f"the oneof {oneof.name} has fields that the writer may set together"
+
     for oneof in writer.oneofs:
         missing = [field for field in oneof.fields if field.number not in fields]
         is_kept = len(missing) < len(oneof.fields) or (oneof.name in reader.oneofs_by_name and not _is_synthetic(oneof))

@@ -47,23 +47,33 @@ def from_request(
     kind = body.get("schemaType") or AVRO
     if not isinstance(kind, str) or kind not in LANGUAGES:
         reject(f"schemaType {kind!r} is not supported: use {', '.join(LANGUAGES)}")
+
     fields = {name: body[name] for name in FIELDS if body.get(name)}
     if kind == AVRO:
         fields.pop("schemaType", None)
-    if listed := references(fields):
-        fields["references"] = [
-            sent | {"version": latest_number(each.subject)} if each.version == -1 else sent
-            for sent, each in zip(fields["references"], listed, strict=True)
-        ]
+    if "references" in fields:
+        fields["references"] = _resolved_references(fields, latest_number)
     fields = {"schema": "", **fields}
     if kind != PROTOBUF:
         return fields
+
     if not fields["schema"].strip():
         reject("the schema is empty")
     loaded = _parse(fields, dependencies_of(fields))
     with _rejecting(kind):
         text = printer.to_text(loaded) if is_serialized(fields) else fields["schema"]
     return fields | {"schema": text, DESCRIPTOR: descriptors.encode(loaded.proto)}
+
+
+def _resolved_references(fields: Fields, latest_number: Callable[[str], int]) -> list[Any]:
+    """Return the references as they were sent, with the subject's latest version in place of -1."""
+    resolved = []
+    for reference, sent in zip(references(fields), fields["references"], strict=True):
+        if reference.version == -1:
+            resolved.append(sent | {"version": latest_number(reference.subject)})
+        else:
+            resolved.append(sent)
+    return resolved
 
 
 def is_serialized(fields: Fields) -> bool:
@@ -83,20 +93,19 @@ def may_equal(fields: Fields, other: Fields) -> bool:
     if DESCRIPTOR not in fields or DESCRIPTOR in other or other.get("schemaType") != PROTOBUF:
         return False
     proto = descriptors.decode(fields[DESCRIPTOR])
-    names = [proto.package, *(each.name for each in (*proto.message_type, *proto.enum_type))]
+    names = [proto.package, *(definition.name for definition in (*proto.message_type, *proto.enum_type))]
     return references(fields) == references(other) and all(name in other["schema"] for name in names)
 
 
 def references(fields: Fields) -> list[Reference]:
     """Return a schema's references. Raises `ApiError`."""
     try:
-        parsed = [Reference(each["name"], each["subject"], each["version"]) for each in fields.get("references", ())]
+        parsed = [Reference(sent["name"], sent["subject"], sent["version"]) for sent in fields.get("references", ())]
     except (TypeError, KeyError):
         reject("a reference needs the fields name, subject and version")
-    if not all(
-        isinstance(each.name, str) and isinstance(each.subject, str) and type(each.version) is int for each in parsed
-    ):
-        reject("the name and the subject of a reference are strings, and its version a number")
+    for name, subject, version in parsed:
+        if not (isinstance(name, str) and isinstance(subject, str) and type(version) is int):
+            reject("the name and the subject of a reference are strings, and its version a number")
     return parsed
 
 
@@ -129,12 +138,14 @@ def difference(
     is_timed_out: Callable[[], bool] = never,
 ) -> str | None:
     """Explain why the reader cannot read the writer's data, or return None. Gives up once `is_timed_out()`."""
-    kind, written = (each.get("schemaType", AVRO) for each in (reader, writer))
+    kind = reader.get("schemaType", AVRO)
+    written = writer.get("schemaType", AVRO)
     if identity(reader) == identity(writer):
         return None
     if kind != written:
         return f"{kind} cannot read {written}"
-    schemas = [_parse(each, dependencies_of(each)) for each in (reader, writer)]
+
+    schemas = [_parse(fields, dependencies_of(fields)) for fields in (reader, writer)]
     try:
         message: str | None = LANGUAGES[kind].difference(*schemas, is_timed_out)
     except (TypeError, AttributeError, LookupError, RecursionError):
@@ -144,26 +155,28 @@ def difference(
 
 def _parse(fields: Fields, dependencies: Dependencies, *, is_strict: bool = False) -> Any:
     kind = fields.get("schemaType", AVRO)
-    for name, each in dependencies:
-        if each.get("schemaType", AVRO) != kind:
-            reject(f"the reference {name!r} is of type {each.get('schemaType', AVRO)}, and must be of type {kind}")
+    for name, dependency in dependencies:
+        dependency_kind = dependency.get("schemaType", AVRO)
+        if dependency_kind != kind:
+            reject(f"the reference {name!r} is of type {dependency_kind}, and must be of type {kind}")
+
     with _rejecting(kind):
         if kind == PROTOBUF:
-            sources = tuple(descriptors.source_of(*each) for each in dependencies)
+            sources = tuple(descriptors.source_of(name, dependency) for name, dependency in dependencies)
             return descriptors.load(descriptors.source_of("", fields).schema, sources)
-        return _parse_texts(
-            kind, fields["schema"], tuple((name, each["schema"]) for name, each in dependencies), is_strict
-        )
+        referenced = tuple((name, dependency["schema"]) for name, dependency in dependencies)
+        return _parse_texts(kind, fields["schema"], referenced, is_strict)
 
 
 @lru_cache(maxsize=64)
 def _parse_texts(kind: str, text: str, referenced: tuple[tuple[str, str], ...], is_strict: bool) -> Any:
     if kind == AVRO:
-        parsed = avro.parse(document(text), map(document, dict.fromkeys(each for _, each in referenced)))
+        distinct_texts = dict.fromkeys(referenced_text for _, referenced_text in referenced)
+        parsed = avro.parse(document(text), map(document, distinct_texts))
         if is_strict:
             avro.check(document(text), parsed)
         return parsed
-    documents = [(name, document(each)) for name, each in referenced]
+    documents = [(name, document(referenced_text)) for name, referenced_text in referenced]
     return json_constraints.translate(document(text), documents, is_strict=is_strict)
 
 
@@ -189,7 +202,7 @@ def parse_json(text: str | bytes) -> Any:
         value = json.loads(text, parse_constant=_reject_constant)
         level = [value]
         for _ in range(MAX_DEPTH):
-            level = [part for each in level if isinstance(each, dict | list) for part in _parts(each)]
+            level = [part for parent in level if isinstance(parent, dict | list) for part in _parts(parent)]
             if not level:
                 return value
     raise ValueError(f"it is nested more than {MAX_DEPTH} levels deep")

@@ -41,13 +41,18 @@ class SchemaLog:
             for attempt in range(MAX_ATTEMPTS):
                 with self._read_lock:
                     self._catch_up()
-                    topic, end, pending_offset = self._topic, self._subjects.end, self._pending_offset
+                    topic = self._topic
+                    end = self._subjects.end
+                    pending_offset = self._pending_offset
                     result, changes = decide(self._subjects)
+
                 if not changes:
+                    # The result may rest on another thread's append, which must be durable before a client sees it.
                     if pending_offset is not None and pending_offset < end:
                         self._store.flush()
                     return result
-                if not attempt:
+
+                if attempt == 0:
                     stack.enter_context(self._write_lock)
                 keys, values = zip(*changes, strict=True)
                 self._pending_offset = end
@@ -72,6 +77,7 @@ class SchemaLog:
                 f"topic {TOPIC!r} has {len(ends)} partitions, and the registry needs its records in one: restore the "
                 "topic from a backup"
             )
+
         end = ends[0]
         if end == self._subjects.end:
             return
@@ -80,6 +86,7 @@ class SchemaLog:
         except OffsetOutOfRangeError:  # records or the entire topic were deleted
             self._subjects = RegistryState()
             records = self._topic.read(0)
+
         for record in records:
             self._subjects.apply(record.key, record.value)
             end = max(end, record.offset + 1)

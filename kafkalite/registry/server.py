@@ -74,10 +74,12 @@ class Registry:
                 f"the schema registry needs conditional appends, which the Kafka cluster at {store.location} lacks: "
                 "use a kafkalite store or server, or that cluster's own registry"
             )
+
         schemas = SchemaLog(store)
         self._server = _Server((host, port), _Handler, HttpAccess(tls, insecure, gate))
         self._server.schemas = schemas
-        self.host, self.port = self._server.host, self._server.port
+        self.host = self._server.host
+        self.port = self._server.port
         self._server.start()
 
     def __repr__(self) -> str:
@@ -136,7 +138,8 @@ class _Handler(Handler):
 
         def decide(subjects: RegistryState) -> Outcome:
             if handler is register and self.authorization_error(client, "WRITE", "TOPIC", TOPIC):
-                with contextlib.suppress(ApiError):  # it may only find a schema that the subject already has
+                # A client without WRITE may only look up a schema that the subject already has.
+                with contextlib.suppress(ApiError):
                     subjects.version(path[0], None)
                     return look_up_schema(subjects, request._replace(query={**request.query, "deleted": "false"}))
                 self._authorize(client, "WRITE")
@@ -150,7 +153,8 @@ class _Handler(Handler):
 
 
 def _response(status: int, result: Any) -> Response:
-    return Response(status, CONTENT_TYPE, result if isinstance(result, bytes) else json.dumps(result).encode())
+    body = result if isinstance(result, bytes) else json.dumps(result).encode()
+    return Response(status, CONTENT_TYPE, body)
 
 
 def _error(status: int, code: int, error: Exception) -> Response:

@@ -66,7 +66,8 @@ class RegistryState:
         """Apply a record. Malformed records are skipped with a warning."""
         try:
             fields = json.loads(key or b"")
-            self._apply(fields["keytype"], fields, key or b"", json.loads(value) if value else None)
+            kind = fields["keytype"]
+            self._apply(kind, fields, key or b"", json.loads(value) if value else None)
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError, OverflowError, ApiError) as error:
             rarely.warning(
                 "a record of _schemas is not a registry record, and is ignored: key %.200r, %.200r", key, error
@@ -77,23 +78,24 @@ class RegistryState:
         is_valid = isinstance(subject, str) or (subject is None and kind not in ("SCHEMA", "DELETE_SUBJECT"))
         if not is_valid:
             raise TypeError(f"subject {subject!r}")
+
         match kind:
             case "SCHEMA":
                 versions = self._versions.setdefault(subject, {})
                 if value is None:
                     versions.pop(key["version"], None)
                 else:
-                    versions[int(key["version"])] = added = _version(subject, raw_key, value)
+                    added = _version(subject, raw_key, value)
+                    versions[int(key["version"])] = added
                     self._last_id = max(self._last_id, added.schema_id)
             case "DELETE_SUBJECT" if value is not None:
                 for number, version in self._versions.get(subject, {}).items():
                     if number <= value["version"]:
                         self._versions[subject][number] = version._replace(is_deleted=True)
-            case "CONFIG" | "MODE":
-                settings, name = (self.levels, "compatibilityLevel") if kind == "CONFIG" else (self.modes, "mode")
-                settings.pop(subject, None)
-                if value is not None and isinstance(value.get(name), str):
-                    settings[subject] = value[name]
+            case "CONFIG":
+                _apply_setting(self.levels, subject, value, "compatibilityLevel")
+            case "MODE":
+                _apply_setting(self.modes, subject, value, "mode")
 
     def next_id(self) -> int:
         """Return an id that was never used: an id is never less than the offset of its first record."""
@@ -127,28 +129,29 @@ class RegistryState:
 
     def latest_number(self, subject: str) -> int:
         """Return the latest version of a subject that a reference names. Raises `ApiError`."""
-        if not (versions := self.versions(subject)):
+        versions = self.versions(subject)
+        if not versions:
             schema.reject(f"a reference cannot be resolved: Subject '{subject}' not found.")
         return versions[-1].number
 
     def dependencies_of(self, fields: Fields) -> schema.Dependencies:
         """Return all schemas that a schema uses, dependencies first. Raises `ApiError`."""
-        found: dict[schema.Reference, Fields] = {}
-        self._collect(fields, found, 0)
-        return [(reference.name, each) for reference, each in found.items()]
+        collected: dict[schema.Reference, Fields] = {}
+        self._collect(fields, collected, 0)
+        return [(reference.name, dependency) for reference, dependency in collected.items()]
 
-    def _collect(self, fields: Fields, found: dict[schema.Reference, Fields], depth: int) -> None:
+    def _collect(self, fields: Fields, collected: dict[schema.Reference, Fields], depth: int) -> None:
         if depth > schema.MAX_DEPTH:
             schema.reject(f"its references are nested more than {schema.MAX_DEPTH} levels deep")
         for reference in schema.references(fields):
-            if reference not in found:
+            if reference not in collected:
                 try:
                     version = self.version(reference.subject, reference.version, deleted=True)
                 except ApiError as error:
                     schema.reject(f"a reference cannot be resolved: {error}")
-                found[reference] = version.fields  # breaks cycles, which deletions make possible
-                self._collect(version.fields, found, depth + 1)
-                found[reference] = found.pop(reference)
+                collected[reference] = version.fields  # breaks cycles, which deletions make possible
+                self._collect(version.fields, collected, depth + 1)
+                collected[reference] = collected.pop(reference)  # moves it after its own dependencies
 
     def find(self, fields: Fields, versions: Iterable[Version]) -> Version | None:
         """Return the first of these versions that has a schema."""
@@ -172,24 +175,38 @@ class RegistryState:
     def referrers_of(self, version: Version) -> list[int]:
         """Return the ids of the schemas that refer to a version."""
         target = version.subject, version.number
-        live = (one for one in self.all_versions() if not one.is_deleted)
-        referrers = (one for one in live if target in [each[1:] for each in schema.references(one.fields)])
-        return sorted({one.schema_id for one in referrers})
+        schema_ids = set()
+        for candidate in self.all_versions():
+            if candidate.is_deleted:
+                continue
+            if any((subject, number) == target for _, subject, number in schema.references(candidate.fields)):
+                schema_ids.add(candidate.schema_id)
+        return sorted(schema_ids)
+
+
+def _apply_setting(settings: dict[str | None, str], subject: str | None, value: Any, name: str) -> None:
+    """Replace or remove the setting of a subject, or the global one for None."""
+    settings.pop(subject, None)
+    if value is not None and isinstance(value.get(name), str):
+        settings[subject] = value[name]
 
 
 def _version(subject: str, key: bytes, value: Any) -> Version:
     Registered.check(value)
     fields = {name: value[name] for name in (*schema.FIELDS, schema.DESCRIPTOR) if value.get(name)}
-    schema.references(fields)
+    schema.references(fields)  # raises if they are malformed
     if fields.get("schemaType") == schema.AVRO:
         del fields["schemaType"]
     try:
         identity = schema.identity(fields)
-    except ApiError:  # of an unknown type
+    except ApiError:  # the schema is of an unknown type
         identity = json.dumps(fields, sort_keys=True)
+
     is_deleted = bool(value.get("deleted"))
-    confluents = value.get("md5") and UUID(bytes=base64.b64decode(value["md5"]))
-    guid = str(value.get("guid") or confluents or _guid(fields))
+    confluent_guid = None
+    if value.get("md5"):
+        confluent_guid = UUID(bytes=base64.b64decode(value["md5"]))
+    guid = str(value.get("guid") or confluent_guid or _guid(fields))
     return Version(subject, int(value["version"]), int(value["id"]), fields, identity, is_deleted, key, guid)
 
 
