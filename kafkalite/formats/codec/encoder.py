@@ -60,10 +60,9 @@ class _Encoding(SourceBuilder):
             layout = Layout(">" + "".join(code for code, _ in self._fixed))
             values = ", ".join(value for _, value in self._fixed if value)
             if values:
-                packed = f"{self.constant(layout.pack)}({values})"
-            else:
-                packed = repr(layout.pack())  # only pad bytes, which are the same for every message
-            self.line(f"{self._out} += {packed}")
+                self.line(f"{self._out} += {self.constant(layout.pack)}({values})")
+            else:  # there are only pad bytes, which are the same for every message
+                self.line(f"{self._out} += {layout.pack()!r}")
             self._fixed.clear()
 
     def put_struct(self, fields: Sequence[FieldSpec], value: str) -> None:
