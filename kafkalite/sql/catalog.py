@@ -3,7 +3,7 @@
     the topic `_sql`            `query:NAME` is a `Definition`; for `columns:TOPIC`, see `formats.tables.declared`
     the group `sql-NAME-ID`     the query's offsets
     the topic `_sql-NAME-ID`    its `state`, and its `Checkpoint` as the last record of every commit
-    the transactional id        `sql-NAME`: whoever runs, replaces or drops the query fences the one before
+    the transactional id        `sql-NAME`: whoever runs, replaces or drops the query fences its previous holder
 
 The ID is new with each creation, so a query never finds what a dropped query of the same name has left behind.
 """
@@ -92,7 +92,7 @@ class Definition(msgspec.Struct, frozen=True):
 
 
 class TargetVersion(NamedTuple):
-    """What decides where a key of the target is."""
+    """The properties of the target topic that determine which partition has a key."""
 
     topic_id: str
     partitions: int
@@ -142,15 +142,20 @@ def catalog_topic(store: Store) -> RawTopic:
 
 def read_latest(store: Store, name: str) -> dict[bytes, bytes]:
     """Return the last value of each key of a topic, including all transactions that have ended by now."""
-    if (topic := existing(store, name)) is None:
+    topic = existing(store, name)
+    if topic is None:
         return {}
-    ends, deadline = topic.end_offsets(isolation_level="read_uncommitted"), time.monotonic() + OPEN_TRANSACTION_SECONDS
+
+    # An open transaction hides the records after it, so wait until the last stable offsets reach the current ends.
+    ends = topic.end_offsets(isolation_level="read_uncommitted")
+    deadline = time.monotonic() + OPEN_TRANSACTION_SECONDS
     while any(end < ends.get(partition, 0) for partition, end in topic.end_offsets().items()):
         if time.monotonic() > deadline:
             raise KafkaTimeoutError(
                 f"topic {name!r} has had an open transaction for {OPEN_TRANSACTION_SECONDS:g} s: try again"
             )
         time.sleep(VISIBILITY_POLL_SECONDS)
+
     values: dict[Any, bytes] = {}
     ranges = {number: range(offsets.start, MAX_OFFSET) for number, offsets in offset_ranges(topic).items() if offsets}
     for batch in read_ranges(topic, ranges):
@@ -173,23 +178,31 @@ class Catalog:
         self._records = read_latest(store, TOPIC)
         self.queries: dict[str, Definition] = {}
         for key, value in self._records.items():
-            if key and key.startswith(QUERY) and (one := entry(TOPIC, key, value, Definition)):
-                if key == key_of(one.name):
-                    self.queries[one.name.lower()] = one
-                else:
-                    rarely.warning(
-                        "the record with key %.200r in topic %r has another query's name: it is ignored", key, TOPIC
-                    )
+            if not key or not key.startswith(QUERY):
+                continue
+            definition = entry(TOPIC, key, value, Definition)
+            if definition is None:
+                continue
+
+            if key == key_of(definition.name):
+                self.queries[definition.name.lower()] = definition
+            else:
+                rarely.warning(
+                    "the record with key %.200r in topic %r has another query's name: it is ignored", key, TOPIC
+                )
 
     def columns(self, topic: RawTopic) -> dict[str, Any] | None:
         """Return the entry for a topic's columns, unless it is for a deleted topic of the same name."""
         key = KEY_PREFIX + topic.name.encode()
-        found = entry(TOPIC, key, self._records.get(key), Declaration)
-        return msgspec.structs.asdict(found) if found and found.topic_id == topic.topic_id else None
+        declaration = entry(TOPIC, key, self._records.get(key), Declaration)
+        if declaration is None or declaration.topic_id != topic.topic_id:
+            return None
+        return msgspec.structs.asdict(declaration)
 
     def is_declared(self, topic: RawTopic) -> bool:
         """Return whether a user has declared a topic's columns."""
-        return bool((self.columns(topic) or {}).get("fixed"))
+        columns = self.columns(topic)
+        return columns is not None and bool(columns["fixed"])
 
 
 def columns_record(topic: RawTopic, types: dict[str, str], *, is_fixed: bool) -> dict[bytes, bytes | None]:
@@ -205,8 +218,11 @@ def last_checkpoint(store: Store, definition: Definition) -> Checkpoint | None:
         return None
     if not records:
         return None
-    found = entry(definition.state_topic, records[0].key, records[0].value, Checkpoint)
-    return found or Checkpoint("", definition.revision, definition.types, error=str(_malformed_state(definition)))
+
+    checkpoint = entry(definition.state_topic, records[0].key, records[0].value, Checkpoint)
+    if checkpoint is None:
+        return Checkpoint("", definition.revision, definition.types, error=str(_malformed_state(definition)))
+    return checkpoint
 
 
 def verified_checkpoint(definition: Definition, saved: dict[bytes, bytes]) -> Checkpoint:
@@ -237,12 +253,18 @@ class QueryClaim:
         self._name = name
         self._is_fenced = False
         self._producer: Producer | None = None
+
         name = name.lower()
-        previous, _holders[id(store), name] = _holders.get((id(store), name)), self
+        holder_key = (id(store), name)
+        previous = _holders.get(holder_key)
+        _holders[holder_key] = self
         if previous is not None:
             previous.fence()
-        short = name if len(name) <= MAX_NAME_CHARACTERS else f"{name[:MAX_NAME_CHARACTERS]}-{crc32(name.encode()):x}"
-        self._producer = store.producer(transactional_id=f"sql-{short}")
+
+        short_name = name
+        if len(name) > MAX_NAME_CHARACTERS:
+            short_name = f"{name[:MAX_NAME_CHARACTERS]}-{crc32(name.encode()):x}"
+        self._producer = store.producer(transactional_id=f"sql-{short_name}")
         # An abandoned statement closes its claim when it is collected. The producer must not be collected first.
         finalize(self, do_nothing, self._producer)
 
@@ -275,7 +297,7 @@ class QueryClaim:
 
     def close(self) -> None:
         """Give up the claim."""
-        if self._producer is not None:  # otherwise it is being taken, or that has timed out
+        if self._producer is not None:  # There is none while the claim is being taken, or after that has timed out.
             self._producer.close()
 
 

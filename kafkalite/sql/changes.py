@@ -40,7 +40,8 @@ class StreamingQuery:
         return islice(self._changes(), self._limit)
 
     def _changes(self) -> Iterator[RowChange]:
-        pipeline, has_late = self._pipeline, False
+        pipeline = self._pipeline
+        has_warned_of_late = False
         pipeline.start({}, {})
         while True:
             for step in pipeline.steps():
@@ -48,8 +49,8 @@ class StreamingQuery:
                     raise step.error
                 if step.invalid and not any("does not fit" in warning for warning in self.warnings):
                     self._warn(f"a value does not fit its column, and is null: {step.invalid[0]}")
-                if step.late and not has_late:
-                    has_late = True
+                if step.late and not has_warned_of_late:
+                    has_warned_of_late = True
                     self._warn("records that arrive after their window has closed are left out: see GRACE PERIOD")
                 yield from step.changes
             pipeline.state.discard_changes()

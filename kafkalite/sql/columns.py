@@ -18,7 +18,7 @@ from kafkalite.formats.tables.declared import parse_columns, parse_type, unquote
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.layout import MAX_FIELDS, METADATA_COLUMNS, Layout
 from kafkalite.sql.ksql import BY_OFFSET
-from kafkalite.sql.syntax import Node
+from kafkalite.sql.syntax import Node, children
 
 TYPE_ERRORS: Final = ("Binder Error", "Conversion Error", "Invalid Input Error", "Out of Range Error", "Mismatch Type")
 """How DuckDB's messages start if a column's type, or a missing column, can be the cause."""
@@ -79,25 +79,34 @@ def usage(tree: Node | None, tokens: Iterable[str]) -> ColumnUsage:
     """Return what a query refers to. Without a syntax tree, any token may be a column."""
     if tree is None:
         return ColumnUsage({token.strip('"') for token in tokens}, [], has_star=False)
-    names, tables, aliases, has_star = set[str](), list[str](), set[str](), False
-    order_by_all = [part["expression"] for part in _objects(tree) if "null_order" in part]
+
+    names: set[str] = set()
+    tables: list[str] = []
+    aliases: set[str] = set()
+    has_star = False
+    sort_keys = [part["expression"] for part in _objects(tree) if "null_order" in part]
     for part in _objects(tree):
-        if part.get("type") == "STAR" and any(part is other for other in order_by_all):
+        kind = part.get("type")
+        if kind == "STAR" and any(part is sort_key for sort_key in sort_keys):  # ORDER BY ALL uses only the result
             continue
+
         names.update(part.get("column_names") or (), part.get("using_columns") or (), part.get("exclude_list") or ())
-        if part.get("type") in ("BASE_TABLE", "SHOW_REF") and part.get("table_name"):
+        if kind in ("BASE_TABLE", "SHOW_REF") and part.get("table_name"):
             tables.append(part["table_name"].strip('"').lower())
             aliases.add(fold(part["alias"] or part["table_name"]))
-        has_star |= part.get("type") in ("STAR", "PIVOT", "POSITIONAL_REFERENCE") or part.get("ref_type") == "NATURAL"
-        has_star |= part.get("type") == "BASE_TABLE" and bool(part["column_name_alias"])
-    rows = (part["column_names"] for part in _objects(tree) if part.get("class") == "COLUMN_REF")
-    return ColumnUsage(names, tables, has_star or any(len(path) == 1 and fold(path[0]) in aliases for path in rows))
+        has_star |= kind in ("STAR", "PIVOT", "POSITIONAL_REFERENCE") or part.get("ref_type") == "NATURAL"
+        has_star |= kind == "BASE_TABLE" and bool(part["column_name_alias"])
+
+    # In `SELECT t FROM orders t`, the name of the table stands for its whole row.
+    paths = (part["column_names"] for part in _objects(tree) if part.get("class") == "COLUMN_REF")
+    uses_whole_row = any(len(path) == 1 and fold(path[0]) in aliases for path in paths)
+    return ColumnUsage(names, tables, has_star or uses_whole_row)
 
 
 def _objects(tree: Any) -> Iterator[Node]:
     if isinstance(tree, dict):
         yield tree
-    for part in tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ():
+    for part in children(tree):
         yield from _objects(part)
 
 
@@ -105,17 +114,22 @@ def explain(error: QueryError, words: Collection[str], layouts: Mapping[str, Lay
     """Add to an error of DuckDB why the columns that the query names have their types, and what to do."""
     if not str(error).startswith(TYPE_ERRORS):
         return error
+
     notes = []
     for layout in layouts.values():
         named = dict.fromkeys(filter(None, map(layout.column, sorted(words))))
-        notes += [f"{_why(layout, one)}. {_remedy(layout, one)}" for one in named if one.kind.family == "mixed"]
+        notes += [
+            f"{_why(layout, column)}. {_remedy(layout, column)}" for column in named if column.kind.family == "mixed"
+        ]
         notes += [
             f"Column {quoted(name)} of topic {layout.topic!r} is null in every record, so it has no type: cast it"
-            for name in sorted(layout.unknown.intersection(one.name for one in named))
+            for name in sorted(layout.unknown.intersection(column.name for column in named))
         ]
         if layout.first_unreadable:
             notes.append(f"Columns may be missing because of topic {layout.topic!r}, {layout.first_unreadable}")
-    return QueryError("\n".join([str(error), *notes])) if notes else error
+    if notes:
+        return QueryError("\n".join([str(error), *notes]))
+    return error
 
 
 def _why(layout: Layout, column: Column) -> str:
@@ -140,8 +154,10 @@ def check(tree: Node, layouts: Mapping[str, Layout], parameters: Sequence[object
     values = parameters if isinstance(parameters, Mapping) else dict(enumerate(parameters, 1))
     numbers = {str(name).lower() for name, value in values.items() if hasattr(value, "as_integer_ratio")}
     tables = {fold(name): list(_topic_columns(layout)) for name, layout in layouts.items()}
-    if any(one.problem or one.ambiguity or one.json_column for columns in tables.values() for one in columns):
+    columns = chain.from_iterable(tables.values())
+    if any(column.problem or column.ambiguity or column.json_column for column in columns):
         _Scope(tables, numbers, []).query(tree)
+
     for layout in layouts.values():
         if layout.omitted_field is not None and usage(tree, ()).has_star:
             raise QueryError(
@@ -169,16 +185,21 @@ def _topic_columns(layout: Layout) -> Iterator[_Value]:
     fields: dict[str, list[str]] = {}
     for field in layout.columns:
         fields.setdefault(fold(field), []).append(field)
+
     for name in layout.schema.names:
-        value, rivals = _Value(fold(name), is_number=name in ("_partition", "_offset")), fields.get(fold(name), [])
-        if (column := layout.column(name)) is not None and column.kind.has_numbers:
-            is_text = column.kind.family in ("mixed", "json")
-            problem = f"{_why(layout, column)}. {_remedy(layout, column)}" if is_text else None
-            value = value._replace(is_number=not is_text, problem=problem)
+        value = _Value(fold(name), is_number=name in ("_partition", "_offset"))
+        column = layout.column(name)
+        if column is not None and column.kind.has_numbers:
+            if column.kind.family in ("mixed", "json"):
+                value = value._replace(is_number=False, problem=f"{_why(layout, column)}. {_remedy(layout, column)}")
+            else:
+                value = value._replace(is_number=True)
         if column is not None and column.kind.family == "json" and name in layout.named:
             value = value._replace(json_column=name)
-        if len(rivals) + (name in METADATA_COLUMNS) > 1:
-            value = value._replace(ambiguity=_ambiguity(layout, name, rivals))
+
+        same_name = fields.get(fold(name), [])
+        if len(same_name) > 1 or (same_name and name in METADATA_COLUMNS):
+            value = value._replace(ambiguity=_ambiguity(layout, name, same_name))
         yield value
 
 
@@ -200,7 +221,7 @@ class _Scope(NamedTuple):
     tables: Mapping[str, list[_Value]]
     numeric_parameters: Collection[str]
     values: list[_Value]
-    """Innermost first."""
+    """The columns that are in scope, those of the innermost query first."""
 
     def extended(self, values: Iterable[_Value]) -> "_Scope":
         return self._replace(values=[*values, *self.values])
@@ -211,6 +232,7 @@ class _Scope(NamedTuple):
         for entry in node["cte_map"]["map"]:
             result = _renamed(scope.query(entry["value"]["query_node"]), entry["value"]["aliases"])
             scope = scope._replace(tables={**scope.tables, fold(entry["key"]): result})
+
         result = []
         if node["type"] == "SELECT_NODE":
             sources = scope.source(node["from_table"])
@@ -219,35 +241,46 @@ class _Scope(NamedTuple):
             scope = scope.extended([*sources, *result])
             scope.visit([node[key] for key in ("where_clause", "group_expressions", "having", "qualify")])
         else:
-            branches = [
-                scope.query(part) for part in node.get("children") or [node.get("left"), node.get("right")] if part
-            ]
-            groups: dict[str | int, list[_Value]] = {}
-            for position, value in chain.from_iterable(map(enumerate, branches)):
-                groups.setdefault(value.name if "BY_NAME" in node.get("setop_type", "") else position, []).append(value)
-            result = [_merged(values)._replace(name=values[0].name) for values in groups.values()]
+            result = scope.set_operation(node)
+
         for modifier in node["modifiers"]:
             scope.extended(result).visit({key: part for key, part in modifier.items() if key != "orders"})
             for order in modifier.get("orders", ()):
                 _refuse_order(scope.sort_keys(order["expression"], result))
         return result
 
+    def set_operation(self, node: Node) -> list[_Value]:
+        """Check a query that combines others, such as UNION, and return its result columns."""
+        operands = node.get("children") or [node.get("left"), node.get("right")]
+        branches = [self.query(operand) for operand in operands if operand]
+        is_by_name = "BY_NAME" in node.get("setop_type", "")
+
+        columns: dict[str | int, list[_Value]] = {}
+        for branch in branches:
+            for position, value in enumerate(branch):
+                columns.setdefault(value.name if is_by_name else position, []).append(value)
+        return [_merged(values)._replace(name=values[0].name) for values in columns.values()]
+
     def sort_keys(self, expression: Node, result: list[_Value]) -> list[_Value]:
         """Return what an item of ORDER BY refers to: all result columns, one by position or name, or an expression."""
         if expression["class"] == "STAR":
             return result
-        if (position := expression.get("literal", {}).get("text", "")).isdecimal():
+        position = expression.get("literal", {}).get("text", "")
+        if position.isdecimal():
             return result[int(position) - 1 : int(position)]
-        return [(self.extended(result) if expression["class"] == "COLUMN_REF" else self).value(expression)]
+        scope = self.extended(result) if expression["class"] == "COLUMN_REF" else self
+        return [scope.value(expression)]
 
     def source(self, source: Node) -> list[_Value]:
+        """Check an item of FROM, and return its columns."""
         if source["type"] == "JOIN":
             left = self.source(source["left"])
             both = left + self.extended(left).source(source["right"])
             self.extended(both).visit(source["condition"])
             for name in map(fold, source["using_columns"]):
-                _refuse_comparison("EQUAL", [_unambiguous(one) for one in both if one.name == name])
+                _refuse_comparison("EQUAL", [_unambiguous(column) for column in both if column.name == name])
             return both
+
         values: list[_Value] = []
         if source["type"] == "BASE_TABLE":
             values = self.tables.get(fold(source["table_name"]), [])
@@ -262,6 +295,7 @@ class _Scope(NamedTuple):
             self.extended(values).visit([source["aggregates"], source["pivots"]])
         else:
             self.visit(source.get("function") or source.get("values"))
+
         table = fold(source.get("alias") or source.get("table_name", ""))
         return [value._replace(table=table) for value in _renamed(values, source.get("column_name_alias", ()))]
 
@@ -270,12 +304,13 @@ class _Scope(NamedTuple):
         if item["class"] != "STAR":
             name = item["alias"] or item.get("column_names", [""])[-1]
             return [self.value(item)._replace(name=fold(name), table="")]
-        replaced = {fold(one["key"]): self.value(one["value"]) for one in item["replace_list"]}
-        renamed = {fold(one["key"]["column"]): fold(one["value"]) for one in item["rename_list"]}
+
+        replaced = {fold(entry["key"]): self.value(entry["value"]) for entry in item["replace_list"]}
+        renamed = {fold(entry["key"]["column"]): fold(entry["value"]) for entry in item["rename_list"]}
         return [
-            replaced.get(one.name, one)._replace(name=renamed.get(one.name, one.name))
-            for one in sources
-            if fold(item["relation_name"]) in ("", one.table) and one.name not in map(fold, item["exclude_list"])
+            replaced.get(column.name, column)._replace(name=renamed.get(column.name, column.name))
+            for column in sources
+            if fold(item["relation_name"]) in ("", column.table) and column.name not in map(fold, item["exclude_list"])
         ]
 
     def visit(self, tree: Any) -> list[_Value]:
@@ -304,24 +339,34 @@ class _Scope(NamedTuple):
                 result = self.query(node["subquery"]["node"])[:1]
                 if node["child"]:
                     _refuse_comparison(node["comparison_type"], [self.value(node["child"]), *result])
-                return _merged(result) if node["subquery_type"] == "SCALAR" else _Value()
+                if node["subquery_type"] == "SCALAR":
+                    return _merged(result)
+                return _Value()
             case "FUNCTION" | "WINDOW":
                 return self.call(node)
         return self.operation(node)
 
     def call(self, node: Node) -> _Value:
-        name, arguments = node["function_name"].lower(), self.visit(node["arguments"])
+        """Check a function call."""
+        name = node["function_name"].lower()
+        arguments = self.visit(node["arguments"])
         self.visit([part for key, part in node.items() if key != "arguments"])
+
         _refuse_order(arguments[ORDERED_ARGUMENTS.get(name, slice(0))])
         if not name.startswith(("json", "to_json", "from_json", "->")):
-            _refuse_json([one for one in arguments if one.is_member or name in LIST_FUNCTIONS])
-        return _merged(arguments[:1]) if name in SELECTING else _Value(is_number=name in NUMERIC)
+            _refuse_json([argument for argument in arguments if argument.is_member or name in LIST_FUNCTIONS])
+        if name in SELECTING:
+            return _merged(arguments[:1])
+        return _Value(is_number=name in NUMERIC)
 
     def operation(self, node: Node) -> _Value:
+        """Check an operator, a cast or a CASE expression."""
         values = self.visit(list(node.values()))
         if node["type"] in ("ARRAY_EXTRACT", "STRUCT_EXTRACT", "ARRAY_SLICE") and values[0].json_column:
-            _refuse_json(values[:1] if any(value.is_number for value in values[1:]) else [])  # JSON counts from 0
+            if any(value.is_number for value in values[1:]):  # Indexes start at 0 in JSON, but at 1 in a list.
+                _refuse_json(values[:1])
             return values[0]._replace(is_member=True)
+
         if node["class"] not in ("CAST", "LAMBDA"):
             _refuse_json([value for value in values if value.is_member])
         if node["type"].startswith("COMPARE_"):
@@ -334,9 +379,17 @@ class _Scope(NamedTuple):
         return _Value()
 
     def column(self, path: list[str]) -> _Value:
-        qualified = next((one for one in self.values if [one.table, one.name] == path[:2]), None)
-        value = _unambiguous(qualified or next((one for one in self.values if one.name == path[0]), _Value()))
-        return value._replace(is_member=True) if value.json_column and len(path) > 1 + bool(qualified) else value
+        """Resolve a name such as `amount`, `orders.amount` or `address.city`."""
+        value = next((column for column in self.values if [column.table, column.name] == path[:2]), None)
+        members = path[2:]
+        if value is None:
+            value = next((column for column in self.values if column.name == path[0]), _Value())
+            members = path[1:]
+
+        value = _unambiguous(value)
+        if value.json_column and members:
+            return value._replace(is_member=True)
+        return value
 
 
 def _unambiguous(value: _Value) -> _Value:

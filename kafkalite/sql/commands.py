@@ -36,6 +36,7 @@ POLICIES: Final = ("raise", "skip", "dead_letter")
 T = TypeVar("T")
 
 MAX_CLAIMS: Final = 5
+"""How often a statement tries to claim a query that a runner keeps taking back."""
 QUERY_OPTIONS: Final = ("on_error", "dead_letter")
 QUERY_ID: Final = re.compile(r"[A-Za-z0-9._-]+")
 DEAD_LETTER_HEADER_BYTES: Final = 8192
@@ -52,11 +53,26 @@ def show_queries(store: Store) -> list[dict[str, Any]]:
     rows = []
     for _, definition in sorted(Catalog(store).queries.items()):
         checkpoint = catalog.last_checkpoint(store, definition)
-        error = None if checkpoint is None else checkpoint.error
-        row: dict[str, Any] = {"name": definition.name, "status": "failed" if error else "ok" if checkpoint else "new"}
-        row |= {"source": definition.sources[0], "target": definition.target, "lag": lag_of(store, definition)}
-        row |= {name: 0 if checkpoint is None else checkpoint.counts.get(name, 0) for name in COUNTS}
-        rows.append(row | {"error": error, "sql": definition.sql})
+        if checkpoint is None:
+            status = "new"
+            error = None
+            counts = {}
+        else:
+            status = "failed" if checkpoint.error else "ok"
+            error = checkpoint.error
+            counts = checkpoint.counts
+
+        row = {
+            "name": definition.name,
+            "status": status,
+            "source": definition.sources[0],
+            "target": definition.target,
+            "lag": lag_of(store, definition),
+            **{name: counts.get(name, 0) for name in COUNTS},
+            "error": error,
+            "sql": definition.sql,
+        }
+        rows.append(row)
     return rows
 
 
@@ -66,7 +82,7 @@ def lag_of(store: Store, definition: Definition) -> int | None:
         ranges = offset_ranges(store.topic(definition.sources[0], create=False))
     except UnknownTopicError:
         return None
-    lags = {one.partition: one.lag or 0 for one in committed_offsets(store, definition)}
+    lags = {progress.partition: progress.lag or 0 for progress in committed_offsets(store, definition)}
     return sum(lags.get(partition, len(offsets)) for partition, offsets in ranges.items())
 
 
@@ -83,23 +99,44 @@ class Creation:
         assert isinstance(statement.body, Select)
         if statement.body.limit is not None:
             raise UnsupportedError("LIMIT is not supported in a persistent query: stop the query when its lag is 0")
-        self._store, self._statement, self._handles = store, statement, handles
-        options, is_insert = statement.options, statement.kind == "INSERT"
+        self._store = store
+        self._statement = statement
+        self._handles = handles
         self._target = _topic_name(store, statement.name)
-        self._settings = _topic_settings(store, statement, self._target, (*QUERY_OPTIONS, *["query_id"] * is_insert))
-        literals, now = as_literals(parameters), current_time()
+
+        is_insert = statement.kind == "INSERT"
+        allowed_options = (*QUERY_OPTIONS, "query_id") if is_insert else QUERY_OPTIONS
+        self._settings = _topic_settings(store, statement, self._target, allowed_options)
+        literals = as_literals(parameters)
+        now = current_time()
         self._plan = plan = self._plan_of(statement.body, literals, now)
-        name = options.get("query_id", f"insert_{self._target}_from_{plan.source.name}") if is_insert else self._target
+
+        options = statement.options
+        name = self._target
+        if is_insert:
+            name = options.get("query_id", f"insert_{self._target}_from_{plan.source.name}")
         if "query_id" in options and not QUERY_ID.fullmatch(name):
             raise ConfigError(f"query_id={name!r} is not valid: use a-z A-Z 0-9 . _ -")
         on_error, dead_letter = _error_policy(options, name)
-        sources = list(dict.fromkeys(topic.name for topic in plan.topics.values()))
-        typed = [topic.name for topic in plan.topics.values() if topic.needs_handle]
         self.definition = Definition(
-            name, secrets.token_hex(6), statement.kind, sql.strip(), statement.body, literals, now, sources,
-            self._target, on_error, dead_letter, {}, typed, plan.source.is_compacted, plan.source.raw.end_offsets(),
+            name=name,
+            id=secrets.token_hex(6),
+            kind=statement.kind,
+            sql=sql.strip(),
+            select=statement.body,
+            parameters=literals,
+            now=now,
+            sources=list(dict.fromkeys(topic.name for topic in plan.topics.values())),
+            target=self._target,
+            on_error=on_error,
+            dead_letter=dead_letter,
+            types={},
+            typed=[topic.name for topic in plan.topics.values() if topic.needs_handle],
+            reads_table=plan.source.is_compacted,
+            end_offsets=plan.source.raw.end_offsets(),
             clears_target=False,
-        )  # fmt: skip
+        )
+
         self._check_kind()
         is_table = plan.is_updating or (plan.is_aggregated and statement.kind != "STREAM")
         self._policy = _policy(self._settings, is_table=is_table, is_windowed=plan.window is not None)
@@ -109,7 +146,9 @@ class Creation:
             return Interruptible(database)(lambda: Plan(database, self._store, select, literals, now, self._handles))
 
     def _check_kind(self) -> None:
-        plan, kind = self._plan, self._statement.kind
+        """Raise unless the statement, the query's result and the target agree on being a stream or a table."""
+        plan = self._plan
+        kind = self._statement.kind
         if kind == "STREAM" and plan.is_updating:
             reason = "has groups" if plan.is_aggregated else f"reads the compacted topic {plan.source.name!r}"
             raise UnsupportedError(f"the query {reason}, so later rows replace earlier ones: use CREATE TABLE")
@@ -118,10 +157,15 @@ class Creation:
                 "the query has no groups and reads a stream, so its result is a stream: use CREATE STREAM. For the "
                 "latest row of each key, create a compacted topic and INSERT INTO it"
             )
+
         target = catalog.existing(self._store, self._target)
-        policy = (self._settings if target is None else target.settings).get("cleanup_policy")
-        is_compacted = None if policy is None else "compact" in policy
-        if is_compacted is False and (plan.is_updating or kind == "TABLE"):
+        settings = self._settings if target is None else target.settings
+        policy = settings.get("cleanup_policy")
+        if policy is None:  # The target will be created with the policy that the query needs.
+            return
+
+        is_compacted = "compact" in policy
+        if not is_compacted and (plan.is_updating or kind == "TABLE"):
             raise UnsupportedError(
                 f"later rows of this query replace earlier ones, but the topic {self._target!r} is not compacted: use "
                 f"another target, or `kafkalite topic alter` to set cleanup.policy=compact"
@@ -134,17 +178,20 @@ class Creation:
         return _despite_runners(self._execute)
 
     def _execute(self) -> str:
-        store, name = self._store, self.definition.name
+        store = self._store
+        name = self.definition.name
         store.producer().close()  # raises if the store is read-only
         before = Catalog(store)
         if (message := self._unchanged(before)) is not None:
             return message
         if name.lower() in before.queries:
             self._checked(before)  # an invalid statement must not disturb the running query
+
         with QueryClaim(store, name) as claim:
             current = Catalog(store)
             if (message := self._unchanged(current)) is not None:
                 return message
+
             definition, compiled = self._checked(current)
             target = self._create_topics(definition, compiled.output.copied_formats)
             records: dict[bytes, bytes | None] = {catalog.key_of(name): msgspec.json.encode(definition)}
@@ -152,8 +199,10 @@ class Creation:
                 records |= catalog.columns_record(target, compiled.target_columns(), is_fixed=False)
             _write(store, claim, records)
         self.definition = definition
-        if (old := current.queries.get(name.lower())) is not None and old.id != definition.id:
+        old = current.queries.get(name.lower())
+        if old is not None and old.id != definition.id:
             _delete_progress(store, old)
+
         if definition.revision:
             return f"Replaced the query {name}. It continues at the same offsets."
         message = f"Created the query {name}. Run it with `kafkalite sql STORE --run` or `kafkalite serve --sql`."
@@ -169,6 +218,7 @@ class Creation:
             return None
         if self._statement.if_exists == "fail" and new.kind != "INSERT":
             raise QueryError(f"the query {old.name!r} already exists: use CREATE OR REPLACE, IF NOT EXISTS, or DROP it")
+
         is_same = self._is_same(old)
         if new.kind == "INSERT" and not is_same:
             raise QueryError(
@@ -176,6 +226,7 @@ class Creation:
                 f"again:\n    {old.sql}\nTo run both, name this one: INSERT INTO {self._statement.name} WITH (query_id "
                 f"= 'name') SELECT …. To start over, first run DROP QUERY \"{old.name}\""
             )
+
         has_same_options = (old.on_error, old.dead_letter) == (new.on_error, new.dead_letter)
         if self._statement.if_exists == "keep" or (is_same and has_same_options):
             self.definition = old
@@ -193,18 +244,25 @@ class Creation:
 
     def _checked(self, current: Catalog) -> tuple[Definition, Compiled]:
         """Return the definition to store, and its compiled form. Raise if the query cannot run."""
-        store, new = self._store, self.definition
+        store = self._store
+        new = self.definition
         old = current.queries.get(new.name.lower())
-        _check_no_cycle(new, [one for one in current.queries.values() if one is not old])
+        _check_no_cycle(new, [query for query in current.queries.values() if query is not old])
         checkpoint = None if old is None else catalog.last_checkpoint(store, old)
         if old is None:
             new = msgspec.structs.replace(new, clears_target=self._is_reusing_table(current))
         else:
             kept = {"name": old.name, "id": old.id, "now": old.now, "clears_target": old.clears_target}
             new = msgspec.structs.replace(new, **kept, revision=old.revision + 1)
-        types = {} if old is None or checkpoint is None else old.types | checkpoint.types
+
+        types: Types = {}
+        if old is not None and checkpoint is not None:
+            types = old.types | checkpoint.types
         compiled = Compiled(store, new, types, self._handles, **self._settings)
-        reason = None if old is None or checkpoint is None else self._state_mismatch(old, compiled, types)
+
+        reason = None
+        if old is not None and checkpoint is not None:
+            reason = self._state_mismatch(old, compiled, types)
         if reason is not None and checkpoint is not None and checkpoint.counts.get("read"):
             raise QueryError(
                 f"the state of the query {new.name!r} does not fit the new text: {reason}. DROP it and create it "
@@ -216,24 +274,27 @@ class Creation:
 
     def _is_reusing_table(self, current: Catalog) -> bool:
         """Return whether the target has rows of a dropped query. Raise if it has other records."""
-        target, kind = catalog.existing(self._store, self._target), self._statement.kind
+        target = catalog.existing(self._store, self._target)
+        kind = self._statement.kind
         if kind == "INSERT" or target is None or not any(offset_ranges(target).values()):
             return False
         entry = current.columns(target)
         is_result = entry is not None and not entry["fixed"] and not entry["imported"]
-        if not is_result or any(one.target == target.name for one in current.queries.values()):
+        if not is_result or any(query.target == target.name for query in current.queries.values()):
             raise QueryError(f"the topic {target.name!r} already has records: choose another name, or use INSERT INTO")
         return kind == "TABLE"
 
     def _state_mismatch(self, old: Definition, new: Compiled, types: Types) -> str | None:
         """Return why the new query cannot continue with the state and the offsets of the old one, if it cannot."""
-        if len({(one.sources[0], one.kind, one.reads_table) for one in (old, self.definition)}) > 1:
+        if len({(query.sources[0], query.kind, query.reads_table) for query in (old, self.definition)}) > 1:
             return "its source or its kind has changed"
         if self._is_same(old, "try_cast"):
             return None
-        before = Compiled(self._store, old, types, self._handles) if self._old_plan(old).is_aggregated else None
-        groups = [one and one.pipeline.aggregation and one.pipeline.aggregation.signature for one in (before, new)]
-        if groups[0] != groups[1]:
+
+        old_signature = None
+        if self._old_plan(old).is_aggregated:
+            old_signature = _state_signature(Compiled(self._store, old, types, self._handles))
+        if old_signature != _state_signature(new):
             return "only the select list and HAVING can change, and only if they use the same aggregates"
         if new.plan.source.is_compacted and not new.plan.is_aggregated:
             return "the rows that it has written would no longer be those of the query"
@@ -245,21 +306,33 @@ class Creation:
         settings = {"partitions": source.partition_count, "max_message_bytes": size, **formats, **self._settings}
         settings["cleanup_policy"] = self._policy
         if definition.dead_letter is not None:
-            room = {"max_message_bytes": size + DEAD_LETTER_HEADER_BYTES}
-            letters = catalog.open_or_create(self._store, definition.dead_letter, **room)
+            letter_settings = {"max_message_bytes": size + DEAD_LETTER_HEADER_BYTES}
+            letters = catalog.open_or_create(self._store, definition.dead_letter, **letter_settings)
             check_target(letters.name, letters.settings, {source.name: source.settings})
         return catalog.open_or_create(self._store, definition.target, **settings)
+
+
+def _state_signature(compiled: Compiled) -> object:
+    """Return a value that is equal for queries whose groups have the same state, or None if there are no groups."""
+    aggregation = compiled.pipeline.aggregation
+    if aggregation is None:
+        return None
+    return aggregation.signature
 
 
 def _error_policy(options: Mapping[str, str], name: str) -> tuple[str, str | None]:
     """Return `on_error` and the dead letter topic. A topic implies the policy, as for workers."""
     topic = options.get("dead_letter")
-    on_error = options.get("on_error", "raise" if topic is None else "dead_letter").lower()
+    default = "raise" if topic is None else "dead_letter"
+    on_error = options.get("on_error", default).lower()
     if on_error not in POLICIES:
         raise ConfigError(f"on_error={on_error!r} is not valid: use one of {', '.join(POLICIES)}")
     if topic is not None and on_error != "dead_letter":
         raise ConfigError(f"on_error={on_error!r} sends nothing to dead_letter={topic!r}: omit one of them")
-    return on_error, (topic or f"{name[: catalog.MAX_NAME_CHARACTERS]}.dlq") if on_error == "dead_letter" else None
+
+    if on_error != "dead_letter":
+        return on_error, None
+    return on_error, topic or f"{name[: catalog.MAX_NAME_CHARACTERS]}.dlq"
 
 
 def _topic_settings(store: Store, statement: Create, topic: str, others: Sequence[str]) -> dict[str, Any]:
@@ -281,7 +354,9 @@ def _topic_settings(store: Store, statement: Create, topic: str, others: Sequenc
             raise UnsupportedError(
                 f"WITH ({name} = {value!r}) is not supported: use {SPELLINGS.get(f'{name}=', valid)}"
             )
+
     if settings and statement.if_exists != "keep":
+        # Opening an existing topic with other settings raises an error.
         with suppress(UnknownTopicError):
             store.topic(topic, create=False, **settings)
     return settings
@@ -290,7 +365,13 @@ def _topic_settings(store: Store, statement: Create, topic: str, others: Sequenc
 def _policy(settings: Mapping[str, Any], *, is_table: bool, is_windowed: bool = False) -> str:
     """Return the cleanup policy of a new topic. As in ksqlDB, retention removes old windows, but not other rows."""
     limits = [name for name in ("retention_ms", "retention_bytes") if settings.get(name, -1) != -1]
-    default = "delete" if not is_table else "compact,delete" if is_windowed and limits else "compact"
+    if not is_table:
+        default = "delete"
+    elif is_windowed and limits:
+        default = "compact,delete"
+    else:
+        default = "compact"
+
     policy: str = settings.get("cleanup_policy", default)
     if limits and "delete" not in policy:
         raise ConfigError(
@@ -303,10 +384,16 @@ def _policy(settings: Mapping[str, Any], *, is_table: bool, is_windowed: bool = 
 def _check_no_cycle(new: Definition, others: Sequence[Definition]) -> None:
     if new.dead_letter == new.target:
         raise ConfigError(f"dead_letter={new.dead_letter!r} is the query's target: use a different topic")
-    reached, size = {new.target, new.dead_letter}, 0
-    while size < len(reached):
-        size = len(reached)
-        reached |= {name for one in others if one.sources[0] in reached for name in (one.target, one.dead_letter)}
+
+    # Find all topics that the query's results reach, directly or through other queries.
+    reached = {new.target, new.dead_letter}
+    previous_size = 0
+    while previous_size < len(reached):
+        previous_size = len(reached)
+        for query in others:
+            if query.sources[0] in reached:
+                reached |= {query.target, query.dead_letter}
+
     if new.sources[0] in reached:
         raise ConfigError(f"the query would read its own results from {new.sources[0]!r}: write to another topic")
 
@@ -336,14 +423,18 @@ def _write(store: Store, claim: QueryClaim, records: Mapping[bytes, bytes | None
 def declare(store: Store, statement: Create) -> str:
     """Store the columns of a topic, and create the topic if it is missing. Return a message."""
     assert isinstance(statement.body, str)
-    name, is_table = _topic_name(store, statement.name), statement.kind == "TABLE"
-    settings, types = _topic_settings(store, statement, name, ()), declared_types(statement.body)
+    name = _topic_name(store, statement.name)
+    is_table = statement.kind == "TABLE"
+    settings = _topic_settings(store, statement, name, ())
+    types = declared_types(statement.body)
+
     settings = {"partitions": 1, **settings, "cleanup_policy": _policy(settings, is_table=is_table)}
     is_valid = ("compact" in settings["cleanup_policy"]) == is_table
     topic = catalog.open_or_create(store, name, **settings) if is_valid else None
     if topic is None or ("compact" in topic.settings["cleanup_policy"]) != is_table:
         what = "not compacted, so it is a stream: use CREATE STREAM" if is_table else "compacted: use CREATE TABLE"
         raise QueryError(f"the topic {name!r} is {what}")
+
     current = Catalog(store)
     record = catalog.columns_record(topic, types, is_fixed=True)
     if current.is_declared(topic):
@@ -351,6 +442,7 @@ def declare(store: Store, statement: Create) -> str:
             raise QueryError(f"the columns of {name!r} are already declared: use CREATE OR REPLACE, or IF NOT EXISTS")
         if statement.if_exists == "keep":
             return f"The columns of {name} are already declared."
+
     _check_state_keeps_types(store, current, name, types)
     catalog.catalog_topic(store).append_many(list(record.values()), keys=list(record))
     return f"Declared the columns of {name}."
@@ -360,9 +452,12 @@ def _check_state_keeps_types(store: Store, current: Catalog, topic: str, types: 
     """Raise if a query has aggregated a column of this topic with another type."""
     declared = {name.lower(): kind for name, kind in types.items()}
     for definition in current.queries.values():
-        checkpoint = catalog.last_checkpoint(store, definition) if topic in definition.sources else None
-        if checkpoint is None or len(catalog.read_latest(store, definition.state_topic)) == 1:
+        if topic not in definition.sources:
             continue
+        checkpoint = catalog.last_checkpoint(store, definition)
+        if checkpoint is None or len(catalog.read_latest(store, definition.state_topic)) == 1:  # only the checkpoint
+            continue
+
         words = set(re.findall(r"\w+", definition.select.text.lower()))
         for name, kind in checkpoint.types.get(topic, {}).items():
             if set(re.findall(r"\w+", name.lower())) <= words and declared.get(name.lower(), kind) != kind:
@@ -378,33 +473,44 @@ def _check_state_keeps_types(store: Store, current: Catalog, topic: str, types: 
 def drop(store: Store, statement: Drop) -> str:
     """Remove a query or, for a topic, its declared columns and the queries that write to it. Return a message."""
     store.producer().close()  # raises if the store is read-only
-    current, name = Catalog(store), statement.name.lower()
-    topic = None if statement.kind == "QUERY" else catalog.existing(store, _topic_name(store, statement.name))
-    dropped = [
-        one
-        for key, one in current.queries.items()
-        if key == name or (statement.kind != "QUERY" and one.target == (topic.name if topic else statement.name))
-    ]
+    current = Catalog(store)
+    topic = None
+    target = None
+    if statement.kind != "QUERY":
+        topic = catalog.existing(store, _topic_name(store, statement.name))
+        target = topic.name if topic else statement.name
+    name = statement.name.lower()
+    dropped = [query for key, query in current.queries.items() if key == name or query.target == target]
+
     is_declared = topic is not None and current.is_declared(topic)
     if topic is not None and (statement.deletes_topic or is_declared):
-        for one in current.queries.values():
-            if topic.name in one.sources and one not in dropped:
-                raise QueryError(f'the query {one.name!r} reads {topic.name!r}: first run DROP QUERY "{one.name}"')
-    done = [
-        f"Dropped the query {one.name}." for one in dropped if _despite_runners(partial(_drop_query, store, one.name))
-    ]
+        _check_no_readers(topic.name, [query for query in current.queries.values() if query not in dropped])
+
+    messages = []
+    for query in dropped:
+        existed = _despite_runners(partial(_drop_query, store, query.name))
+        if existed:
+            messages.append(f"Dropped the query {query.name}.")
     if topic is not None and (is_declared or (statement.deletes_topic and current.columns(topic))):
         catalog.catalog_topic(store).append(None, key=KEY_PREFIX + topic.name.encode())
-        done += [f"Dropped the columns of {topic.name}."] * is_declared
+        if is_declared:
+            messages.append(f"Dropped the columns of {topic.name}.")
     if topic is not None and statement.deletes_topic:
         store.delete_topic(topic.name)
-        done.append(f"Deleted the topic {topic.name}.")
-    elif topic is not None and done:
-        done.append("The topic keeps its records.")
-    if not done and not statement.may_be_missing:
+        messages.append(f"Deleted the topic {topic.name}.")
+    elif topic is not None and messages:
+        messages.append("The topic keeps its records.")
+
+    if not messages and not statement.may_be_missing:
         hint = "SHOW QUERIES lists the queries" if topic is None else "to delete the topic, add DELETE TOPIC"
         raise QueryError(f"there is no query and no declaration named {statement.name!r}: {hint}")
-    return " ".join(done) or f"There is nothing named {statement.name} to drop."
+    return " ".join(messages) or f"There is nothing named {statement.name} to drop."
+
+
+def _check_no_readers(topic: str, queries: Sequence[Definition]) -> None:
+    for query in queries:
+        if topic in query.sources:
+            raise QueryError(f'the query {query.name!r} reads {topic!r}: first run DROP QUERY "{query.name}"')
 
 
 def _drop_query(store: Store, name: str) -> bool:

@@ -67,7 +67,9 @@ class Interruptible:
         errors = [table.error for table in self.tables if table.error]
         for table in self.tables:
             table.error = None
-        return errors[0] if errors else None
+        if errors:
+            return errors[0]
+        return None
 
     def _result(self, thread: ThreadPoolExecutor, call: Callable[[], T]) -> T:
         running = thread.submit(call)
@@ -79,6 +81,7 @@ class Interruptible:
                 for connection in self._connections:
                     connection.interrupt()
                 wait([running], POLL_SECONDS)
+
         try:
             return running.result()
         finally:

@@ -28,7 +28,7 @@ class Input:
     """The columns of a topic, and the decoding of those that a query uses.
 
     Attributes:
-        relation: The name of the view that has the undecorated Arrow columns.
+        relation: The name of the view that has the Arrow columns, before they are converted to their SQL types.
         is_provisional: Whether the topic had no value yet from which to infer columns.
         placeholders: Columns that the query names, and that are null while the input is provisional.
     """
@@ -49,10 +49,14 @@ class Input:
         self.is_provisional = known is None and not topic.has_values()
         self.placeholders: list[str] = []
         self.layout = topic.layout(words, known)
-        self._database, self._words = database, words
+        self._database = database
+        self._words = words
         self._named = {word.lower() for word in words} | set(POSITION)
-        self._has_star, self._is_pinned = has_star, is_pinned
-        if is_pinned and known is None and (has_star or self.layout.named):  # the types are about to be stored
+        self._has_star = has_star
+        self._is_pinned = is_pinned
+
+        # The types are about to be stored, so they come from all records instead of a sample.
+        if is_pinned and known is None and (has_star or self.layout.named):
             topic.scan_fields(self.layout, None if has_star else self.layout.named)
         self._viewed: tuple[object, int] | None = None
 
@@ -68,7 +72,9 @@ class Input:
 
     def reset(self, known: Mapping[str, str] | None = None) -> None:
         """Return to these column types, or infer them again."""
-        self.layout, self.is_provisional, self.placeholders = self.topic.layout(self._words, known), False, []
+        self.layout = self.topic.layout(self._words, known)
+        self.is_provisional = False
+        self.placeholders = []
 
     def decode(self, chunk: Chunk) -> tuple[pa.Table, dict[int, str]]:
         """Return a chunk as a table in which unused columns are null, and why records do not fit, by index.
@@ -76,16 +82,21 @@ class Input:
         Raises:
             QueryError: A record cannot be read, and the query does not use `_error`.
         """
-        layout, version = self.layout, None
+        layout = self.layout
+        version = None
         while version != layout.version:  # a new column may be one that the query uses
             version = layout.version
             names = [name for name in layout.schema.names if self._has_star or name.lower() in self._named]
             batch, invalid, unreadable = layout.read(chunk, names, find_fields=self._has_star, pinned=self._is_pinned)
+
         if unreadable and "_error" not in self._named and (self._is_pinned or not self._has_star):
             index = min(unreadable)
             raise QueryError(f"cannot read {record_name(self.topic.name, chunk, index)}: {unreadable[index]}")
+
         used = dict(zip(names, batch.columns, strict=True))
-        arrays = [used[one.name] if one.name in used else pa.nulls(len(batch), one.type) for one in layout.schema]
+        arrays = [
+            used[field.name] if field.name in used else pa.nulls(len(batch), field.type) for field in layout.schema
+        ]
         return pa.table(arrays, schema=layout.schema), invalid | unreadable
 
     def register(self, table: pa.Table) -> None:
@@ -131,33 +142,40 @@ class JoinedTable:
         if self.input.is_provisional and self.input.topic.has_values():
             self.input.reset()
         is_changed = False
-        while self.input.is_changed or not self._applied():
+        while self.input.is_changed or not self._apply_new_records():
             is_changed |= self.input.is_changed
             self.create()
         return is_changed
 
-    def _applied(self) -> bool:
+    def _apply_new_records(self) -> bool:
         """Apply the new records. Return False if the table has to be loaded again."""
-        stream, table, topic = self._stream, quoted(self._table), self.input.topic
+        stream = self._stream
+        table = quoted(self._table)
+        topic = self.input.topic
         is_loading = not stream.positions
+
         try:
             for chunk in stream.catch_up():
                 keys = pa.table({"partition": chunk.partitions, "key": pa.array(chunk.columns.keys, pa.binary())})
                 self.input.register(keys)
                 changed = f"FROM {quoted(self.input.relation)}"
                 self._database.execute(f'DELETE FROM {table} WHERE (_partition, "#key") IN ({changed})')
+
                 for rows in latest([chunk]):
                     decoded, invalid = self.input.decode(rows)
                     if self.input.is_changed:
                         return False
-                    self.warnings += [f"{record_name(topic.name, rows, at)}: {why}" for at, why in invalid.items()][:1]
+                    if invalid:
+                        index, reason = next(iter(invalid.items()))
+                        self.warnings.append(f"{record_name(topic.name, rows, index)}: {reason}")
                     self.input.register(decoded.append_column("#key", pa.array(rows.columns.keys, pa.binary())))
                     self._database.execute(f"INSERT INTO {table} {changed}")
-        except OffsetOutOfRangeError:  # retention
+        except OffsetOutOfRangeError:  # Retention may have removed records that were not read yet.
             starts = topic.raw.beginning_offsets()
             if all(stream.positions.get(partition, -1) >= start for partition, start in starts.items()):
                 raise
             return False
+
         is_complete = is_loading or not stream.may_have_missed_tombstone
         stream.may_have_missed_tombstone = False
         return is_complete

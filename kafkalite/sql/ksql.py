@@ -85,14 +85,16 @@ def check_tokens(tokens: Sequence[str]) -> None:
     """Raise `QueryError` for the expressions of ksqlDB that DuckDB would accept with another meaning."""
     padded = ["", *tokens, "", "", "", ""]
     for index, word in enumerate(tokens):
-        left, _, right, after, comma, second = padded[index : index + 6]
+        left, _, right, after, comma, second = padded[index : index + 6]  # the tokens around `word`
         if word == "->*" or (word == "->" and after != "(" and FIELD_NAME.fullmatch(right)):
-            owner, field = left if FIELD_NAME.fullmatch(left) else "…", "*" if word == "->*" else right
+            owner = left if FIELD_NAME.fullmatch(left) else "…"
+            field = "*" if word == "->*" else right
             raise QueryError(
                 f"{owner}->{field} is not supported: write {owner}.{field} for a declared STRUCT, or "
                 f"{owner}->>'{field.strip(QUOTES)}' for JSON. For a path in a column, use json_extract(value, path); "
                 "for a lambda, `lambda x: …`"
             )
+
         is_literal_first = right == "(" and after.startswith("'") and comma == ","
         if word.lower().startswith("regexp_extract") and is_literal_first and FIELD_NAME.fullmatch(second):
             raise QueryError(
@@ -103,9 +105,13 @@ def check_tokens(tokens: Sequence[str]) -> None:
 
 def spelling_hint(message: str) -> str | None:
     """Return what to write instead, if an error of DuckDB is about one of ksqlDB's names."""
-    found = MISSING_NAME.search(message.partition("\n")[0])
-    name = (found[1] or found[2]) if found else ""
-    return f"For ksqlDB's {name.upper()}, use {SPELLINGS[name.lower()]}" if name.lower() in SPELLINGS else None
+    missing = MISSING_NAME.search(message.partition("\n")[0])
+    if missing is None:
+        return None
+    name = missing[1] or missing[2]
+    if name.lower() not in SPELLINGS:
+        return None
+    return f"For ksqlDB's {name.upper()}, use {SPELLINGS[name.lower()]}"
 
 
 def uses_offsets(tree: Node | None) -> bool:
@@ -127,12 +133,16 @@ def expanded(database: duckdb.DuckDBPyConnection, tree: Any, is_table: Mapping[s
     if not isinstance(tree, dict) or not uses_offsets(tree):
         return tree
     if tree.get("type") == "SELECT_NODE":
-        source, tree = tree["from_table"], tree | {"select_list": with_aliases(database, tree["select_list"])}
+        source = tree["from_table"]
+        tree = tree | {"select_list": with_aliases(database, tree["select_list"])}
     if "class" not in tree or not _is_by_offset(tree):
         return {key: expanded(database, part, is_table, source) for key, part in tree.items()}
-    name, tables = tree["function_name"].lower(), list(_joined(source))
-    topics = [one for one in tables if one.get("table_name", "").lower() in is_table]
-    topics = [one for one in topics if len(tables) == 1 or not is_table[one["table_name"].lower()]]
+
+    name = tree["function_name"].lower()
+    tables = list(_joined(source))
+    topics = [table for table in tables if table.get("table_name", "").lower() in is_table]
+    if len(tables) > 1:  # In a join, the offsets are those of the stream.
+        topics = [topic for topic in topics if not is_table[topic["table_name"].lower()]]
     if len(topics) != 1:
         raise UnsupportedError(
             f"{name} needs the offsets of exactly one stream that FROM names directly: use arg_{BY_OFFSET[name]}(x, "
@@ -142,24 +152,38 @@ def expanded(database: duckdb.DuckDBPyConnection, tree: Any, is_table: Mapping[s
 
 
 def _joined(source: Node | None) -> Iterator[Node]:
-    if source is not None:
-        yield from (*_joined(source["left"]), *_joined(source["right"])) if source["type"] == "JOIN" else [source]
+    """Yield the tables of a FROM clause."""
+    if source is None:
+        return
+    if source["type"] == "JOIN":
+        yield from _joined(source["left"])
+        yield from _joined(source["right"])
+    else:
+        yield source
 
 
 def _by_offset(database: duckdb.DuckDBPyConnection, call: Node, table: str) -> Node:
-    name, arguments = call["function_name"].lower(), [one["expression"] for one in call["arguments"]]
-    flags = [one.get("literal", {}).get("kind") == "BOOLEAN" and one["literal"]["text"] for one in arguments[1:]]
+    """Return the definition of a call of one of the aggregates `BY_OFFSET` over this table."""
+    name = call["function_name"].lower()
+    arguments = [argument["expression"] for argument in call["arguments"]]
+    literals = [argument.get("literal", {}) for argument in arguments[1:]]
+    flags = [literal["text"] if literal.get("kind") == "BOOLEAN" else None for literal in literals]
     if not arguments or flags not in ([], ["true"], ["false"]) or call["distinct"] or call["order_bys"]["orders"]:
         raise UnsupportedError(
             f"only {name}(x), and {name}(x, false) to include nulls, are supported: for several values, use "
             "list(x ORDER BY _offset) in a plain query"
         )
+
     rows = "FILTER (condition)" if flags == ["false"] else "FILTER (condition AND x IS NOT NULL)"
-    extreme, partition, last = BY_OFFSET[name], f"{table}._partition", f"o: {table}._offset, v: x"
+    extreme = BY_OFFSET[name]
+    partition = f"{table}._partition"
+    last = f"o: {table}._offset, v: x"
     text = f"""
         CASE WHEN min({partition}) {rows} = max({partition}) {rows} THEN ({extreme}({{{last}}}) {rows}).v
         ELSE ({extreme}({{t: {table}._timestamp, p: {partition}, {last}}}) {rows}).v END
     """
-    given = {("x",): arguments[0], ("condition",): call["filter"] or expression(database, "true")}
-    definition: Node = replace(expression(database, text), lambda part: given.get(tuple(part.get("column_names", ()))))
+    substitutes = {("x",): arguments[0], ("condition",): call["filter"] or expression(database, "true")}
+    definition: Node = replace(
+        expression(database, text), lambda part: substitutes.get(tuple(part.get("column_names", ())))
+    )
     return definition | {"alias": call["alias"]}

@@ -75,7 +75,8 @@ class Output(Protocol):
 class RowOutput:
     """Changes as `RowChange` objects."""
 
-    is_stored = merges_partitions = False
+    is_stored = False
+    merges_partitions = False
 
     def __init__(self) -> None:
         self._width = 0
@@ -114,10 +115,13 @@ class RecordOutput:
         self._needs_key = "compact" in settings["cleanup_policy"]
         self._max_bytes: int = settings["max_message_bytes"]
         self._max_future_ms = max_future_ms(settings)
-        names = {item["alias"].lower() for item in plan.node["select_list"]}
-        names |= {one["key"].lower() for item in plan.node["select_list"] for one in item.get("replace_list", ())}
+
+        items = plan.node["select_list"]
+        names = {item["alias"].lower() for item in items}
+        names |= {replacement["key"].lower() for item in items for replacement in item.get("replace_list", ())}
         is_moved = "_key" in names or partitions != plan.source.raw.partition_count
         self.merges_partitions = is_moved and not plan.is_stateful
+
         self.members: dict[str, str] = {}
         self._copied: set[str] = set()
         """The parts that are those of the source record."""
@@ -129,23 +133,34 @@ class RecordOutput:
             self._copied = set(PARTS)
             self._bind_formats(None, {}, None)
             return text_of(database, node | {"select_list": ids})
+
         names = database.sql(text_of(database, node)).columns
         parts = self._parts(database, node, names)
         if groups is not None and self._plan.window is not None and "_timestamp" not in parts:
+            # The record's timestamp is the start of its window, which is the last grouping expression.
             parts["_timestamp"] = expression(database, f'epoch_ms(greatest("#{groups.width - 1}", 0))')
         self._check_key(parts.get("_key"), groups)
-        self._copied = {name for name, part in parts.items() if groups is None and self._is_source_column(part, name)}
-        self._copied |= {"_timestamp"} - set(parts) if groups is None else set()
+
+        # Each part is either copied from the source record, or computed by the query.
+        self._copied = set()
+        if groups is None:
+            self._copied = {name for name, part in parts.items() if self._is_source_column(part, name)}
+            if "_timestamp" not in parts:
+                self._copied.add("_timestamp")
         computed = {name: part for name, part in parts.items() if name not in self._copied}
         table, *column = computed.get("_key", {}).get("column_names") or [""]
-        if column == ["_key"]:
+        if column == ["_key"]:  # The key of a joined table keeps its bytes too.
             computed["_key"] = expression(database, f"{quoted(table)}._key_bytes")
         uses_headers = any("_headers" in part.get("column_names", ()) for part in walk(parts.get("_headers")))
         self._header_bytes = to_bytes if uses_headers else str.encode
+
+        # The inner query returns the user's columns, then the computed parts, and then the ids.
         items = [*node["select_list"], *(part | {"alias": f"#{name}"} for name, part in computed.items()), *ids]
         query = text_of(database, node | {"select_list": items})
         types = [str(kind) for kind in database.sql(query).types]
         self._bind_formats(parts.get("_key"), dict(zip(computed, types[len(names) :], strict=False)), groups)
+
+        # The outer query converts those columns to the `PARTS`.
         columns = [f"c{number}" for number in range(len(types))]
         members = {name: number for number, name in enumerate(names) if name.lower() not in METADATA_COLUMNS}
         self.members = {name: types[number] for name, number in members.items()}
@@ -153,9 +168,12 @@ class RecordOutput:
             f"{string_literal(name)}, {JSON_MEMBERS.get(types[number], '{0}').format(columns[number])}"
             for name, number in members.items()
         )
-        selected = dict.fromkeys(PARTS, "NULL") | {"_value": f"encode(json_object({', '.join(pairs)})::VARCHAR)"}
-        selected |= {name: _part(name, columns[at], types[at]) for at, name in enumerate(computed, len(names))}
-        return f"SELECT {', '.join([*selected.values(), *columns[-len(ids) :]])} FROM ({query}) t({', '.join(columns)})"
+        selected = dict.fromkeys(PARTS, "NULL")
+        selected["_value"] = f"encode(json_object({', '.join(pairs)})::VARCHAR)"
+        for number, name in enumerate(computed, len(names)):
+            selected[name] = _part(name, columns[number], types[number])
+        select_list = ", ".join([*selected.values(), *columns[-len(ids) :]])
+        return f"SELECT {select_list} FROM ({query}) t({', '.join(columns)})"
 
     def _bind_formats(self, key: Node | None, computed_types: Mapping[str, str], groups: Aggregation | None) -> None:
         """Find the formats that the query writes. Raises `TopicSettingsError` if the target records others."""
@@ -168,7 +186,8 @@ class RecordOutput:
         key_type = computed_types.get("_key", NULL_TYPE)
         if groups is not None:
             key, key_type = groups.single_group or (None, "JSON")
-        if (origin := self._key_origin(key, groups)) is not None:
+        origin = self._key_origin(key, groups)
+        if origin is not None:
             key_format = self.copied_formats["key_format"] = origin.key_format
         elif self._settings["key_format"] == "str":
             key_format = "str"  # every computed key is text, and a query cannot cast the key of its groups
@@ -187,24 +206,28 @@ class RecordOutput:
         if column != "_key":
             return None
         topics = {alias.lower(): topic for alias, topic in self._plan.topics.items()}
-        return topics.get(table[0].lower()) if table else source
+        if table:
+            return topics.get(table[0].lower())
+        return source
 
     def _parts(self, database: duckdb.DuckDBPyConnection, node: Node, names: Sequence[str]) -> dict[str, Node]:
         """Return the expression of each part that the query selects. A named column takes precedence over a star."""
         members = [name.lower() for name in names if name.lower() not in METADATA_COLUMNS]
         if duplicate := next((name for name in members if members.count(name) > 1), None):
             raise QueryError(f"two columns have the name {duplicate!r}: rename one with AS, or remove it")
+
         by_star: dict[str, Node] = {}
         named: dict[str, Node] = {}
         for item in node["select_list"]:
             if item["class"] != "STAR":
                 named[(item["alias"] or item["column_names"][-1]).lower()] = item
                 continue
-            if any(one["value"].lower() in METADATA_COLUMNS for one in item["rename_list"]):
+            if any(renaming["value"].lower() in METADATA_COLUMNS for renaming in item["rename_list"]):
                 raise UnsupportedError("RENAME to a part of the record is not supported: use EXCLUDE and AS")
-            named |= {one["key"].lower(): one["value"] for one in item["replace_list"]}
+            named |= {replacement["key"].lower(): replacement["value"] for replacement in item["replace_list"]}
             table = quoted(item["relation_name"].lower() or self._plan.alias.lower())
             by_star = {name: expression(database, f"{table}.{name}") for name in PARTS if name in names} | by_star
+
         if dropped := next((name for name in named if name in METADATA_COLUMNS and name not in PARTS), None):
             raise QueryError(f"the target has its own {dropped}: to store the source's, rename it with AS")
         if members and "_value" in named:
@@ -216,10 +239,11 @@ class RecordOutput:
         return {name: part for name, part in (by_star | named).items() if name in PARTS}
 
     def _is_source_column(self, part: Node, name: str) -> bool:
+        """Return whether an expression is just the source's column for the part `name`."""
         *table, column = [word.lower() for word in part.get("column_names", [""])]
-        return table in ([], [self._plan.alias.lower()]) and (
-            column == name or (column, name) == ("_key_bytes", "_key")
-        )
+        if table not in ([], [self._plan.alias.lower()]):
+            return False
+        return column == name or (column == "_key_bytes" and name == "_key")
 
     def _check_key(self, key: Node | None, groups: Aggregation | None) -> None:
         """Raise if two rows of the result could get the same key, so that one would replace the other."""
@@ -242,13 +266,16 @@ class RecordOutput:
         """See `Output`."""
         if not rows.rows:
             return []
+
         parts: dict[str, Sequence[Any]] = {}
         if not self._plan.is_copy:
             parts = dict(zip(PARTS, zip(*rows.rows, strict=True), strict=False))
             parts["_timestamp"] = [NO_TIMESTAMP if time_ms is None else time_ms for time_ms in parts["_timestamp"]]
             parts["_headers"] = [self._headers(headers) if headers else () for headers in parts["_headers"]]
-            if (earliest_ms := min(parts["_timestamp"])) < NO_TIMESTAMP:
+            earliest_ms = min(parts["_timestamp"])
+            if earliest_ms < NO_TIMESTAMP:
                 raise QueryError(f"_timestamp is {-earliest_ms} ms before 1970, which a record cannot have")
+
         partitions: Sequence[int] = [0] * len(rows.rows)
         if rows.records is not None:
             partitions, source = rows.records()
@@ -256,8 +283,10 @@ class RecordOutput:
             parts |= {name: column for name, column in originals if name in self._copied}
         if rows.keys is not None:
             parts["_key"] = rows.keys
+
         self._check_limits(parts["_key"], parts["_value"], parts["_headers"])
-        if (latest_ms := max(parts["_timestamp"])) > self._last_allowed_ms():
+        latest_ms = max(parts["_timestamp"])
+        if latest_ms > self._last_allowed_ms():
             raise QueryError(
                 f"the timestamp {latest_ms} is in the future, by more than the target's "
                 f"message_timestamp_after_max_ms={self._max_future_ms}"
@@ -277,9 +306,12 @@ class RecordOutput:
         times_ms = [NO_TIMESTAMP if time_ms > last_ms else time_ms for time_ms in times_ms]
         copies_headers = "_headers" in self._copied
         return [
-            (at, (None, keys[at], times_ms[at], headers[at] if copies_headers else (), chunk.partitions[at]))
-            for at in indexes
-            if keys[at] is not None or not self._needs_key
+            (
+                index,
+                (None, keys[index], times_ms[index], headers[index] if copies_headers else (), chunk.partitions[index]),
+            )
+            for index in indexes
+            if keys[index] is not None or not self._needs_key
         ]
 
     def _last_allowed_ms(self) -> int:
@@ -297,6 +329,8 @@ class RecordOutput:
     ) -> None:
         if self._needs_key and None in keys:
             raise QueryError("_key is null, but the target is compacted")
+
+        # The longest key and the longest value are an upper bound, which usually spares measuring each record.
         size = sum(max(map(len, filter(None, column)), default=0) for column in (keys, values))
         if size > self._max_bytes or any(headers):
             size = max(map(record_size, keys, values, headers))
@@ -311,9 +345,13 @@ class RecordOutput:
 def _part(name: str, column: str, kind: str) -> str:
     """Return the SQL that converts a column to a part of a record."""
     if name not in PART_TYPES:
-        return column if kind == "BLOB" else f"encode({column}::VARCHAR)"
+        if kind == "BLOB":
+            return column
+        return f"encode({column}::VARCHAR)"
     if kind == NULL_TYPE:
         return "NULL"
     if not kind.startswith(PART_TYPES[name]):
         raise QueryError(f"the column {name} becomes part of the record, but is {kind}: use {PART_TYPES[name][0]}")
-    return f"epoch_ms({column})" if name == "_timestamp" else column
+    if name == "_timestamp":
+        return f"epoch_ms({column})"
+    return column

@@ -50,8 +50,12 @@ PROGRESS_COLUMNS: Final = ("read", "written", "lag", "late", "failed", "invalid"
 MAX_MESSAGE_CHARACTERS: Final = 1000
 """The limit of an error's text in a dead letter or a checkpoint."""
 MAX_LETTER_BYTES: Final = 256 << 10
-"""The dead letters of one transaction, unless there is only one: a quarter of the lowest `max_commit_bytes`."""
+"""The limit for the dead letters of one transaction, unless there is only one.
+
+It is a quarter of the lowest `max_commit_bytes`.
+"""
 LETTER_OVERHEAD: Final = 200
+"""The bytes that a dead letter is assumed to need in a commit, besides its content."""
 STATE_SETTINGS: Final = {"partitions": 1, "cleanup_policy": "compact", "delete_retention_ms": 3_600_000}
 
 
@@ -71,18 +75,22 @@ class Compiled:
                 f"the query {definition.name!r} was created with the serdes of {min(missing)!r}, and cannot decode "
                 "that topic without them: run it in Python, and pass the same handle in topics="
             )
+
         database = connect()
         self.plan = plan = Interruptible(database)(
             lambda: Plan(database, store, definition.select, definition.parameters, definition.now, handles)
         )
         self._store_catalog = Catalog(store)
+
         settings = {**plan.source.raw.settings, "cleanup_policy": "delete", **settings}
         settings |= {"key_format": recorded.RAW, "value_format": recorded.RAW}
         partitions = plan.source.raw.partition_count
         with suppress(UnknownTopicError):
             target = store.topic(definition.target, create=False)
-            settings, partitions = dict(target.settings), target.partition_count
+            settings = dict(target.settings)
+            partitions = target.partition_count
         self.output = RecordOutput(plan, definition.target, settings, partitions)
+
         declared = {topic.name for topic in plan.topics.values() if self._store_catalog.is_declared(topic.raw)}
         known = {name: columns for name, columns in types.items() if name not in declared}
         self.pipeline = Pipeline(database, plan, self.output, known)
@@ -90,11 +98,17 @@ class Compiled:
     def target_columns(self) -> dict[str, str]:
         """Return the types with which the target's records are to be read, where JSON alone does not tell them."""
         if self.plan.is_copy:
-            return dict((self._store_catalog.columns(self.plan.source.raw) or {}).get("types", {}))
-        names = {
-            name: UNKNOWN.name if kind == NULL_TYPE else type_name(kind) for name, kind in self.output.members.items()
-        }
-        return {name: kind for name, kind in names.items() if kind is not None}
+            source_columns = self._store_catalog.columns(self.plan.source.raw)
+            if source_columns is None:
+                return {}
+            return dict(source_columns["types"])
+
+        columns = {}
+        for name, sql_type in self.output.members.items():
+            kind = UNKNOWN.name if sql_type == NULL_TYPE else type_name(sql_type)
+            if kind is not None:
+                columns[name] = kind
+        return columns
 
 
 def committed_offsets(store: Store, definition: Definition) -> list[GroupPartition]:
@@ -103,7 +117,11 @@ def committed_offsets(store: Store, definition: Definition) -> list[GroupPartiti
         (group,) = store.admin.groups(definition.group_id)
     except GroupNotFoundError:
         return []
-    return [one for one in group.partitions if one.topic == definition.sources[0] and one.committed is not None]
+    return [
+        progress
+        for progress in group.partitions
+        if progress.topic == definition.sources[0] and progress.committed is not None
+    ]
 
 
 class Run:
@@ -115,7 +133,9 @@ class Run:
 
     def __init__(self, store: Store, definition: Definition, handles: Sequence[AnyTopic]) -> None:
         """Raises `ProducerFencedError` if the definition is no longer current."""
-        self._store, self._definition, self._handles = store, definition, handles
+        self._store = store
+        self._definition = definition
+        self._handles = handles
         self.counts: Counter[str] = Counter()
         self._claim = QueryClaim(store, definition.name)
         self._checkpoint: Checkpoint | None = None
@@ -133,13 +153,19 @@ class Run:
         with self._claim, suppress(KafkaliteError):
             # After an unknown outcome, this run's checkpoint may be outdated, and must not be written again.
             is_ours = not isinstance(error, ProducerFencedError | OutcomeUnknownError)
-            is_failure = isinstance(error, KafkaliteError) and is_ours
-            message = str(error)[:MAX_MESSAGE_CHARACTERS]
-            if is_failure and self._state is not None and self._checkpoint and self._checkpoint.error != message:
-                failed = msgspec.structs.replace(self._checkpoint, error=message)
-                if catalog.last_checkpoint(self._store, self._definition) in (None, self._checkpoint):
-                    with self._claim.transaction() as transaction:
-                        transaction.send(self._state, msgspec.json.encode(failed), key=CHECKPOINT)
+            if isinstance(error, KafkaliteError) and is_ours:
+                self._record_failure(str(error)[:MAX_MESSAGE_CHARACTERS])
+
+    def _record_failure(self, message: str) -> None:
+        """Add an error to the last checkpoint, unless it has that error or the store has another checkpoint."""
+        if self._state is None or self._checkpoint is None or self._checkpoint.error == message:
+            return
+        if catalog.last_checkpoint(self._store, self._definition) not in (None, self._checkpoint):
+            return
+
+        failed = msgspec.structs.replace(self._checkpoint, error=message)
+        with self._claim.transaction() as transaction:
+            transaction.send(self._state, msgspec.json.encode(failed), key=CHECKPOINT)
 
     @property
     def lag(self) -> int:
@@ -147,10 +173,12 @@ class Run:
         return self._pipeline.lag
 
     def _start(self) -> None:
-        store, definition = self._store, self._definition
+        store = self._store
+        definition = self._definition
         current = Catalog(store)
         if current.queries.get(definition.name.lower()) != definition:
             raise ProducerFencedError(f"the query {definition.name!r} was replaced or dropped")
+
         saved = catalog.read_latest(store, definition.state_topic)
         committed = committed_offsets(store, definition)
         if CHECKPOINT in saved:
@@ -163,21 +191,30 @@ class Run:
         else:
             checkpoint = Checkpoint("", definition.revision, definition.types)
         self._checkpoint = checkpoint
+
         self._state = catalog.open_or_create(store, definition.state_topic, **STATE_SETTINGS)
         self._target = store.topic(definition.target, create=False)
-        self._dead_letters = definition.dead_letter and store.topic(definition.dead_letter, create=False)
+        self._dead_letters = None
+        if definition.dead_letter:
+            self._dead_letters = store.topic(definition.dead_letter, create=False)
         self._compiled = Compiled(store, definition, definition.types | checkpoint.types, self._handles)
         self._pipeline = pipeline = self._compiled.pipeline
+
+        # The query keeps the column types of its own target up to date, unless a user has declared them.
         entry = current.columns(self._target)
-        self._columns = entry["types"] if entry and not entry["fixed"] and definition.kind != "INSERT" else None
+        owns_columns = definition.kind != "INSERT"
+        self._columns: dict[str, str] | None = None
+        if owns_columns and entry and not entry["fixed"]:
+            self._columns = entry["types"]
+
         positions = self._positions(checkpoint, committed)
         pipeline.start(positions, saved, has_results=bool(checkpoint.counts.get("read")))
         pipeline.stream.may_have_missed_tombstone = checkpoint.may_have_missed_tombstone
         if pipeline.event_time is not None:
             pipeline.event_time.watermark_ms = checkpoint.watermark_ms
-            pipeline.event_time.stream_times_ms = (
-                checkpoint.stream_times_ms if positions == checkpoint.positions else {}
-            )
+            was_moved = positions != checkpoint.positions
+            pipeline.event_time.stream_times_ms = {} if was_moved else checkpoint.stream_times_ms
+
         if definition.clears_target and not checkpoint.positions:
             keys = list(catalog.read_latest(store, definition.target))
             self._process([PipelineStep(self._compiled.output.retractions(keys, _no_identities))])
@@ -187,7 +224,8 @@ class Run:
 
     def _positions(self, checkpoint: Checkpoint, committed: Sequence[GroupPartition]) -> dict[int, int]:
         """Return where to continue. The group's offsets count, because a user can move them."""
-        plan, name = self._compiled.plan, self._definition.name
+        plan = self._compiled.plan
+        name = self._definition.name
         if plan.source.is_compacted != self._definition.reads_table:
             raise QueryError(
                 f"the cleanup policy of {plan.source.name!r} has changed, and with it the meaning of the query "
@@ -196,12 +234,16 @@ class Run:
         is_same_topic = checkpoint.source_id in ("", plan.source.raw.topic_id)
         if not is_same_topic and (plan.uses_offsets or (not committed and plan.source.is_compacted)):
             raise QueryError(f"the topic {plan.source.name!r} was deleted and created again: DROP the query {name!r}")
+
         before = checkpoint.positions if is_same_topic else {}
-        positions = before | {one.partition: one.committed or 0 for one in committed}
-        if not positions and not plan.source.is_compacted:  # `seek` raises if later records were removed
-            starts, ends = plan.source.raw.beginning_offsets(), self._definition.end_offsets
+        positions = before | {progress.partition: progress.committed or 0 for progress in committed}
+        if not positions and not plan.source.is_compacted:
+            # If records that arrived after the query's creation were removed, return offsets for which `seek` raises.
+            starts = plan.source.raw.beginning_offsets()
+            ends = self._definition.end_offsets
             if any(start > ends.get(partition, start) for partition, start in starts.items()):
                 return {partition: min(start, ends.get(partition, start)) for partition, start in starts.items()}
+
         is_rewound = any(positions[partition] < offset for partition, offset in before.items())
         if is_rewound and plan.is_aggregated and not plan.source.is_compacted:
             raise OffsetOutOfRangeError(
@@ -213,10 +255,12 @@ class Run:
     def _target_version(self) -> TargetVersion:
         """Describe the target. Raise if it is a table in which new rows would no longer replace the old ones."""
         assert self._checkpoint is not None
-        target, before = self._target, self._checkpoint.target
+        target = self._target
+        before = self._checkpoint.target
         now = TargetVersion(target.topic_id, target.partition_count)
         if before in (None, now) or not self._compiled.plan.is_updating or not self._checkpoint.counts.get("written"):
             return now
+
         if before is not None and now.topic_id != before.topic_id:
             raise QueryError(
                 f"the table {target.name!r} was deleted with its rows: DROP the query, and create it again"
@@ -239,7 +283,8 @@ class Run:
 
     def _process(self, steps: Iterable[PipelineStep], *, is_atomic: bool = False) -> bool:
         """Commit the steps. Unless `is_atomic`, those before a failing record are committed too."""
-        definition, counts = self._definition, Counter[str]()
+        definition = self._definition
+        counts: Counter[str] = Counter()
         records: list[Any] = []
         letters: list[Any] = []
         letter_bytes = 0
@@ -251,22 +296,29 @@ class Run:
                     f"the query {definition.name!r} has stopped at {step.error}\nCorrect the query, for example with "
                     "TRY_CAST, or set WITH (on_error = 'skip') or 'dead_letter'"
                 )
+
             if step.error is not None:
                 self._warn_once("failed", counts, f"left out {step.error}")
-                new = self._letters(step.records, step.error)
-                size = sum(LETTER_OVERHEAD + len(msgspec.msgpack.encode(one)) for one in new)
-                if new and letters and letter_bytes + size > MAX_LETTER_BYTES and not is_atomic:
+                new_letters = self._letters(step.records, step.error)
+                size = sum(LETTER_OVERHEAD + len(msgspec.msgpack.encode(letter)) for letter in new_letters)
+                if new_letters and letters and letter_bytes + size > MAX_LETTER_BYTES and not is_atomic:
                     self._commit(records, letters, counts)  # the failing record has changed no state or position yet
-                    records, letters, counts, letter_bytes = [], [], Counter(), 0
-                letters += new
+                    records = []
+                    letters = []
+                    counts = Counter()
+                    letter_bytes = 0
+                letters += new_letters
                 letter_bytes += size
+
             if step.invalid:
                 self._warn_once("invalid", counts, f"read null for a value that does not fit: {step.invalid[0]}")
             records += step.changes
-            read = 0 if step.records is None else len(step.records.partitions)
-            failed = int(step.error is not None)
             counts.update(
-                read=read, written=len(step.changes), late=step.late, failed=failed, invalid=len(step.invalid)
+                read=0 if step.records is None else len(step.records.partitions),
+                written=len(step.changes),
+                late=step.late,
+                failed=0 if step.error is None else 1,
+                invalid=len(step.invalid),
             )
         return self._commit(records, letters, counts)
 
@@ -281,7 +333,8 @@ class Run:
         if chunk is None or not self._dead_letters:
             return []
         (offset,), _, (key,), (value,), (headers,) = chunk.columns
-        source, message = (self._definition.sources[0], chunk.partitions[0]), str(error)[:MAX_MESSAGE_CHARACTERS]
+        source = (self._definition.sources[0], chunk.partitions[0])
+        message = str(error)[:MAX_MESSAGE_CHARACTERS]
         added = letter_headers(source, offset, self._definition.group_id, 1, message)
         return [(value, key, [*headers, *added], chunk.partitions[0])]
 
@@ -289,8 +342,13 @@ class Run:
         """Atomically commit records with the state and the positions, unless nothing has changed."""
         assert self._checkpoint is not None
         assert self._state is not None
-        definition, pipeline, source = self._definition, self._pipeline, self._compiled.plan.source.raw
-        stream, event_time = pipeline.stream, pipeline.event_time
+        definition = self._definition
+        pipeline = self._pipeline
+        source = self._compiled.plan.source.raw
+        stream = pipeline.stream
+        event_time = pipeline.event_time
+
+        # An earlier error remains visible until the query has read a record, or has none left to read.
         checkpoint = Checkpoint(
             source.topic_id,
             definition.revision,
@@ -306,6 +364,7 @@ class Run:
             checkpoint.watermark_ms = event_time.watermark_ms
         if checkpoint == self._checkpoint and not records:
             return False
+
         changes = pipeline.state.take_changes() | {CHECKPOINT: msgspec.json.encode(checkpoint)}
         columns = None if self._columns is None else self._compiled.target_columns()
         with self._claim.transaction() as transaction:
@@ -319,7 +378,9 @@ class Run:
             offsets = {TopicPartition(source.name, number): offset for number, offset in stream.positions.items()}
             transaction.send_offsets(offsets, GroupMetadata(definition.group_id))
             _ = source.partition_count  # raises if the name in the offsets now belongs to another topic
-        self._checkpoint, self._columns = checkpoint, columns
+
+        self._checkpoint = checkpoint
+        self._columns = columns
         self.counts += counts
         return True
 
@@ -333,7 +394,9 @@ def _send(transaction: Transaction, topic: RawTopic, records: Sequence[Any]) -> 
     by_partition: dict[int | None, list[Any]] = {}
     for record in records:
         _, key, _, _, source_partition = record
-        by_partition.setdefault(source_partition % count if key is None else None, []).append(record)
+        partition = source_partition % count if key is None else None
+        by_partition.setdefault(partition, []).append(record)
+
     for partition, part in by_partition.items():
         for is_missing, run in groupby(part, lambda record: record[2] <= NO_TIMESTAMP):
             values, keys, timestamps_ms, headers, _ = zip(*run, strict=True)
@@ -355,16 +418,21 @@ class Insertion:
     is_endless = True
     may_retract = False
     columns = PROGRESS_COLUMNS
-    types = warnings = ()
+    types = ()
+    warnings = ()
 
     def __init__(self, store: Store, definition: Definition, handles: Sequence[AnyTopic]) -> None:
-        self._store, self._definition, self._handles = store, definition, handles
+        self._store = store
+        self._definition = definition
+        self._handles = handles
 
     def rows(self) -> Iterator[tuple[int, ...]]:
         """Yield the progress of this run, at its start and after each commit."""
         with Run(self._store, self._definition, self._handles) as run:
             while True:
-                yield tuple(run.lag if name == "lag" else run.counts[name] for name in PROGRESS_COLUMNS)
+                progress = run.counts.copy()
+                progress["lag"] = run.lag
+                yield tuple(progress[name] for name in PROGRESS_COLUMNS)
                 while not run.step():
                     pass
 

@@ -1,5 +1,9 @@
 """Runs a streaming query: chunks of the source go in, and changes of the result come out.
 
+The *source* is the topic that the query follows. It is a *table* if it is compacted, and otherwise a *stream*. The
+query is *bound* once DuckDB has checked it against the current columns of its topics. A topic is *provisional* while it
+has no value from which to infer columns.
+
 The SELECT runs once per chunk. Over a stream and without groups, its rows are the changes. Over a table, the state
 remembers which keys are part of the result, so that an update or a tombstone can take back the old row. `aggregation`
 and `window` explain the rest.
@@ -86,18 +90,20 @@ class Pipeline:
 
     def __init__(self, database: duckdb.DuckDBPyConnection, plan: Plan, output: Output, types: Types) -> None:
         """`types` are those of an earlier run. Raises `QueryError` or `UnsupportedError`."""
-        self._database, self._plan, self._output = database, plan, output
+        self._database = database
+        self._plan = plan
+        self._output = output
         self._interruptible = Interruptible(database)
-        self.stream, self.state = TopicStream(plan.source), QueryState()
+        self.stream = TopicStream(plan.source)
+        self.state = QueryState()
         self.event_time = None if plan.window is None else EventTime(plan.window)
         self.columns: tuple[str, ...] = ()
         self.aggregation: Aggregation | None = None
         self.lag = 0
-        needs_key_bytes = plan.is_aggregated or (output.is_stored and len(plan.topics) > 1)
-        words = plan.words | ({"_key_bytes"} if needs_key_bytes and "_key" in map(str.lower, plan.words) else set())
-        words |= {"_key"} if plan.source.is_compacted and not output.is_stored else set()
-        words |= set() if plan.window is None else {"_timestamp"}
-        has_star = plan.has_star and not (output.is_stored and plan.is_copy and not _uses_rows(plan))
+
+        words = _names_to_decode(plan, output)
+        copies_bytes = output.is_stored and plan.is_copy and not _uses_rows(plan)
+        has_star = plan.has_star and not copies_bytes
         self._inputs = {
             topic.name: Input(
                 database, topic, words, types.get(topic.name), has_star=has_star, is_pinned=output.is_stored
@@ -105,17 +111,26 @@ class Pipeline:
             for topic in plan.topics.values()
         }
         self._source, *others = self._inputs.values()
-        self._joined = [JoinedTable(database, one) for one in others]
+        self._joined = [JoinedTable(database, topic_input) for topic_input in others]
+
         self._windows: dict[int, list[bytes]] = {}
         """The groups of each open window, by its start."""
-        self._query = self._tombstone_query = ""
-        self._has_warned = self._has_results = False
+        self._query = ""
+        """The SQL to run for each chunk. It is empty until the query is bound."""
+        self._tombstone_query = ""
+        """The SQL that selects the tombstones to copy. It is empty if none are copied."""
+        self._has_warned = False
+        self._has_results = False
         self._interruptible(self._prepare)
 
     @property
     def types(self) -> Types:
         """The column types, which a later run has to start with."""
-        return {name: one.layout.types() for name, one in self._inputs.items() if not one.is_provisional}
+        return {
+            name: topic_input.layout.types()
+            for name, topic_input in self._inputs.items()
+            if not topic_input.is_provisional
+        }
 
     # Binding the query to the columns
 
@@ -126,65 +141,93 @@ class Pipeline:
             for joined in self._joined:
                 joined.create()
             try:
-                return self._bind()
+                self._bind()
             except duckdb.BinderException as error:
                 if self._source.placeholders:  # nothing can be processed before the columns are known anyway
-                    self._query, self.columns = "", ()
-                    return None
+                    self._query = ""
+                    self.columns = ()
+                    return
                 if is_last_try:
                     raise self._explained(error) from error
-            for one in self._inputs.values():
-                one.topic.scan_fields(one.layout)
-        return None
+            else:
+                return
+
+            for topic_input in self._inputs.values():
+                topic_input.topic.scan_fields(topic_input.layout)
+
+    def _inputs_without_fields(self) -> list[Input]:
+        """Return the inputs whose fields are unknown, because they have neither records nor declared columns."""
+        provisional = (topic_input for topic_input in self._inputs.values() if topic_input.is_provisional)
+        return [topic_input for topic_input in provisional if not topic_input.topic.declares_fields]
 
     def _add_placeholders(self) -> None:
         """Assume that each unknown name is a column of a topic that has no records yet."""
+        empty = self._inputs_without_fields()
+        if not empty:
+            return
+
         plan = self._plan
         inputs = {alias.lower(): self._inputs[topic.name] for alias, topic in plan.topics.items()}
-        empty = [one for one in self._inputs.values() if one.is_provisional and not one.topic.declares_fields]
+        # An alias is not a column, unless its own expression uses that name, as in `round(amount) AS amount`.
         aliases = {
             item["alias"].lower()
             for item in plan.node["select_list"]
             if all(part.get("column_names", [""])[0].lower() != item["alias"].lower() for part in walk(item))
         }
-        for part in walk(plan.node) if empty else ():
+
+        for part in walk(plan.node):
             first, *rest = part.get("column_names") or [START_COLUMN]
-            owners = [inputs[first.lower()]] if rest and first.lower() in inputs else list(inputs.values())
-            name = rest[0] if rest and first.lower() in inputs else first
-            taken = {column.lower() for one in owners for column in one.columns} | (set() if rest else aliases)
-            owner = next((one for one in owners if one in empty), None)
+            if rest and first.lower() in inputs:
+                candidates = [inputs[first.lower()]]
+                name = rest[0]
+            else:
+                candidates = list(inputs.values())
+                name = first
+
+            taken = {column.lower() for candidate in candidates for column in candidate.columns}
+            if not rest:
+                taken |= aliases
+            owner = next((candidate for candidate in candidates if candidate in empty), None)
             if owner is not None and name.lower() not in taken and name != START_COLUMN:
                 if name.lower() in PSEUDOCOLUMNS:
                     raise QueryError(f"column {quoted(name)} not found in topic {owner.topic.name!r}")
                 owner.placeholders.append(name)
 
     def _bind(self) -> None:
-        database, plan, source = self._database, self._plan, self._source
+        """Create the source's view with its current columns, and generate the SQL to run for each chunk."""
+        database = self._database
+        plan = self._plan
+        source = self._source
         self._register(source.layout.schema.empty_table(), [])
-        source.create_view(source.relation, *([] if plan.window is None else [plan.window.starts()]))
+        window_items = [] if plan.window is None else [plan.window.starts()]
+        source.create_view(source.relation, *window_items)
+
         node = qualified(plan.node, {alias: self._inputs[topic.name].columns for alias, topic in plan.topics.items()})
-        check(plan.node, {name: one.layout for name, one in self._inputs.items()})
+        check(plan.node, {name: topic_input.layout for name, topic_input in self._inputs.items()})
         if plan.window is not None:
             node = self._with_window(node, plan.window.columns())
         names = database.sql(text_of(database, node)).columns
+
         if plan.is_aggregated:
             self.aggregation = Aggregation(database, plan, node, names)
-            node, ids = self.aggregation.result, ['"#id"']
+            node = self.aggregation.result
+            ids = ['"#id"']
         else:
             ids = [f"{quoted(plan.alias)}.{name}" for name in POSITION]
-        self._query = self._output.bind(database, node, [expression(database, one) for one in ids], self.aggregation)
-        database.sql(self._query)
-        is_keeping = isinstance(self._output, RecordOutput) and self._output.keeps_keys
-        if is_keeping and not plan.is_stateful and not source.layout.shows_tombstones:
+        id_items = [expression(database, text) for text in ids]
+        self._query = self._output.bind(database, node, id_items, self.aggregation)
+        database.sql(self._query)  # raises if it is invalid
+
+        keeps_keys = isinstance(self._output, RecordOutput) and self._output.keeps_keys
+        if keeps_keys and not plan.is_stateful and not source.layout.shows_tombstones:
             self._tombstone_query = self._tombstone_select(node, ids)
-        is_open = plan.has_star and any(
-            one.is_provisional and not one.topic.declares_fields for one in self._inputs.values()
-        )
-        self.columns = () if is_open else tuple(names)
+        has_unknown_columns = plan.has_star and self._inputs_without_fields()
+        self.columns = () if has_unknown_columns else tuple(names)
 
     def _tombstone_select(self, node: Node, ids: Sequence[str]) -> str:
         """Return the SELECT of the positions of the records that might satisfy WHERE, judging by their metadata."""
-        alias, topic = self._plan.alias.lower(), self._plan.source.name
+        alias = self._plan.alias.lower()
+        topic = self._plan.source.name
         metadata = [path for name in METADATA_COLUMNS for path in ([name], [alias, name])]
 
         def without_fields(condition: Node) -> Node | None:
@@ -192,8 +235,10 @@ class Pipeline:
                 return None
             columns = [part for part in walk(condition) if part["class"] in ("COLUMN_REF", "STAR")]
             is_known = all(part.get("column_names", [])[:2] in metadata for part in columns)
-            result = expression(self._database, "try(x)" if is_known else "NULL")  # the fields may have guarded a cast
-            return result | {"children": [condition]} if is_known else result
+            if not is_known:
+                return expression(self._database, "NULL")
+            # A condition on the fields may have guarded a cast, so an error counts as unknown too.
+            return expression(self._database, "try(x)") | {"children": [condition]}
 
         text = f"SELECT {', '.join(ids)} FROM {quoted(topic)} {quoted(alias)} WHERE coalesce(NULL, true)"
         select = parse(self._database, text)
@@ -203,7 +248,8 @@ class Pipeline:
 
     def _with_window(self, node: Node, columns: Mapping[str, str]) -> Node:
         """Group by the window too. A stored row always says which window it belongs to."""
-        items, groups = node["select_list"], node["group_expressions"]
+        items = node["select_list"]
+        groups = node["group_expressions"]
         if self._output.is_stored and all(part.get("column_names") != [START_COLUMN] for part in walk(items)):
             names = ("window_start", "window_end")
             items = [*items, *(expression(self._database, columns[name]) | {"alias": name} for name in names)]
@@ -219,7 +265,8 @@ class Pipeline:
 
     def _explained(self, error: Exception) -> QueryError:
         message = str(error).partition("\n\nLINE ")[0]  # the line is from the rewritten query
-        return explain(QueryError(message), self._plan.words, {name: one.layout for name, one in self._inputs.items()})
+        layouts = {name: topic_input.layout for name, topic_input in self._inputs.items()}
+        return explain(QueryError(message), self._plan.words, layouts)
 
     # Starting
 
@@ -227,30 +274,45 @@ class Pipeline:
         """Continue with the positions and the state of an earlier run, if there was one."""
         self._has_results = has_results
         self.state.load(saved)
-        for group_id in self.state.keys(GROUP) if self.event_time is not None else ():
-            self._index_window(group_id, AggregateGroup(*self.state.get(group_id)).texts)
+        if self.event_time is not None:
+            for group_id in self.state.keys(GROUP):
+                self._index_window(group_id, AggregateGroup(*self.state.get(group_id)).texts)
         self.stream.seek(positions)
+
+        # Skip the records at the start of each partition that WHERE certainly excludes.
         condition = self._interruptible(self._condition)
         if condition is not None:
-            raw, positions = self._plan.source.raw, self.stream.positions
-            ends = offset_ranges(raw)
-            ranges = prune(
-                raw, {number: range(start, ends[number].stop) for number, start in positions.items()}, condition
-            )
+            raw = self._plan.source.raw
+            positions = self.stream.positions
+            available = offset_ranges(raw)
+            unread = {number: range(start, available[number].stop) for number, start in positions.items()}
+            ranges = prune(raw, unread, condition)
             self.stream.seek({number: max(positions[number], offsets.start) for number, offsets in ranges.items()})
 
     def _condition(self) -> Condition | None:
         """Return the part of WHERE that tells which records need not be read, such as `_timestamp > now()`."""
-        plan, source, found = self._plan, self._source, list[Condition | None]()
+        plan = self._plan
+        source = self._source
         words = {word.lower() for word in plan.words}
+        # DuckDB folds a condition on a column of type NULL to a constant, although later records may have values.
         is_folded = source.is_provisional or any(name.lower() in words for name in source.layout.unknown)
         mentions_position = bool(words & {"_timestamp", "_offset"})
         if is_folded or self._joined or plan.source.is_compacted or plan.window or not mentions_position:
             return None
-        table = TopicTable(source.layout, lambda condition: found.append(condition) or ())  # type: ignore[func-returns-value]
+
+        # Run the query over a table without records, to see which filter DuckDB passes to the scan.
+        conditions: list[Condition | None] = []
+
+        def record_condition(condition: Condition | None) -> list[Chunk]:
+            conditions.append(condition)
+            return []
+
+        table = TopicTable(source.layout, record_condition)
         self._database.from_arrow(table).create_view(source.relation)
         self._database.execute(text_of(self._database, plan.node)).fetchall()
-        return found[0] if found else None
+        if conditions:
+            return conditions[0]
+        return None
 
     # Processing
 
@@ -265,20 +327,26 @@ class Pipeline:
         """
         # If a partition ran ahead in time, all windows between it and the others would stay open.
         is_merged = self._output.merges_partitions or self.event_time is not None
-        poll = self.stream.poll_merged if is_merged else self.stream.poll
-        chunk = poll() if waits else None
+        if not waits:
+            chunk = None
+        elif is_merged:
+            chunk = self.stream.poll_merged()
+        else:
+            chunk = self.stream.poll()
+
         if chunk is not None:
             self._interruptible(lambda: self._update_inputs(chunk))
-            for step in self._bisect_failures(
-                range(len(chunk.partitions)), lambda indexes: self._try_records(chunk, indexes)
-            ):
+            all_indexes = range(len(chunk.partitions))
+            for step in self._bisect_failures(all_indexes, lambda indexes: self._try_records(chunk, indexes)):
                 yield step
                 assert step.records is not None
                 self.stream.advance(step.records)
+
         lags = self.stream.lags()
         self.lag = sum(lags.values())
         if not lags and self.stream.may_have_missed_tombstone:
             self._check_tombstones()
+
         aggregation = self.aggregation
         if self.event_time is not None:
             self.event_time.advance(lags)
@@ -299,14 +367,16 @@ class Pipeline:
         if self._source.is_provisional and (chunk.without_tombstones().partitions or not self._query):
             self._source.reset()
             self._prepare()
+
         types = self.types
         if changed := [joined.input for joined in self._joined if joined.update()]:
-            for one in changed:
-                self._check_widening(one, types.get(one.topic.name, {}))
+            for topic_input in changed:
+                self._check_widening(topic_input, types.get(topic_input.topic.name, {}))
             try:
                 self._bind()
             except duckdb.BinderException as error:
                 raise self._explained(error) from error
+
         for joined in self._joined:
             if joined.warnings:
                 rarely.warning("a joined row has a value that does not fit its column: %s", joined.warnings[0])
@@ -314,8 +384,11 @@ class Pipeline:
 
     def _check_widening(self, columns: Input, before: Mapping[str, str]) -> None:
         """Raise if earlier results would have been different with a column's new type, as 1 becomes '1.0' in text."""
-        for name, kind in columns.layout.types().items() if self._has_results else ():
-            is_fractional = kind.startswith(("DOUBLE", "DECIMAL")) and before.get(name, kind) not in (kind, "NULL")
+        if not self._has_results:
+            return
+        for name, kind in columns.layout.types().items():
+            has_changed = before.get(name, kind) not in (kind, "NULL")
+            is_fractional = has_changed and kind.startswith(("DOUBLE", "DECIMAL"))
             if is_fractional and name.lower() in self._plan.type_dependent_names:
                 raise QueryError(
                     f"column {quoted(name)} of topic {columns.topic.name!r} would change from {before[name]} to "
@@ -335,47 +408,51 @@ class Pipeline:
 
     def _try_records(self, whole: Chunk, indexes: Sequence[int]) -> PipelineStep:
         chunk = whole if len(indexes) == len(whole.partitions) else whole.pick(indexes)
-        types, version = self._source.layout.types(), self._source.layout.version
+        types = self._source.layout.types()
+        version = self._source.layout.version
         try:
             return self._apply(chunk)
         except (*DATA_ERRORS, QueryError, UnsupportedError) as cause:
             error = self._explained(cause)
+
         if self._source.layout.version != version:  # a record that is left out must not widen a column
             self._source.reset(types)
             self._bind()
         name = record_name(self._plan.source.name, chunk, 0)
-        return PipelineStep(records=chunk, error=error if name in str(error) else QueryError(f"{name}: {error}"))
+        if name not in str(error):
+            error = QueryError(f"{name}: {error}")
+        return PipelineStep(records=chunk, error=error)
 
     def _apply(self, chunk: Chunk) -> PipelineStep:
         """Process records. If this raises, the state is unchanged."""
         source = self._plan.source
-        is_whole = self._tombstone_query or self._source.layout.shows_tombstones
-        current = self._latest_rows(chunk) if source.is_compacted else chunk if is_whole else chunk.without_tombstones()
+        if source.is_compacted:
+            current = self._latest_rows(chunk)
+        elif self._tombstone_query or self._source.layout.shows_tombstones:
+            current = chunk
+        else:
+            current = chunk.without_tombstones()
         observed = None if self.event_time is None else self.event_time.observe(current)
+
         types = self._source.layout.types()
         table, invalid = self._source.decode(current)
         if self._source.is_changed:
             self._check_widening(self._source, types)
             self._bind()
+
         values = current.columns.values
         hides_tombstones = source.is_compacted or (self._tombstone_query and not all(values))
         live = [value is not None for value in values] if hides_tombstones else None
-        self._register(table if live is None else table.filter(pa.array(live)), observed.times_ms if observed else [])
+        live_rows = table if live is None else table.filter(pa.array(live))
+        self._register(live_rows, observed.times_ms if observed else [])
+
         if source.is_compacted:
             changes = self._table_changes(current, table)
         elif self.aggregation is not None:
             changes = self._group_changes(self.aggregation.merge(self.state, self.aggregation.partial_rows(), ()))
         else:
-            rows = self._database.execute(self._query).fetchall()
-            if self._joined:  # a join may change the order
-                rows = [row for _, row in sorted(zip(_indexes(chunk, rows), rows, strict=True), key=itemgetter(0))]
-            changes = self._output.changes(Rows(rows, None, lambda: chunk.pick(_indexes(chunk, rows))))
-            if live is not None:
-                assert isinstance(self._output, RecordOutput)
-                self._register(table.filter(pa.array([not is_live for is_live in live])), [])
-                deleted = _indexes(chunk, self._database.execute(self._tombstone_query).fetchall())
-                both = [*zip(_indexes(chunk, rows), changes, strict=True), *self._output.tombstones(chunk, deleted)]
-                changes = [change for _, change in sorted(both, key=itemgetter(0))]
+            changes = self._stream_changes(chunk, table, live)
+
         if self.event_time is not None and observed is not None:
             self.event_time.stream_times_ms = observed.stream_times_ms
             if observed.future and not self._has_warned:
@@ -386,24 +463,49 @@ class Pipeline:
         messages = [f"{record_name(source.name, current, index)}: {why}" for index, why in sorted(invalid.items())]
         return PipelineStep(changes, chunk, observed.late if observed else 0, messages)
 
+    def _stream_changes(self, chunk: Chunk, table: pa.Table, live: list[bool] | None) -> list[Any]:
+        """Return the changes of a query over a stream and without groups, in the order of their records.
+
+        If the chunk has tombstones to copy, `live` is false for each of them.
+        """
+        rows = self._database.execute(self._query).fetchall()
+        if self._joined:  # a join may change the order
+            rows = [row for _, row in sorted(zip(_indexes(chunk, rows), rows, strict=True), key=itemgetter(0))]
+        changes = self._output.changes(Rows(rows, None, lambda: chunk.pick(_indexes(chunk, rows))))
+        if live is None:
+            return changes
+
+        assert isinstance(self._output, RecordOutput)
+        self._register(table.filter(pa.array([not is_live for is_live in live])), [])
+        deleted = _indexes(chunk, self._database.execute(self._tombstone_query).fetchall())
+        indexed_changes = list(zip(_indexes(chunk, rows), changes, strict=True))
+        indexed_changes += self._output.tombstones(chunk, deleted)
+        return [change for _, change in sorted(indexed_changes, key=itemgetter(0))]
+
     # A table as the source
 
     def _latest_rows(self, chunk: Chunk) -> Chunk:
         """Return the last record of each key. Raises `QueryError` if a record does not identify a row."""
-        last: dict[bytes, int] = {}
-        partitions, offsets = chunk.partitions, chunk.columns.offsets
+        last_indexes: dict[bytes, int] = {}
+        partitions = chunk.partitions
+        offsets = chunk.columns.offsets
         for index, key in enumerate(chunk.columns.keys):
             if key is None:
                 raise QueryError("a record of a table needs a key")
-            before = last.pop(key, None)
-            old = self.state.get(ROW + key) if before is None else (partitions[before], offsets[before])
+            earlier_index = last_indexes.pop(key, None)
+            if earlier_index is None:
+                old = self.state.get(ROW + key)
+            else:
+                old = (partitions[earlier_index], offsets[earlier_index])
             if old is not None and old[0] != partitions[index]:
                 raise QueryError(
                     f"the key {key!r} is also in partition {old[0]}, so the table has two rows for it: DROP the "
                     "query, and use `kafkalite topic repartition` to move each key to one partition"
                 )
-            last[key] = index
-        return chunk if len(last) == len(partitions) else chunk.pick(list(last.values()))
+            last_indexes[key] = index
+        if len(last_indexes) == len(partitions):
+            return chunk
+        return chunk.pick(list(last_indexes.values()))
 
     def _table_changes(self, chunk: Chunk, table: pa.Table) -> list[Any]:
         """Replace the old rows of a chunk's keys with the new ones that the query selects."""
@@ -416,6 +518,7 @@ class Pipeline:
             index: TableRow(row[-2], row[-1], None if aggregation is None else row[1])
             for index, row in zip(indexes, rows, strict=True)
         }
+
         if aggregation is not None:
             changes = self._group_changes(aggregation.merge(self.state, rows, [row[2] for row in old if row]))
         else:
@@ -427,8 +530,9 @@ class Pipeline:
                     tuple(value if name in self._key_columns() else None for name in self.columns) for value in values
                 ]
 
-            changes = self._output.changes(Rows(rows, [keys[at] for at in indexes], lambda: chunk.pick(indexes)))
+            changes = self._output.changes(Rows(rows, [keys[index] for index in indexes], lambda: chunk.pick(indexes)))
             changes += self._output.retractions([keys[index] for index in gone], identities)
+
         for index, key in enumerate(keys):
             self.state.put(ROW + key, new.get(index))
         return changes
@@ -444,7 +548,10 @@ class Pipeline:
         ranges = {number: range(offsets.start, MAX_OFFSET) for number, offsets in offset_ranges(source.raw).items()}
         for batch in read_ranges(source.raw, ranges if missing else {}):
             missing.difference_update(batch.keys)
-        starts = source.raw.beginning_offsets() if "delete" in source.raw.settings["cleanup_policy"] else {}
+
+        starts = {}
+        if "delete" in source.raw.settings["cleanup_policy"]:
+            starts = source.raw.beginning_offsets()
         for key in missing:
             partition, offset, _ = self.state.get(ROW + key)
             if offset >= starts.get(partition, 0):  # otherwise retention has removed it, which deletes no row
@@ -459,26 +566,34 @@ class Pipeline:
 
     def _group_changes(self, groups: Mapping[bytes, AggregateGroup], *, is_closing: bool = False) -> list[Any]:
         """Return the changes for the new versions of these groups, and then put them into the state."""
-        aggregation, database = self.aggregation, self._database
+        aggregation = self.aggregation
+        database = self._database
         assert aggregation is not None
         live = {group_id: group for group_id, group in groups.items() if aggregation.has_rows(group)}
         rows = []
         if live and (is_closing or self._plan.is_updating):
             aggregation.load(live)
             rows = database.execute(self._query).fetchall()
+
         selected = {row[-1] for row in rows}
         gone = {group_id: group for group_id, group in groups.items() if group.is_emitted and group_id not in selected}
 
         def identities() -> list[Any]:
             aggregation.load(gone)
-            return database.execute(text_of(database, aggregation.identity)).fetchall() if gone else []
+            if not gone:
+                return []
+            return database.execute(text_of(database, aggregation.identity)).fetchall()
 
         changes = self._output.changes(Rows(rows, [groups[row[-1]].key for row in rows]))
         changes += self._output.retractions([group.key for group in gone.values()], identities)
+
         for group_id, (key, _, texts) in groups.items():
             if self.event_time is not None and self.state.get(group_id) is None:
                 self._index_window(group_id, texts)
-            self.state.put(group_id, (key, group_id in selected, texts) if group_id in live else None)
+            if group_id in live:
+                self.state.put(group_id, (key, group_id in selected, texts))
+            else:
+                self.state.put(group_id, None)
         return changes
 
     def _index_window(self, group_id: bytes, texts: Sequence[Any]) -> None:
@@ -490,7 +605,9 @@ class Pipeline:
 
         def attempt(group_ids: Sequence[bytes]) -> PipelineStep:
             try:
-                return PipelineStep(self._group_changes({one: groups[one] for one in group_ids}, is_closing=True))
+                return PipelineStep(
+                    self._group_changes({group_id: groups[group_id] for group_id in group_ids}, is_closing=True)
+                )
             except (*DATA_ERRORS, QueryError) as cause:
                 key = groups[group_ids[0]].key.decode(errors="backslashreplace")
                 return PipelineStep(error=QueryError(f"the row of the group {key}: {self._explained(cause)}"))
@@ -509,6 +626,19 @@ class Pipeline:
             yield from self._emit({group_id: AggregateGroup(*self.state.get(group_id)) for group_id in group_ids})
         for group_id in group_ids:
             self.state.put(group_id, None)
+
+
+def _names_to_decode(plan: Plan, output: Output) -> set[str]:
+    """Return the names that the query uses, and the metadata columns that the pipeline itself needs."""
+    names = set(plan.words)
+    needs_key_bytes = plan.is_aggregated or (output.is_stored and len(plan.topics) > 1)
+    if needs_key_bytes and "_key" in map(str.lower, plan.words):
+        names.add("_key_bytes")
+    if plan.source.is_compacted and not output.is_stored:
+        names.add("_key")
+    if plan.window is not None:
+        names.add("_timestamp")
+    return names
 
 
 def _uses_rows(plan: Plan) -> bool:

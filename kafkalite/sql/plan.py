@@ -20,6 +20,7 @@ from kafkalite.sql.ksql import BY_OFFSET, expanded, uses_offsets
 from kafkalite.sql.statement import OTHER_SYSTEMS, Parameters, Select
 from kafkalite.sql.syntax import (
     Node,
+    children,
     conjuncts,
     expression,
     normalized,
@@ -75,6 +76,7 @@ def functions() -> Functions:
     with connect() as database:
         query = "SELECT function_name, function_type, stability, macro_definition FROM duckdb_functions()"
         rows = database.execute(query).fetchall()
+
     aggregates = {name for name, kind, *_ in rows if kind == "aggregate"} | set(BY_OFFSET)
     volatile = {name for name, _, stability, _ in rows if stability == "VOLATILE"} - {"error"}
     macros = [(name, text) for name, kind, _, text in rows if kind == "macro"]
@@ -104,7 +106,9 @@ def as_literals(parameters: Parameters) -> dict[str, str]:
         ((text, kind),) = database.execute("SELECT $1::VARCHAR, typeof($2)", [value, value]).fetchall()
         if text is None:
             return "NULL"
-        return string_literal(text) if kind == "VARCHAR" else f"({string_literal(text)})::{kind}"
+        if kind == "VARCHAR":
+            return string_literal(text)
+        return f"({string_literal(text)})::{kind}"
 
     with connect() as database:
         return Interruptible(database)(lambda: {str(name).lower(): literal(value) for name, value in by_name.items()})
@@ -132,16 +136,20 @@ class Plan:
         handles: Sequence[AnyTopic],
     ) -> None:
         """Raises `UnsupportedError`, `QueryError` or `UnknownTopicError`."""
-        self.select, self.window = select, select.window
+        self.select = select
+        self.window = select.window
         node = parse(database, select.text)
         self._refuse(self._unsupported_syntax(node))
+
         self.topics = {_alias(table): _open(store, table, handles) for table in _tables(node["from_table"])}
         self.alias, self.source = next(iter(self.topics.items()))
         is_grouped = node["group_sets"] or node["having"] or node["aggregate_handling"] != "STANDARD_HANDLING"
         self.is_aggregated = bool(is_grouped) or any(map(is_aggregate, walk(node)))
         self.aliases = [item["alias"] for item in node["select_list"]]
+
         self._refuse(self._unsupported_changes(node))
         self._refuse(self._frozen_clocks(node))
+
         self.uses_offsets = uses_offsets(node)
         node["select_list"] = with_aliases(database, node["select_list"])
         node = expanded(database, node, {topic.name.lower(): topic.is_compacted for topic in self.topics.values()})
@@ -178,9 +186,13 @@ class Plan:
             if isinstance(tree, dict):
                 if tree.get("class") == "CAST":
                     matters = type_name(tree["type_expr"].get("type_name", "")) in ("VARCHAR", "JSON")
-                matters = (matters and tree.get("class") != "COMPARISON") or tree.get("function_name") in TYPE_DEPENDENT
-                yield from map(str.lower, tree.get("column_names", ()) if matters else ())
-            for part in tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ():
+                elif tree.get("class") == "COMPARISON":
+                    matters = False
+                if tree.get("function_name") in TYPE_DEPENDENT:
+                    matters = True
+                if matters:
+                    yield from map(str.lower, tree.get("column_names", ()))
+            for part in children(tree):
                 yield from names(part, matters=matters)
 
         return set(names(self.node, matters=False))
@@ -205,19 +217,27 @@ class Plan:
                 raise QueryError(f"there is no value for the parameter {part['identifier']}")
         elif clock := _clock_type(part):
             text = f"{string_literal(now)}::TIMESTAMPTZ::{clock}"
+        elif self.window is not None:
+            text = self.window.columns().get(column.lower())
         else:
-            text = None if self.window is None else self.window.columns().get(column.lower())
-        return None if text is None else expression(database, text) | {"alias": part["alias"] or column}
+            text = None
+
+        if text is None:
+            return None
+        return expression(database, text) | {"alias": part["alias"] or column}
 
     # What is refused
 
     def _refuse(self, problems: Iterator[tuple[str, str]]) -> None:
+        """Raise `UnsupportedError` for the first problem, if there is one."""
         for construct, alternative in problems:
             raise UnsupportedError(f"{construct} is not supported in a streaming query: {alternative}")
 
     def _text(self, part: Node) -> str:
+        """Return the part of the query's text that a node was parsed from, quoted for a message."""
         start = part["query_location"]
-        return repr(self.select.text.encode()[start : start + part["query_location_length"]].decode(errors="replace"))
+        end = start + part["query_location_length"]
+        return repr(self.select.text.encode()[start:end].decode(errors="replace"))
 
     def _unsupported_syntax(self, node: Node) -> Iterator[tuple[str, str]]:
         """Yield each construct that no streaming query can have, with an alternative."""
@@ -230,6 +250,7 @@ class Plan:
         yield from ((name.upper(), PLAIN) for name in ("sample", "qualify") if node[name])
         if len(node["group_sets"]) > 1:
             yield "GROUP BY with ROLLUP, CUBE or GROUPING SETS", "use one query for each grouping"
+
         for part in walk(node):
             name = part.get("function_name")
             if part["class"] in CLASSES:
@@ -269,11 +290,18 @@ class Plan:
                 )
             if source.is_compacted:
                 yield f"a join of two tables ({table} JOIN {topic.name})", f"{PLAIN}, or {OTHER_SYSTEMS}"
+
         if self.window is not None and source.is_compacted:
             yield f"WINDOW over {table}", "use GROUP BY time_bucket(INTERVAL 1 HOUR, _timestamp)"
         if self.window is not None and not self.is_aggregated:
             yield "WINDOW without an aggregate", "add one, such as count(*), or remove the window"
-        for part in walk(node) if self.is_stateful else ():
+
+        if self.is_stateful:
+            yield from self._unsupported_with_state(node)
+
+    def _unsupported_with_state(self, node: Node) -> Iterator[tuple[str, str]]:
+        """Yield each expression that a query with groups or over a table cannot have, with an alternative."""
+        for part in walk(node):
             name = part.get("function_name")
             if name in ("unnest", "unlist", "generate_subscripts", "regexp_split_to_table"):
                 yield f"{self._text(part)} with groups or over a table", "unnest a stream first, with CREATE STREAM"
@@ -286,11 +314,12 @@ class Plan:
 
     def _unsupported_aggregate(self, part: Node) -> Iterator[tuple[str, str]]:
         name = part["function_name"]
+        is_mergeable = (
+            name in (*ADDITIVE, *EXTREMES) and not part["order_bys"]["orders"] and len(part["arguments"]) <= 1
+        )
         if part["distinct"]:
             yield self._text(part), "create a table that also groups by that value, and aggregate over the table"
-        elif name not in BY_OFFSET and (
-            name not in (*ADDITIVE, *EXTREMES) or part["order_bys"]["orders"] or len(part["arguments"]) > 1
-        ):
+        elif name not in BY_OFFSET and not is_mergeable:
             yield self._text(part), f"only count, sum, avg, min, max, {' and '.join(BY_OFFSET)} are; {PLAIN}"
         elif name not in ADDITIVE and self.source.is_compacted:
             yield (
@@ -305,8 +334,12 @@ class Plan:
         """
 
         def is_start(condition: Node) -> bool:
-            sides = [condition.get("left", {}), condition.get("right", {})]
-            column, bound = sides[::-1] if "LESSTHAN" in condition["type"] else sides
+            """Return whether a condition is a lower bound on `_timestamp` that a query may have."""
+            column = condition.get("left", {})
+            bound = condition.get("right", {})
+            if "LESSTHAN" in condition["type"]:
+                column, bound = bound, column
+
             names = [name.lower() for name in column.get("column_names", ())]
             if "THAN" not in condition["type"] or names not in (["_timestamp"], [self.alias.lower(), "_timestamp"]):
                 return False
@@ -314,7 +347,7 @@ class Plan:
                 return _clock_type(bound) in ("TIMESTAMPTZ", "TIMESTAMP")
             return all(part["class"] != "COLUMN_REF" or _clock_type(part) for part in walk(bound))
 
-        conditions = [one for one in conjuncts(node["where_clause"]) if not is_start(one)]
+        conditions = [condition for condition in conjuncts(node["where_clause"]) if not is_start(condition)]
         for part in filter(_clock_type, walk(node | {"where_clause": conditions})):
             yield f"{self._text(part)} in this place", FROZEN_CLOCK
 
@@ -322,12 +355,16 @@ class Plan:
 def _clock_type(part: Node) -> str | None:
     """Return the type of an expression that reads the clock, or else None."""
     column = ".".join(part.get("column_names", ())).lower()
-    return CLOCKS.get(column if column in CLOCK_KEYWORDS else part.get("function_name", ""))
+    if column in CLOCK_KEYWORDS:
+        return CLOCKS[column]
+    return CLOCKS.get(part.get("function_name", ""))
 
 
 def _tables(source: Node) -> list[Node]:
     """Return the tables of a supported FROM clause, in order."""
-    return [*_tables(source["left"]), source["right"]] if source["type"] == "JOIN" else [source]
+    if source["type"] == "JOIN":
+        return [*_tables(source["left"]), source["right"]]
+    return [source]
 
 
 def _alias(table: Node) -> str:

@@ -39,23 +39,29 @@ def run(
     store: Store, query: str, parameters: Parameters, handles: Sequence[AnyTopic]
 ) -> "StoredQuery | StreamingQuery | Insertion":
     """Prepare a query, or execute a statement. `handles` provide the key and value types of their topics."""
+    # The outcome of a statement becomes a query too, so that it has the same kind of result.
     try:
         match statement := parse_statement(query):
             case Select():
                 return StreamingQuery(store, statement, parameters, handles)
             case Create(body=Select()):
                 creation = commands.Creation(store, statement, query, parameters, handles)
-                query, parameters = MESSAGE, [creation.execute()]
+                query = MESSAGE
+                parameters = [creation.execute()]
                 if statement.kind == "INSERT":
                     return Insertion(store, creation.definition, handles)
             case Create():
-                query, parameters = MESSAGE, [commands.declare(store, statement)]
+                query = MESSAGE
+                parameters = [commands.declare(store, statement)]
             case Drop():
-                query, parameters = MESSAGE, [commands.drop(store, statement)]
+                query = MESSAGE
+                parameters = [commands.drop(store, statement)]
             case ShowQueries():
-                query, parameters = SHOW_QUERIES, [json.dumps(commands.show_queries(store))]
+                query = SHOW_QUERIES
+                parameters = [json.dumps(commands.show_queries(store))]
             case ShowTables():
-                query, parameters = SHOW_TABLES, [visible_topics(store)]
+                query = SHOW_TABLES
+                parameters = [visible_topics(store)]
     except QueryError as error:
         raise QueryError(str(with_hint(store, query, error, ()))) from error.__cause__
     return StoredQuery(store, query, parameters, handles)
@@ -115,26 +121,32 @@ class StoredQuery:
     returned until the types hold for every record that the query reads.
     """
 
-    is_endless = may_retract = False
+    is_endless = False
+    may_retract = False
 
     def __init__(self, store: Store, query: str, parameters: Parameters, handles: Sequence[AnyTopic]) -> None:
-        self._store, self._query, self._parameters = store, query, parameters
+        self._store = store
+        self._query = query
+        self._parameters = parameters
         self._database = connect()
         self._cursor = self._database.cursor()
         self._interruptible = Interruptible(self._database, self._cursor)
         self._sources: dict[str, _Source] = {}
         self._relation: Any = None
         self._first_rows: list[Any] | None = None
+
         try:
             self._tree = self._interruptible(self._parse)
         except QueryError as error:
             raise with_hint(store, query, error, ()) from error.__cause__
+
         tokens = [token.text for token in tokenize(query)]
         self._usage = columns.usage(self._tree, tokens)
         self._has_final_names = not self._usage.has_star
-        tables = [one for one in tokens if self._tree is None or one.strip('"').lower() in self._usage.tables]
+        tables = [token for token in tokens if self._tree is None or token.strip('"').lower() in self._usage.tables]
         for name in referenced_topics(store, tables):
             self._sources[name] = _Source(SourceTopic(store, name, handles), self._usage)
+
         if self._tree is not None and uses_offsets(self._tree):
             is_table = {name.lower(): source.topic.is_compacted for name, source in self._sources.items()}
             tree = self._tree
@@ -208,7 +220,7 @@ class StoredQuery:
 
     def _explained(self, error: QueryError) -> QueryError:
         sources = self._sources.items()
-        empty = [name for name, one in sources if not one.layout.columns and not one.topic.has_values()]
+        empty = [name for name, source in sources if not source.layout.columns and not source.topic.has_values()]
         error = columns.explain(error, self._usage.names, {name: source.layout for name, source in sources})
         # A new error, because a reference cycle would keep the database and its threads until a garbage collection.
         return QueryError(str(with_hint(self._store, self._query, error, empty)))
@@ -228,9 +240,11 @@ class StoredQuery:
                 if not self._is_stale():
                     self._has_final_names = True
                     return result
+
             restarts += 1
-            for source in self._sources.values() if restarts > MAX_RESTARTS else ():
-                source.verify()
+            if restarts > MAX_RESTARTS:
+                for source in self._sources.values():
+                    source.verify()
             self._bind()
 
     def _start(self) -> list[Any]:

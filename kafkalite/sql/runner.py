@@ -38,7 +38,8 @@ class QueryRunner:
     """
 
     def __init__(self, store: Store, *, topics: Sequence[AnyTopic] = ()) -> None:
-        self._store, self._handles = store, topics
+        self._store = store
+        self._handles = topics
         self._is_stopped = False
         self._thread: threading.Thread | None = None
 
@@ -101,6 +102,7 @@ class QueryRunner:
         workers: dict[str, _Worker] = {}
         version: object = None
         outage = Outage("reading the list of queries", log.name)
+
         try:
             while not self._is_stopped:
                 try:
@@ -110,6 +112,7 @@ class QueryRunner:
                     if not error.retriable:
                         raise
                     outage.fail(error)
+
                 errors = [worker.error for worker in workers.values() if worker.error is not None]
                 if raises and errors and len(errors) == len(workers):
                     raise errors[0]
@@ -123,11 +126,11 @@ class QueryRunner:
         with suppress(UnknownTopicError):
             topic = self._store.topic(TOPIC, create=False)
             version = topic.topic_id, topic.end_offsets()
+
         if version != before:
             queries = Catalog(self._store).queries
-            _stop(
-                [workers.pop(name) for name, worker in list(workers.items()) if queries.get(name) != worker.definition]
-            )
+            outdated = [name for name, worker in workers.items() if queries.get(name) != worker.definition]
+            _stop([workers.pop(name) for name in outdated])
             for name in queries.keys() - workers.keys():
                 workers[name] = _Worker(self._store, queries[name], self._handles)
             if not queries:
@@ -139,7 +142,9 @@ class _Worker:
     """A thread that runs one query, and starts it again after a failure."""
 
     def __init__(self, store: Store, definition: Definition, handles: Sequence[AnyTopic]) -> None:
-        self._store, self.definition, self._handles = store, definition, handles
+        self._store = store
+        self.definition = definition
+        self._handles = handles
         self.error: Exception | None = None
         """The error that keeps the query from running, once a second attempt has confirmed it."""
         self.stopping = threading.Event()
@@ -161,7 +166,8 @@ class _Worker:
                 if self._failures and not self.stopping.is_set():
                     text = f"the query {self.definition.name!r} has failed: {error}"
                     self._outage.record(ERROR, text, error)
-                self.error = error if self._failures and not getattr(error, "retriable", False) else None
+                is_lasting = self._failures > 0 and not getattr(error, "retriable", False)
+                self.error = error if is_lasting else None
                 self.stopping.wait(RETRY_SECONDS[min(self._failures, len(RETRY_SECONDS) - 1)])
                 self._failures += 1
 
@@ -172,16 +178,21 @@ class _Worker:
             while not self.stopping.is_set():
                 run.step()
                 if run.counts["read"] or not run.lag:
-                    self._failures, self.error = 0, None
+                    self._failures = 0
+                    self.error = None
                     self._outage.end()
         log.info("stopped the query %r", self.definition.name)
 
     def _stand_by(self) -> None:
         """Wait until the query has unread records and makes no progress."""
-        store, definition, before = self._store, self.definition, None
+        store = self._store
+        definition = self.definition
         if Catalog(store).queries.get(definition.name.lower()) == definition:
             log.info("another process has taken over the query %r: standing by", definition.name)
+
+        before = None
         while True:
+            # The list tells a query that has lag but no checkpoint from one that has no lag.
             progress = [last_checkpoint(store, definition)] if lag_of(store, definition) else None
             if (progress is not None and progress == before) or self.stopping.wait(TAKEOVER_SECONDS):
                 return
@@ -199,8 +210,10 @@ def _in_order(queries: list[Definition]) -> list[Definition]:
     """Sort queries so that each comes after those that write to its topics, as far as joins allow."""
     ordered = []
     while queries:
-        written = {name for one in queries for name in (one.target, one.dead_letter)}
-        ready = [one for one in queries if written.isdisjoint(one.sources)]
-        ordered += ready or [one for one in queries if one.sources[0] not in written] or queries
-        queries = [one for one in queries if one not in ordered]
+        written = {name for query in queries for name in (query.target, query.dead_letter)}
+        ready = [query for query in queries if written.isdisjoint(query.sources)]
+        if not ready:  # The joins form a cycle, so only the topics that the queries follow count.
+            ready = [query for query in queries if query.sources[0] not in written]
+        ordered += ready or queries
+        queries = [query for query in queries if query not in ordered]
     return ordered

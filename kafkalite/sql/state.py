@@ -48,6 +48,8 @@ class QueryState:
 
     def take_changes(self) -> dict[bytes, bytes | None]:
         """Return the records that bring the saved state up to date, and forget the changes."""
-        entries, was_saved, self._was_saved = self._entries, self._was_saved, {}
+        entries = self._entries
+        was_saved = self._was_saved
+        self._was_saved = {}
         changed = (key for key, existed in was_saved.items() if existed or key in entries)
         return {key: _encode(entries[key]) if key in entries else None for key in changed}

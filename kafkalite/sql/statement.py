@@ -14,7 +14,7 @@ The SELECT itself stays text, without the window and EMIT: `plan` has DuckDB par
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Final, Literal, NamedTuple, NoReturn
+from typing import Final, Literal, NamedTuple
 
 import duckdb
 
@@ -99,7 +99,10 @@ def tokenize(query: str) -> list[StatementToken]:
     except UnicodeEncodeError as error:
         raise QueryError(f"the query is not valid text: {error}") from error
     marks = duckdb.tokenize(query)
-    ends = [start for start, _ in marks[1:]] + [len(data)] * bool(marks)
+
+    if not marks:
+        return []
+    ends = [start for start, _ in marks[1:]] + [len(data)]
     return [
         StatementToken(start, data[start:end].decode().strip())
         for (start, kind), end in zip(marks, ends, strict=True)
@@ -110,7 +113,9 @@ def tokenize(query: str) -> list[StatementToken]:
 def unquoted(text: str) -> str:
     """Return the content of a quoted identifier or a string literal, and any other token unchanged."""
     quote = text[:1]
-    return text[1:-1].replace(quote * 2, quote) if quote in ("'", '"') and len(text) > 1 else text
+    if quote in ("'", '"') and len(text) > 1:
+        return text[1:-1].replace(quote * 2, quote)
+    return text
 
 
 def parse_statement(query: str) -> Statement | None:
@@ -120,6 +125,7 @@ def parse_statement(query: str) -> Statement | None:
     for words, alternative in ALTERNATIVES.items():
         if parser.accept(words):
             raise UnsupportedError(f"{words} is not supported: {alternative}")
+
     statement: Statement
     if parser.accept("SHOW QUERIES") or parser.accept("LIST QUERIES"):
         parser.accept("EXTENDED")
@@ -141,6 +147,7 @@ def parse_statement(query: str) -> Statement | None:
         )
     else:
         return None
+
     parser.expect_end()
     return statement
 
@@ -157,31 +164,44 @@ class _Parser:
         self._next = 0
 
     def _is_at(self, index: int, words: str) -> bool:
-        wanted = words.split()
-        return self._words[index : index + len(wanted)] == wanted
+        expected = words.split()
+        return self._words[index : index + len(expected)] == expected
 
     def _offset(self, index: int) -> int:
-        return self._tokens[index].start if index < len(self._tokens) else len(self._data)
+        if index < len(self._tokens):
+            return self._tokens[index].start
+        return len(self._data)
 
-    def _fail(self, expected: str) -> NoReturn:
-        found = repr(self._tokens[self._next].text) if self._next < len(self._tokens) else "the end of the statement"
-        raise QueryError(f"syntax error: expected {expected}, but found {found}")
+    def _syntax_error(self, expected: str) -> QueryError:
+        actual = "the end of the statement"
+        if self._next < len(self._tokens):
+            actual = repr(self._tokens[self._next].text)
+        return QueryError(f"syntax error: expected {expected}, but found {actual}")
+
+    def _bytes_until(self, end: int) -> bytes:
+        """Return the statement from the next token up to the one at the index `end`."""
+        return self._data[self._offset(self._next) : self._offset(end)]
 
     def accept(self, words: str) -> bool:
         """Skip these keywords if they come next, and return whether they did."""
-        is_next = self._is_at(self._next, words)
-        self._next += len(words.split()) * is_next
-        return is_next
+        if not self._is_at(self._next, words):
+            return False
+        self._next += len(words.split())
+        return True
 
     def _expect(self, *choices: str) -> str:
-        return next((words for words in choices if self.accept(words)), None) or self._fail(" or ".join(choices))
+        """Skip the phrase that comes next, and return it. Raise unless it is one of these."""
+        for words in choices:
+            if self.accept(words):
+                return words
+        raise self._syntax_error(" or ".join(choices))
 
     def expect_end(self) -> None:
         """Raise unless all tokens were consumed."""
         if ";" in self._words:
             raise QueryError("there are several statements: pass exactly one")
         if self._next < len(self._tokens):
-            self._fail("the end of the statement")
+            raise self._syntax_error("the end of the statement")
 
     def find(self, *choices: str, nested: bool = False) -> int | None:
         """Return the index of the next of these phrases. Unless `nested`, those in parentheses do not count."""
@@ -195,7 +215,7 @@ class _Parser:
     def _value(self, what: str) -> str:
         text = self._tokens[self._next].text if self._next < len(self._tokens) else ""
         if not (text[:1] in ("'", '"', "_") or text[:1].isalnum()):
-            self._fail(what)
+            raise self._syntax_error(what)
         self._next += 1
         return unquoted(text)
 
@@ -210,7 +230,8 @@ class _Parser:
         if self.accept("WITH ("):
             while True:
                 name = self._value("the name of an option").lower().replace(".", "_")
-                sign = "-" * (self._expect("= -", "=-", "=") != "=")
+                operator = self._expect("= -", "=-", "=")
+                sign = "" if operator == "=" else "-"
                 options[name] = sign + self._value(f"a value for {name}")
                 if self._expect(",", ")") == ")":
                     break
@@ -223,25 +244,34 @@ class _Parser:
         if not self._is_at(self._next, "STREAM") and not self._is_at(self._next, "TABLE"):
             what = " ".join(["CREATE", *self._words[self._next : self._next + 1]])
             raise UnsupportedError(f"{what} is not supported: use CREATE STREAM or CREATE TABLE name AS SELECT …")
+
         kind: Literal["STREAM", "TABLE"] = "STREAM" if self._expect("STREAM", "TABLE") == "STREAM" else "TABLE"
         keeps = self.accept("IF NOT EXISTS")
         name = self._name()
+
         body: Select | str
         if self.accept("("):
-            end = self.find(")") or self._fail("a list of columns that ends with )")
-            body, self._next = self._data[self._offset(self._next) : self._offset(end)].decode(), end + 1
+            end = self.find(")")
+            if end is None:
+                raise self._syntax_error("a list of columns that ends with )")
+            body = self._bytes_until(end).decode()
+            self._next = end + 1
             options = self._options()
         else:
             options = self._options()
             if not self.accept("AS"):
-                self._fail("AS SELECT … or a list of columns (a topic can be queried without either)")
+                raise self._syntax_error("AS SELECT … or a list of columns (a topic can be queried without either)")
             body = self.select()
-        return Create(kind, name, options, body, "replace" if replaces else "keep" if keeps else "fail")
+
+        if replaces:
+            return Create(kind, name, options, body, if_exists="replace")
+        return Create(kind, name, options, body, if_exists="keep" if keeps else "fail")
 
     def insert(self) -> Create:
         """Parse what follows INSERT."""
         self._expect("INTO")
-        name, options = self._name(), self._options()
+        name = self._name()
+        options = self._options()
         if self.find("VALUES") is not None:
             raise UnsupportedError("INSERT … VALUES is not supported: use Topic.append() or `kafkalite produce`")
         if self.accept("("):
@@ -256,7 +286,9 @@ class _Parser:
         """Parse what follows DROP."""
         kind = self._expect("STREAM", "TABLE", "QUERY")
         may_be_missing = self.accept("IF EXISTS")
-        return Drop(kind, self._name(), may_be_missing, kind != "QUERY" and self.accept("DELETE TOPIC"))
+        name = self._name()
+        deletes_topic = kind != "QUERY" and self.accept("DELETE TOPIC")
+        return Drop(kind, name, may_be_missing, deletes_topic)
 
     def select(self) -> Select:
         """Parse a query. After CREATE … AS, EMIT CHANGES is the default."""
@@ -265,6 +297,7 @@ class _Parser:
         within = self.find("WITHIN")
         if within is not None and self.find("JOIN") is not None and not self._is_at(within, "WITHIN GROUP"):
             raise UnsupportedError(f"a stream-stream join (JOIN … WITHIN) is not supported: {OTHER_SYSTEMS}")
+
         emit = self.find("EMIT CHANGES", "EMIT FINAL")
         if emit is None and self.find("EMIT CHANGES", "EMIT FINAL", nested=True) is not None:
             raise UnsupportedError("EMIT in a subquery is not supported: create a stream from it, and query that")
@@ -272,22 +305,27 @@ class _Parser:
             raise QueryError("there is no SELECT before EMIT")
         end = len(self._tokens) if emit is None else emit
         is_final = self._is_at(end, "EMIT FINAL")
-        text, window = self._data[self._offset(self._next) : self._offset(end)], None
+
+        # DuckDB gets the text up to EMIT, without the window.
+        text = self._bytes_until(end)
+        window = None
         clause = self.find("WINDOW TUMBLING", "WINDOW HOPPING", "WINDOW SESSION")
         if clause is not None and clause < end:
-            before = self._data[self._offset(self._next) : self._offset(clause)]
+            before = self._bytes_until(clause)
             self._next = clause + 1
             window = self._window(is_final=is_final)
-            text = before + self._data[self._offset(self._next) : self._offset(end)]
+            text = before + self._bytes_until(end)
         elif is_final:
             raise UnsupportedError("EMIT FINAL needs a WINDOW, which says when a row is final: or use EMIT CHANGES")
+
         self._next = min(end + 2, len(self._tokens))
-        return Select(text.decode(), window, is_final, self._number() if self.accept("LIMIT") else None)
+        limit = self._number() if self.accept("LIMIT") else None
+        return Select(text.decode(), window, is_final, limit)
 
     def _number(self) -> int:
         text = "".join(self._words[self._next : self._next + 1])
         if not text.isdecimal():
-            self._fail("a whole number")
+            raise self._syntax_error("a whole number")
         self._next += 1
         return int(text)
 
@@ -295,6 +333,7 @@ class _Parser:
         kind = self._expect("TUMBLING", "HOPPING", "SESSION")
         if kind == "SESSION":
             raise UnsupportedError(f"session windows are not supported: {OTHER_SYSTEMS}")
+
         self._expect("( SIZE")
         size_ms = advance_ms = self._duration_ms()
         if kind == "HOPPING":
@@ -302,8 +341,11 @@ class _Parser:
             advance_ms = self._duration_ms()
         if self.accept(", RETENTION"):
             raise UnsupportedError("RETENTION is not supported: use WITH (retention_ms = …) for the target topic")
-        grace_ms = self._duration_ms() if self.accept(", GRACE PERIOD") else 0 if is_final else DAY_MS
+        grace_ms = 0 if is_final else DAY_MS
+        if self.accept(", GRACE PERIOD"):
+            grace_ms = self._duration_ms()
         self._expect(")")
+
         if not 0 < advance_ms <= size_ms <= advance_ms * MAX_OVERLAP:
             raise QueryError(
                 f"a window of {size_ms} ms that advances by {advance_ms} ms is not valid: SIZE must be positive, and "
@@ -318,4 +360,4 @@ class _Parser:
                 if number * unit_ms > MAX_DURATION_MS:
                     raise QueryError(f"{number} {unit}S is too long: the limit is {MAX_DURATION_MS // DAY_MS} DAYS")
                 return number * unit_ms
-        return self._fail(", ".join(f"{unit}S" for unit in UNITS_MS))
+        raise self._syntax_error(", ".join(f"{unit}S" for unit in UNITS_MS))

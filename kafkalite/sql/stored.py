@@ -24,26 +24,47 @@ class StoredRecords:
 
     def __call__(self, condition: Condition | None = None, *, repeatable: bool = False) -> Iterator[Chunk]:
         """Read the records that may satisfy a condition. With `repeatable`, later calls return the same records."""
-        topic, ranges = self._topic, self._ranges
-        key = condition.key(self._layout) if condition is not None and topic.has_key_index else None
-        if not topic.is_compacted:
-            ranges = ranges if condition is None else prune(topic.raw, ranges, condition)
-            chunks = from_batches(read_ranges(topic.raw, ranges) if key is None else _history(topic.raw, ranges, key))
-            yield from chunks if self._layout.shows_tombstones else map(Chunk.without_tombstones, chunks)
-            return
+        key = None
+        if condition is not None and self._topic.has_key_index:
+            key = condition.key(self._layout)
+
+        if self._topic.is_compacted:
+            yield from self._read_table(key, repeatable=repeatable)
+        else:
+            yield from self._read_stream(condition, key)
+
+    def _read_stream(self, condition: Condition | None, key: bytes | None) -> Iterator[Chunk]:
+        raw = self._topic.raw
+        ranges = self._ranges if condition is None else prune(raw, self._ranges, condition)
+        batches = read_ranges(raw, ranges) if key is None else _history(raw, ranges, key)
+        if self._layout.shows_tombstones:
+            yield from from_batches(batches)
+        else:
+            yield from map(Chunk.without_tombstones, from_batches(batches))
+
+    def _read_table(self, key: bytes | None, *, repeatable: bool) -> Iterator[Chunk]:
+        topic = self._topic
         if key is not None and self._state is None and not repeatable:
-            yield from from_records(filter(None, (topic.raw.get(key, partition=number) for number in ranges)))
+            records = (topic.raw.get(key, partition=number) for number in self._ranges)
+            yield from from_records(filter(None, records))
             return
+
         if self._state is None and (repeatable or not topic.has_key_index):
             self._state = list(self._current_state())
-        yield from self._current_state() if self._state is None else self._state
+        if self._state is None:
+            yield from self._current_state()
+        else:
+            yield from self._state
 
     def sample(self) -> Iterator[Chunk]:
         """Read some records. Those of a compacted topic that were replaced must not affect its columns."""
         topic = self._topic
-        if topic.is_compacted and topic.has_key_index and sum(map(len, self._ranges.values())) > CHUNK_RECORDS:
-            return latest(from_records(topic.raw.tail(SAMPLE_RECORDS // len(self._ranges) + 1)))  # it lists no keys
-        return islice(self(), 1) if topic.is_compacted else sample(topic.raw)
+        if not topic.is_compacted:
+            return sample(topic.raw)
+        if topic.has_key_index and sum(map(len, self._ranges.values())) > CHUNK_RECORDS:
+            # Reading only the end avoids listing all keys of a large table.
+            return latest(from_records(topic.raw.tail(SAMPLE_RECORDS // len(self._ranges) + 1)))
+        return islice(self(), 1)
 
     def _current_state(self) -> Iterator[Chunk]:
         raw = self._topic.raw
@@ -55,7 +76,8 @@ class StoredRecords:
 def _history(topic: RawTopic, ranges: dict[int, range], key: bytes) -> Iterator[RawBatch]:
     """Read a key in every partition, because a producer may have chosen one."""
     for number, offsets in ranges.items():
-        yield from topic.batches(number, key=key, start=offsets.start, until=offsets.stop) if offsets else ()
+        if offsets:
+            yield from topic.batches(number, key=key, start=offsets.start, until=offsets.stop)
 
 
 def prune(topic: RawTopic, ranges: dict[int, range], condition: Condition) -> dict[int, range]:
@@ -82,8 +104,12 @@ def _prune_offsets(partition: int, offsets: range, condition: Condition) -> rang
         return range(offsets.stop, offsets.stop)
     if "_offset" not in condition.names:
         return offsets
-    rest = offsets[bisect_left(offsets, True, key=lambda last: may_hold(offsets.start, last + 1)) :]
-    return rest[: bisect_left(rest, True, key=lambda start: not may_hold(start, rest.stop))]
+
+    # Search for the first offset that can satisfy the condition, and then for the end of those that can.
+    first_index = bisect_left(offsets, True, key=lambda last: may_hold(offsets.start, last + 1))
+    rest = offsets[first_index:]
+    end_index = bisect_left(rest, True, key=lambda start: not may_hold(start, rest.stop))
+    return rest[:end_index]
 
 
 def _min_timestamp_ms(condition: Condition) -> int:
@@ -92,4 +118,6 @@ def _min_timestamp_ms(condition: Condition) -> int:
     def may_hold(last_ms: int) -> bool:
         return condition.may_hold(None, 0, MAX_OFFSET, EARLIEST_MS, last_ms)
 
-    return 0 if may_hold(0) else bisect_left(range(LATEST_MS), True, key=may_hold)
+    if may_hold(0):
+        return 0
+    return bisect_left(range(LATEST_MS), True, key=may_hold)

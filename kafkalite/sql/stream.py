@@ -32,7 +32,8 @@ class TopicStream:
     """
 
     def __init__(self, topic: SourceTopic) -> None:
-        self._topic, self._raw = topic, topic.raw
+        self._topic = topic
+        self._raw = topic.raw
         self.positions: dict[int, int] = {}
         self.may_have_missed_tombstone = False
         self._tombstone_seconds: float = topic.raw.settings["delete_retention_ms"] / 1000
@@ -48,9 +49,14 @@ class TopicStream:
         """Continue at these offsets, or without any at the log start offsets. Raises `OffsetOutOfRangeError`."""
         positions = {}
         for partition, available in offset_ranges(self._raw).items():
-            positions[partition] = offsets.get(partition, 0 if offsets else available.start)
+            if offsets:  # A partition without an offset was added later, so none of its records may be skipped.
+                positions[partition] = offsets.get(partition, 0)
+            else:
+                positions[partition] = available.start
             self._check(partition, available, positions[partition])
-        self.positions, self._follower, self._held_bytes = positions, None, 0
+        self.positions = positions
+        self._follower = None
+        self._held_bytes = 0
         self._held.clear()
 
     def _check(self, partition: int, available: range, offset: int) -> None:
@@ -60,9 +66,11 @@ class TopicStream:
                 f"offsets {offset} to {available.start - 1} of {where} were removed before the query read them. To "
                 "continue without them, move the query's group with `kafkalite group seek`; or DROP the query"
             )
-        if offset > available.stop and offset > (
-            end := self._raw.end_offsets(isolation_level="read_uncommitted")[partition]
-        ):
+        if offset <= available.stop:
+            return
+
+        end = self._raw.end_offsets(isolation_level="read_uncommitted")[partition]
+        if offset > end:
             raise OffsetOutOfRangeError(
                 f"the query's offset {offset} is beyond {where}, which ends at {end}: move the query's group with "
                 "`kafkalite group seek`, or DROP the query"
@@ -73,7 +81,8 @@ class TopicStream:
         if self._follower is not None and self._raw.partition_count > len(self.positions):
             self.seek(self.positions)
         try:
-            self._follower = self._follower or ChunkFollower(self._raw, self.positions)
+            if self._follower is None:
+                self._follower = ChunkFollower(self._raw, self.positions)
             return self._follower.poll()
         except OffsetOutOfRangeError:
             self.seek(self.positions)  # raises, unless the removed offsets had no records
@@ -82,7 +91,7 @@ class TopicStream:
     def poll_merged(self) -> Chunk | None:
         """Like `poll`, but interleave the partitions by timestamp, as far as reading `MAX_HELD_BYTES` ahead allows."""
         held = self._held
-        while (held and self._held_bytes < MAX_HELD_BYTES and not self.lags().keys() <= held.keys()) or not held:
+        while not held or self._should_read_ahead():
             chunk = self.poll()
             if chunk is None or len(self.positions) == 1:
                 if not held:
@@ -91,11 +100,14 @@ class TopicStream:
             self._held_bytes += _held_bytes_of(chunk)
             for row in zip(chunk.partitions, *chunk.columns, strict=True):
                 held[row[0]].append(row)
+
+        # A row is (partition, offset, timestamp, …). This loop runs for each record, so it does not unpack them.
         rows = []
         for row in islice(heapq.merge(*held.values(), key=itemgetter(2)), chunks.CHUNK_RECORDS):
             rows.append(row)
             if row is held[row[0]][-1] and self._unread.get(row[0], -1) > row[1]:
                 break  # the partition's next record may be earlier than all that are held
+
         for partition, *_ in rows:
             held[partition].popleft()
             if not held[partition]:
@@ -104,6 +116,10 @@ class TopicStream:
         chunk = Chunk(partitions, Columns(*columns))
         self._held_bytes -= _held_bytes_of(chunk)
         return chunk
+
+    def _should_read_ahead(self) -> bool:
+        """Return whether there is room for more records, and a partition has unread records but no held ones."""
+        return self._held_bytes < MAX_HELD_BYTES and not self.lags().keys() <= self._held.keys()
 
     def catch_up(self) -> Iterator[Chunk]:
         """Yield the chunks up to the end of the topic, and advance past each."""
@@ -132,9 +148,11 @@ class TopicStream:
         The last offsets of a partition may belong to a transaction marker, or to aborted or compacted records. The
         position moves past those.
         """
-        started_at, available = time.time(), offset_ranges(self._raw)
+        started_at = time.time()
+        available = offset_ranges(self._raw)
         if len(available) > len(self.positions):
             self.seek(self.positions)
+
         ranges = {partition: range(self.positions[partition], offsets.stop) for partition, offsets in available.items()}
         unknown = {
             partition: offsets
@@ -143,13 +161,17 @@ class TopicStream:
         }
         for partition in self._without_records(unknown):
             self._move(partition, ranges.pop(partition).stop, 0)
+
         lags = {partition: len(offsets) for partition, offsets in ranges.items() if offsets}
         if not lags:
             self._caught_up_at = started_at
         return lags
 
     def _without_records(self, ranges: dict[int, range]) -> list[int]:
-        """Search near the ends first: a record there answers all calls until the stream has read it."""
+        """Return the partitions that have no record in their range.
+
+        The search starts near the ends, because a record there answers all calls until the stream has read it.
+        """
         try:
             for batch in read_ranges(self._raw, {number: part[-PROBE_OFFSETS:] for number, part in ranges.items()}):
                 self._unread[batch.partition] = batch.offsets[-1]

@@ -44,19 +44,30 @@ def expression(database: duckdb.DuckDBPyConnection, text: str) -> Node:
     return node
 
 
+def children(tree: Any) -> Iterable[Any]:
+    """Return the values of an object or the items of a list. Other parts of a tree have no children."""
+    if isinstance(tree, dict):
+        return tree.values()
+    if isinstance(tree, list):
+        return tree
+    return ()
+
+
 def walk(tree: Any) -> Iterator[Node]:
     """Yield all expressions in a tree, outermost first."""
     if isinstance(tree, dict) and "class" in tree:
         yield tree
-    for part in tree.values() if isinstance(tree, dict) else tree if isinstance(tree, list) else ():
+    for part in children(tree):
         yield from walk(part)
 
 
 def conjuncts(condition: Node | None) -> list[Node]:
     """Return the conditions that AND combines."""
-    if condition is not None and condition["type"] == "CONJUNCTION_AND":
-        return [one for child in condition["children"] for one in conjuncts(child)]
-    return [] if condition is None else [condition]
+    if condition is None:
+        return []
+    if condition["type"] == "CONJUNCTION_AND":
+        return [conjunct for child in condition["children"] for conjunct in conjuncts(child)]
+    return [condition]
 
 
 def replace(tree: Any, change: Callable[[Node], Node | None]) -> Any:
@@ -65,8 +76,9 @@ def replace(tree: Any, change: Callable[[Node], Node | None]) -> Any:
         return [replace(part, change) for part in tree]
     if not isinstance(tree, dict):
         return tree
-    changed = change(tree) if "class" in tree else None
-    return changed or {name: replace(part, change) for name, part in tree.items()}
+    if "class" in tree and (changed := change(tree)):
+        return changed
+    return {name: replace(part, change) for name, part in tree.items()}
 
 
 def qualified(tree: Any, tables: Mapping[str, Iterable[str]]) -> Any:
@@ -81,14 +93,17 @@ def qualified(tree: Any, tables: Mapping[str, Iterable[str]]) -> Any:
             return part
         if part["class"] != "COLUMN_REF":
             return None
+
         first, *rest = part["column_names"]
         if rest and rest[0].lower() in known.get(first.lower(), ()):
-            table, name, rest = first.lower(), rest[0], rest[1:]
+            table = first.lower()
+            name, *rest = rest
         else:
             owners = [table for table, columns in known.items() if first.lower() in columns]
             if len(owners) != 1:
                 return None
-            table, name = owners[0], first
+            table = owners[0]
+            name = first
         return part | {"column_names": [table, known[table].get(name.lower(), name), *rest]}
 
     return replace(tree, change)
@@ -97,12 +112,14 @@ def qualified(tree: Any, tables: Mapping[str, Iterable[str]]) -> Any:
 def with_aliases(database: duckdb.DuckDBPyConnection, items: Iterable[Node]) -> list[Node]:
     """Add the alias that DuckDB would derive from its text to each select item that has no name."""
     empty_select = parse(database, "SELECT 0")
-    return [
-        item
-        if item["alias"] or item["class"] in ("COLUMN_REF", "STAR")
-        else item | {"alias": text_of(database, empty_select | {"select_list": [item]}).removeprefix("SELECT ")}
-        for item in items
-    ]
+    named_items = []
+    for item in items:
+        if item["alias"] or item["class"] in ("COLUMN_REF", "STAR"):
+            named_items.append(item)
+        else:
+            text = text_of(database, empty_select | {"select_list": [item]})
+            named_items.append(item | {"alias": text.removeprefix("SELECT ")})
+    return named_items
 
 
 def normalized(tree: Any, *ignored: str) -> Any:

@@ -49,7 +49,9 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
         self._find_fields = find_fields
         self._version = layout.version
         self._schema = layout.select(sorted(layout.schema.names, key=lambda name: name != "_offset"))
-        self._used = [*filter(layout.column, layout.schema.names)] if find_fields else layout.named
+        self._used = layout.named
+        if find_fields:
+            self._used = list(filter(layout.column, layout.schema.names))
         self.scans: list[TableScan] = []
         self.error: Exception | None = None
         """The exception that ended a scan. DuckDB reports only its message."""
@@ -83,14 +85,23 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
     def _read(self, chunk: Chunk, names: list[str], scan: "TableScan") -> Iterator[pa.RecordBatch]:
         """Check all records of a chunk, and convert those that satisfy the scan's condition."""
         condition = scan.condition
-        first = names if condition is None else [*{*condition.names, *{"_value"}.intersection(names), "_offset"}]
-        decoded = self._decode(chunk, first, [*names, *self._used])
-        if (decoded.invalid or decoded.unreadable) and "_error" not in (*first, *names):
+        first_names = names
+        if condition is not None:
+            # The other columns are converted later, and only for the records that satisfy the condition.
+            needed = {*condition.names, "_offset"}
+            if "_value" in names:
+                needed.add("_value")
+            first_names = list(needed)
+
+        decoded = self._decode(chunk, first_names, [*names, *self._used])
+        if (decoded.invalid or decoded.unreadable) and "_error" not in (*first_names, *names):
             self._report(chunk, decoded, scan)
+
         if condition is None:
             yield decoded.batch
         elif indexes := condition.matching(decoded.batch):
-            yield self._decode(chunk if len(indexes) == len(decoded.batch) else chunk.pick(indexes), names).batch
+            matching = chunk if len(indexes) == len(decoded.batch) else chunk.pick(indexes)
+            yield self._decode(matching, names).batch
 
     def _decode(self, chunk: Chunk, names: Sequence[str], checked: Sequence[str] = ()) -> Decoded:
         decoded = self.layout.read(chunk, names, find_fields=self._find_fields, checked=checked)
@@ -100,15 +111,18 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
 
     def _report(self, chunk: Chunk, decoded: Decoded, scan: "TableScan") -> None:
         """Count the invalid records and raise for an unreadable one, unless the condition certainly excludes them."""
-        problems, condition = decoded.invalid.keys() | decoded.unreadable.keys(), scan.condition
+        problems = decoded.invalid.keys() | decoded.unreadable.keys()
+        condition = scan.condition
         if condition is not None and set(condition.names) <= METADATA_COLUMNS.keys() - {"_value"}:
             problems &= set(condition.matching(decoded.batch, or_null_key=True))
+
         for index in sorted(problems):
             place = f"topic {self.layout.topic!r}, {chunk.place(index)}"
             if index in decoded.unreadable:
                 raise QueryError(f"{place}: {decoded.unreadable[index]}. {SKIP_HINT}")
             scan.invalid_count += 1
-            scan.first_invalid = scan.first_invalid or f"{place}: {decoded.invalid[index]}"
+            if not scan.first_invalid:
+                scan.first_invalid = f"{place}: {decoded.invalid[index]}"
 
     @property
     def warning(self) -> str | None:

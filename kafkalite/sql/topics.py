@@ -49,13 +49,13 @@ class SourceTopic:
     @property
     def needs_handle(self) -> bool:
         """Whether the records cannot be decoded without the caller's serdes. `Layout.types` has the key's format."""
-        key, value = (
-            Loader(serde, Schemas(self._store)).format for serde in (self._typed.key_serde, self._typed.value_serde)
-        )
-        is_recorded = self.value_format != recorded.RAW and self.value_format == recorded.format_of(
-            self._typed.value_serde
-        )
-        return key == "custom" or not (is_recorded or value in ("bytes", "json"))
+        key_format = Loader(self._typed.key_serde, Schemas(self._store)).format
+        value_format = Loader(self._typed.value_serde, Schemas(self._store)).format
+        if key_format == "custom":
+            return True
+        if self.value_format != recorded.RAW and self.value_format == recorded.format_of(self._typed.value_serde):
+            return False
+        return value_format not in ("bytes", "json")
 
     def has_values(self) -> bool:
         """Return whether there is a record from which to infer columns."""
@@ -93,8 +93,11 @@ def infer(layout: Layout, sampled: Iterable[Chunk], chunks: Iterable[Chunk]) -> 
     for chunk in sampled:
         layout.learn(chunk)
     remaining = iter(chunks)
-    while (names := layout.unknown.intersection(layout.named)) and (more := next(remaining, None)):
-        layout.learn(more, names)
+    while names := layout.unknown.intersection(layout.named):
+        next_chunk = next(remaining, None)
+        if next_chunk is None:
+            break
+        layout.learn(next_chunk, names)
 
 
 def visible_topics(store: Store) -> list[str]:
@@ -106,13 +109,18 @@ def referenced_topics(store: Store, tokens: Iterable[str]) -> list[str]:
     """Return the topics whose names are among these tokens. Case matters only if topics differ in nothing else."""
     exact = {token.strip('"') for token in tokens}
     lowercase = {token.lower() for token in exact}
-    matches: dict[str, list[str]] = defaultdict(list)
+
+    # Listing all topics is necessary only if a token is not the exact name of one.
     existing = list(takewhile(partial(_exists, store), sorted(exact)))
-    for name in existing if len(existing) == len(exact) else store.topics():  # only then can case matter
+    candidates = existing if len(existing) == len(exact) else store.topics()
+    matches: dict[str, list[str]] = defaultdict(list)
+    for name in candidates:
         if name.lower() in lowercase:
             matches[name.lower()].append(name)
+
     for lower, names in matches.items():
-        matches[lower] = names if len(names) == 1 else [name for name in names if name in exact]
+        if len(names) > 1:
+            matches[lower] = [name for name in names if name in exact]
         if len(matches[lower]) != 1:
             raise UnsupportedError(f"topics whose names differ only in case cannot be in one query: {', '.join(names)}")
     return [name for (name,) in matches.values()]
@@ -131,20 +139,24 @@ def with_hint(store: Store, query: str, error: QueryError, empty_topics: Sequenc
 
     `empty_topics` are the referenced topics whose fields are unknown.
     """
-    message, topics = str(error), store.topics()
+    message = str(error)
+    topics = store.topics()
     if hint := spelling_hint(message):
         return QueryError(f"{message.splitlines()[0]}\n{hint}")
+
     if empty_topics and message.startswith("Binder Error"):
         return QueryError(
             f"{message}\nTopic {empty_topics[0]!r} is empty, so its fields are not known: append a record, or pass a "
             "typed handle in topics="
         )
+
     if missing := NO_TABLE.search(message):
         if missing[1] in topics:
             return QueryError(f'a name in single quotes is a string literal: use double quotes: "{missing[1]}"')
         similar = get_close_matches(missing[1], topics, n=1)
         hint = f"did you mean {similar[0]!r}?" if similar else "SHOW TABLES lists the topics"
         return QueryError(f"topic {missing[1]} does not exist: {hint}")
+
     if "syntax error" in message or "because schema" in message:
         for name in topics:
             is_word = re.fullmatch(r"\w+", name) is not None

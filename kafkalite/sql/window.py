@@ -34,7 +34,8 @@ class Window(NamedTuple):
 
     def columns(self) -> dict[str, str]:
         """Return the SQL of the columns that describe a row's window: Flink's timestamps, and ksqlDB's milliseconds."""
-        start, end = f'"{START_COLUMN}"', f'("{START_COLUMN}" + {self.size_ms})'
+        start = f'"{START_COLUMN}"'
+        end = f'("{START_COLUMN}" + {self.size_ms})'
         return {
             "window_start": f"epoch_ms({start})::TIMESTAMPTZ",
             "window_end": f"epoch_ms({end})::TIMESTAMPTZ",
@@ -90,10 +91,14 @@ class EventTime:
         One record with a wrong clock would close all windows, and make all later records late. A record that is more
         than a day, a window and a grace period ahead therefore counts in its window, but advances nothing.
         """
-        window, watermark_ms, stream_times_ms = self._window, self.watermark_ms, dict(self.stream_times_ms)
+        window = self._window
+        watermark_ms = self.watermark_ms
+        stream_times_ms = dict(self.stream_times_ms)
         limit_ms = window.closing_time_ms(time.time_ns() // 1_000_000) + DAY_MS
+
         times_ms: list[int] = []
-        late, future = 0, []
+        late = 0
+        future = []
         for partition, timestamp_ms in zip(chunk.partitions, chunk.columns.timestamps_ms, strict=True):
             time_ms = stream_times_ms.get(partition, NO_TIME)
             if timestamp_ms > limit_ms:
@@ -101,8 +106,9 @@ class EventTime:
             elif timestamp_ms > time_ms:
                 time_ms = stream_times_ms[partition] = timestamp_ms
             time_ms = max(time_ms, watermark_ms)
-            if time_ms - window.grace_ms > timestamp_ms:
-                late += window.closing_time_ms(window.first_start_ms(timestamp_ms)) <= time_ms
+            is_past_grace = time_ms - window.grace_ms > timestamp_ms  # This cheap test spares most records two calls.
+            if is_past_grace and window.closing_time_ms(window.first_start_ms(timestamp_ms)) <= time_ms:
+                late += 1
             times_ms.append(time_ms)
         return Observation(times_ms, stream_times_ms, late, future)
 
