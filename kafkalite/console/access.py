@@ -31,7 +31,8 @@ HEADERS: Final = {
 
 def has_token(scope: Scope, token: str) -> bool:
     """Return whether an HTTP request has the token."""
-    return secrets.compare_digest(Headers(scope=scope).get("authorization", "").encode(), f"Bearer {token}".encode())
+    authorization = Headers(scope=scope).get("authorization", "")
+    return secrets.compare_digest(authorization.encode(), f"Bearer {token}".encode())
 
 
 class AccessMiddleware:
@@ -49,8 +50,11 @@ class AccessMiddleware:
                 MutableHeaders(scope=message).update(HEADERS)
             await send(message)
 
-        reason = self._refusal(scope) if scope["type"] == "http" else None
-        responder = self._app if reason is None else JSONResponse({"error": reason}, 403)
+        responder = self._app
+        if scope["type"] == "http":
+            reason = self._refusal(scope)
+            if reason is not None:
+                responder = JSONResponse({"error": reason}, 403)
         await responder(scope, receive, send_with_headers)
 
     def _refusal(self, scope: Scope) -> str | None:

@@ -48,11 +48,11 @@ class Sampler:
     def sample(self, time: float) -> Sample:
         """Return the current state. `time` is the caller's clock, in seconds."""
         topics = {}
-        for name, partitions in groupby(self._store.admin.partition_stats(), lambda one: one.topic):
+        for name, partitions in groupby(self._store.admin.partition_stats(), lambda partition: partition.topic):
             _, numbers, *columns = zip(*partitions, strict=True)
             sums: list[Any] = [_sum(column) for column in columns]
             topics[name] = TopicTotals(len(numbers), *sums)
-        groups = {one.group_id: one for one in self._store.admin.groups()}
+        groups = {group.group_id: group for group in self._store.admin.groups()}
 
         stats = self._stats()
         usage = self._disk_usage() if stats else None
@@ -68,18 +68,24 @@ class Sampler:
             return None
 
     def _stats(self) -> Stats | None:
+        if not self._has_journal:
+            return None
         try:
-            stats = self._store.admin.stats() if self._has_journal else None
+            stats = self._store.admin.stats()
         except StorePermissionError:
             return None
-        self._has_journal = stats is not None and stats.journal_bytes is not None
-        return stats if self._has_journal else None
+        self._has_journal = stats.journal_bytes is not None
+        if self._has_journal:
+            return stats
+        return None
 
 
 def _sum(values: Iterable[Any]) -> Any:
     """Return the sum, or None if any value is unknown."""
-    found = list(values)
-    return None if None in found else sum(found)
+    summands = list(values)
+    if None in summands:
+        return None
+    return sum(summands)
 
 
 def compare(before: Sample, now: Sample) -> dict[str, Any]:
@@ -88,7 +94,9 @@ def compare(before: Sample, now: Sample) -> dict[str, Any]:
 
     def rate(later: int | None, earlier: int | None) -> float | None:
         """Counters restart when another replica becomes the leader, so a rate is never negative."""
-        return None if later is None or earlier is None else round(max(0, later - earlier) / seconds, 1)
+        if later is None or earlier is None:
+            return None
+        return round(max(0, later - earlier) / seconds, 1)
 
     def offset_rate(later: int, earlier: int) -> float:
         return round((later - earlier) / seconds, 1)
@@ -96,31 +104,43 @@ def compare(before: Sample, now: Sample) -> dict[str, Any]:
     def describe(name: str, later: TopicTotals, earlier: TopicTotals) -> dict[str, Any]:
         offsets_per_s = offset_rate(later.end_offset, earlier.end_offset)
         records_per_s = rate(later.appended_records, earlier.appended_records)
-        return {
-            "topic": name, "partitions": later.partitions, "records": later.records,
-            **({"offsets": later.end_offset - later.start_offset} if later.records is None else {}),
-            "bytes": later.size_bytes,
-            "records_per_s": offsets_per_s if records_per_s is None else max(0.0, min(records_per_s, offsets_per_s)),
-            "bytes_per_s": rate(later.appended_bytes, earlier.appended_bytes),
-        }  # fmt: skip
+        if records_per_s is None:
+            records_per_s = offsets_per_s
+        else:
+            records_per_s = min(records_per_s, offsets_per_s)
+            records_per_s = max(0.0, records_per_s)  # Offsets go back if the topic was created again.
+
+        row: dict[str, Any] = {"topic": name, "partitions": later.partitions, "records": later.records}
+        if later.records is None:
+            row["offsets"] = later.end_offset - later.start_offset
+        row["bytes"] = later.size_bytes
+        row["records_per_s"] = records_per_s
+        row["bytes_per_s"] = rate(later.appended_bytes, earlier.appended_bytes)
+        return row
 
     earlier = {name: before.topics.get(name, TopicTotals()) for name in now.topics}
-    topics = [describe(name, one, earlier[name]) for name, one in now.topics.items()]
-    groups = [
+    topics = [describe(name, totals, earlier[name]) for name, totals in now.topics.items()]
+    groups: list[dict[str, Any]] = [
         {
-            "group": name, "state": diagnosis.status(one), "members": len(one.members), "lag": one.lag,
-            "records_per_s": offset_rate(_committed_sum(one), _committed_sum(before.groups.get(name))),
-        } for name, one in now.groups.items()
-    ]  # fmt: skip
-    return {
-        "records_per_s": sum(one["records_per_s"] for one in topics),
-        "bytes_per_s": _sum(one["bytes_per_s"] for one in topics) if topics or now.stats else None,
-        "removed_per_s": offset_rate(
-            *(sum(one.start_offset for one in each.values()) for each in (now.topics, earlier))
-        ),
-        **(_compare_stats(before.stats, now.stats, seconds) if before.stats and now.stats else {}),
-        "topics": sorted(topics, key=lambda one: (-one["records_per_s"], -(one["bytes"] or 0), one["topic"])),
-        "groups": sorted(groups, key=lambda one: (-one["lag"], one["group"])),
+            "group": name,
+            "state": diagnosis.status(group),
+            "members": len(group.members),
+            "lag": group.lag,
+            "records_per_s": offset_rate(_committed_sum(group), _committed_sum(before.groups.get(name))),
+        }
+        for name, group in now.groups.items()
+    ]
+
+    comparison = {
+        "records_per_s": sum(topic["records_per_s"] for topic in topics),
+        "bytes_per_s": _sum(topic["bytes_per_s"] for topic in topics) if topics or now.stats else None,
+        "removed_per_s": offset_rate(_start_offset_sum(now.topics), _start_offset_sum(earlier)),
+    }
+    if before.stats and now.stats:
+        comparison |= _compare_stats(before.stats, now.stats, seconds)
+    return comparison | {
+        "topics": sorted(topics, key=lambda row: (-row["records_per_s"], -(row["bytes"] or 0), row["topic"])),
+        "groups": sorted(groups, key=lambda row: (-row["lag"], row["group"])),
     }
 
 
@@ -139,5 +159,11 @@ def _compare_stats(before: Stats, now: Stats, seconds: float) -> dict[str, Any]:
     }
 
 
+def _start_offset_sum(topics: Mapping[str, TopicTotals]) -> int:
+    return sum(totals.start_offset for totals in topics.values())
+
+
 def _committed_sum(group: kafkalite.GroupInfo | None) -> int:
-    return sum(one.committed or 0 for one in group.partitions) if group else 0
+    if group is None:
+        return 0
+    return sum(partition.committed or 0 for partition in group.partitions)

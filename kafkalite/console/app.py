@@ -31,6 +31,7 @@ from kafkalite.console.records import RecordOperations
 from kafkalite.console.schemas import SchemaOperations
 from kafkalite.console.tasks import TaskOperations
 from kafkalite.console.topics import TopicOperations
+from kafkalite.noop import do_nothing
 
 STATIC: Final = resources.files("kafkalite.console") / "static"
 
@@ -39,9 +40,14 @@ Operation = Callable[..., Any]
 
 def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config: Config | None = None) -> Starlette:
     """Create the console's application. `target` and `config` are what `store` was opened with."""
-    live, queries = Live(store), Queries(target, write=write, config=config)
-    topics, records, groups = TopicOperations(store, live), RecordOperations(store), GroupOperations(store, live)
-    subjects, persistent, tasks = SchemaOperations(store), PersistentQueries(store), TaskOperations(store)
+    live = Live(store)
+    queries = Queries(target, write=write, config=config)
+    topics = TopicOperations(store, live)
+    records = RecordOperations(store)
+    groups = GroupOperations(store, live)
+    subjects = SchemaOperations(store)
+    persistent = PersistentQueries(store)
+    tasks = TaskOperations(store)
 
     def about() -> dict[str, Any]:
         return {"store": target, "write": write, "is_remote": target.startswith("kafka://")}
@@ -59,22 +65,53 @@ def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config:
             await queries.close()
 
     reads: list[Operation] = [
-        about, live.overview, live.brokers, prepare_sql, sql, persistent.queries, subjects.subjects, subjects.subject,
-        topics.topics, topics.topic, topics.partitions, topics.settings, topics.scheduled,
-        records.search, records.record, records.content, records.dead_letters,
-        groups.groups, groups.group, groups.members, groups.offsets, groups.preview_reset, tasks.tasks, tasks.task,
-    ]  # fmt: skip
-    writes: list[Operation] = [
-        topics.create_topic, topics.alter_topic, topics.add_partitions, topics.delete_topic, topics.clean,
-        topics.cancel_scheduled, tasks.change_tasks,
-        records.append, records.resend, groups.reset_offsets, groups.delete_group, persistent.drop_query,
-    ]  # fmt: skip
-    routes = [
-        Route("/", partial(_static, "index.html")),
-        *(Route(f"/static/{one.name}", partial(_static, one.name)) for one in STATIC.iterdir()),
-        *(_route(one, lambda: None) for one in reads),
-        *(_route(one, live.refresh) if write else _refusing_route(one) for one in writes),
+        about,
+        live.overview,
+        live.brokers,
+        prepare_sql,
+        sql,
+        persistent.queries,
+        subjects.subjects,
+        subjects.subject,
+        topics.topics,
+        topics.topic,
+        topics.partitions,
+        topics.settings,
+        topics.scheduled,
+        records.search,
+        records.record,
+        records.content,
+        records.dead_letters,
+        groups.groups,
+        groups.group,
+        groups.members,
+        groups.offsets,
+        groups.preview_reset,
+        tasks.tasks,
+        tasks.task,
     ]
+    writes: list[Operation] = [
+        topics.create_topic,
+        topics.alter_topic,
+        topics.add_partitions,
+        topics.delete_topic,
+        topics.clean,
+        topics.cancel_scheduled,
+        tasks.change_tasks,
+        records.append,
+        records.resend,
+        groups.reset_offsets,
+        groups.delete_group,
+        persistent.drop_query,
+    ]
+
+    routes = [Route("/", partial(_static, "index.html"))]
+    routes += [Route(f"/static/{file.name}", partial(_static, file.name)) for file in STATIC.iterdir()]
+    routes += [_route(operation, do_nothing) for operation in reads]
+    if write:
+        routes += [_route(operation, live.refresh) for operation in writes]
+    else:
+        routes += [_refusing_route(operation) for operation in writes]
     return Starlette(routes=routes, middleware=[Middleware(AccessMiddleware, token=token)], lifespan=lifespan)
 
 
@@ -83,17 +120,24 @@ def _static(name: str, _request: Request) -> Response:
 
 
 def _route(operation: Operation, on_done: Callable[[], None]) -> Route:
-    fields: list[Any] = [
-        (name, one.annotation, *([] if one.default is one.empty else [one.default]))
-        for name, one in inspect.signature(operation).parameters.items()
-    ]
+    """Return the route that calls an operation. `on_done` is called after each request, even one that failed."""
+    fields: list[Any] = []
+    for name, parameter in inspect.signature(operation).parameters.items():
+        if parameter.default is parameter.empty:
+            fields.append((name, parameter.annotation))
+        else:
+            fields.append((name, parameter.annotation, parameter.default))
     decoder = msgspec.json.Decoder(msgspec.defstruct("Arguments", fields, kw_only=True, forbid_unknown_fields=True))
     is_async = inspect.iscoroutinefunction(operation)
 
     async def endpoint(request: Request) -> Response:
         try:
             arguments = msgspec.structs.asdict(decoder.decode(await request.body()))
-            return _response(await (operation(**arguments) if is_async else run_in_threadpool(operation, **arguments)))
+            if is_async:
+                result = await operation(**arguments)
+            else:
+                result = await run_in_threadpool(operation, **arguments)
+            return _response(result)
         except (kafkalite.KafkaliteError, msgspec.DecodeError, ValueError, OSError) as error:
             return _response({"error": str(error)}, 400)
         finally:

@@ -58,7 +58,9 @@ def render(data: bytes | None, kind: str, max_characters: int, *, pretty: bool =
     """
     if data is None:
         return {"text": None, "type": "null", "truncated": False, "error": ""}
-    plain, message = _text_prefix(data, max_characters), ""
+
+    plain = _text_prefix(data, max_characters)
+    message = ""
     actual = _detect_type(data, plain) if kind == "auto" else kind
     try:
         text = _decoded(data, plain, actual, pretty=pretty and len(data) <= MAX_DECODED_BYTES)
@@ -70,9 +72,10 @@ def render(data: bytes | None, kind: str, max_characters: int, *, pretty: bool =
         text = plain or ""
     if actual == "hex":
         text = data[:max_characters].hex(" ")
-    is_truncated = len(text) > max_characters or (
-        actual in ("text", "json") and len(data) > max_characters * MAX_CHARACTER_BYTES
-    )
+
+    # Text comes from a prefix of the data, so it may lack the end even if it is within the limit.
+    is_from_prefix = actual in ("text", "json") and len(data) > max_characters * MAX_CHARACTER_BYTES
+    is_truncated = len(text) > max_characters or is_from_prefix
     return {"text": text[:max_characters], "type": actual, "truncated": is_truncated, "error": message}
 
 
@@ -83,18 +86,24 @@ def _text_prefix(data: bytes, max_characters: int) -> str | None:
         text = codecs.getincrementaldecoder("utf-8")().decode(part, final=len(part) == len(data))
     except UnicodeDecodeError:
         return None
-    return text if CONTROL.isdisjoint(text) else None
+    if CONTROL.isdisjoint(text):
+        return text
+    return None
 
 
 def _detect_type(data: bytes, plain: str | None) -> str:
     if plain is not None:
-        return "json" if plain.lstrip()[:1] in ("{", "[") else "text"
+        if plain.lstrip()[:1] in ("{", "["):
+            return "json"
+        return "text"
     if len(data) == LONG_BYTES:
         return "int"
     try:
-        return "msgpack" if _from_msgpack(data)[0] in "{[" else "hex"
+        text = _from_msgpack(data)
     except _DECODING_ERRORS:
         return "hex"
+    # Many short byte strings are a valid scalar in MessagePack, so only a map or an array counts.
+    return "msgpack" if text[0] in "{[" else "hex"
 
 
 def _decoded(data: bytes, plain: str | None, kind: str, *, pretty: bool) -> str:
@@ -105,14 +114,20 @@ def _decoded(data: bytes, plain: str | None, kind: str, *, pretty: bool) -> str:
         return str(int.from_bytes(data, "big", signed=True))
     if kind == "msgpack":
         text = _from_msgpack(data)
-        with contextlib.suppress(msgspec.DecodeError):  # NaN is not JSON
-            text = _indented(text.encode()) if pretty else text
+        if pretty:
+            with contextlib.suppress(msgspec.DecodeError):  # NaN is not JSON
+                text = _indented(text.encode())
         return text
     if kind == "json" and pretty:
         return _unescaped(_indented(data))
-    if plain is None and kind != "hex":
-        raise ValueError("it is not UTF-8 text")
-    return _unescaped(plain or "") if kind == "json" else plain or ""
+
+    if plain is None:
+        if kind != "hex":
+            raise ValueError("it is not UTF-8 text")
+        return ""
+    if kind == "json":
+        return _unescaped(plain)
+    return plain
 
 
 @lru_cache(maxsize=2)  # a record is detected, searched and rendered in turn
@@ -124,8 +139,11 @@ def _from_msgpack(data: bytes) -> str:
 
 def _indented(data: bytes) -> str:
     """Indent JSON, unless it is so deep and so long that the spaces would need too much memory."""
-    depth = max(accumulate(memoryview(data.translate(_BRACKET_STEPS, _NOT_BRACKETS)).cast("b")), default=0)
-    return msgspec.json.format(data, indent=2 if depth * len(data) <= MAX_INDENTED_BYTES else 0).decode()
+    # As signed bytes, each opening bracket becomes 1 and each closing one -1. Their running sum is the depth.
+    steps = memoryview(data.translate(_BRACKET_STEPS, _NOT_BRACKETS)).cast("b")
+    depth = max(accumulate(steps), default=0)
+    indent = 2 if depth * len(data) <= MAX_INDENTED_BYTES else 0
+    return msgspec.json.format(data, indent=indent).decode()
 
 
 def _unescaped(text: str) -> str:
@@ -133,11 +151,13 @@ def _unescaped(text: str) -> str:
 
     def replace(escapes: re.Match[str]) -> str:
         characters: str = json.loads(f'"{escapes[0]}"')
-        return (
-            characters if characters == "/" or (characters.isprintable() and min(characters) > "\x7f") else escapes[0]
-        )
+        if characters == "/" or (characters.isprintable() and min(characters) > "\x7f"):
+            return characters
+        return escapes[0]
 
-    return _ESCAPES.sub(replace, text) if "\\" in text else text
+    if "\\" in text:
+        return _ESCAPES.sub(replace, text)
+    return text
 
 
 def full_text(data: bytes | None, kind: str, *, pretty: bool = False) -> dict[str, Any]:
@@ -149,12 +169,17 @@ def searchable_text(data: bytes | None, kind: str) -> str:
     """Return the text that a search looks at: what is displayed, or for unknown binary data the text within it."""
     if not data:
         return ""
-    if kind in ("int", "msgpack", "hex") or (kind == "auto" and (len(data) == LONG_BYTES or not data[:1].isascii())):
+
+    may_be_binary = kind == "auto" and (len(data) == LONG_BYTES or not data[:1].isascii())
+    if may_be_binary or kind in ("int", "msgpack", "hex"):
         shown = full_text(data, kind)
         if shown["type"] != "hex" or kind == "hex":
             return str(shown["text"])
+
     text = data.decode(errors="replace")
-    return _unescaped(text) if kind != "text" and text[0] in "{[" else text
+    if kind != "text" and text[0] in "{[":
+        return _unescaped(text)
+    return text
 
 
 def field_paths(data: bytes | None, depth: int = MAX_FIELD_DEPTH) -> Iterator[str]:
@@ -169,8 +194,8 @@ def field_paths(data: bytes | None, depth: int = MAX_FIELD_DEPTH) -> Iterator[st
 def field_texts(data: bytes | None, paths: Sequence[str]) -> list[dict[str, Any] | None]:
     """Render these fields of a value as JSON. A missing field is None."""
     fields = _fields(data) if paths else {}
-    found = (_field(fields, path) for path in paths)
-    return [None if one is None else render(one, "json", MAX_PREVIEW_CHARACTERS) for one in found]
+    values = (_field(fields, path) for path in paths)
+    return [None if value is None else render(value, "json", MAX_PREVIEW_CHARACTERS) for value in values]
 
 
 def _field(fields: dict[str, msgspec.Raw], path: str) -> bytes | None:
@@ -178,8 +203,11 @@ def _field(fields: dict[str, msgspec.Raw], path: str) -> bytes | None:
     if path in fields:
         return bytes(fields[path])
     for name, value in fields.items():
-        if path.startswith(f"{name}.") and (found := _field(_fields(bytes(value)), path[len(name) + 1 :])):
-            return found
+        prefix = f"{name}."
+        if path.startswith(prefix):
+            nested = _field(_fields(bytes(value)), path.removeprefix(prefix))
+            if nested:
+                return nested
     return None
 
 
@@ -187,6 +215,8 @@ def _fields(data: bytes | None) -> dict[str, msgspec.Raw]:
     if not data or len(data) > MAX_DECODED_BYTES:
         return {}
     try:
-        return _decode_object(data if data[:1].isascii() else full_text(data, "msgpack")["text"])
+        if data[:1].isascii():
+            return _decode_object(data)
+        return _decode_object(full_text(data, "msgpack")["text"])
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return {}

@@ -44,22 +44,28 @@ class GroupOperations:
         snapshot = self._live.snapshot()
         rows = [] if snapshot is None else list(snapshot.groups.values())
         if snapshot is not None and topic is not None:
-            rows = [one | {"lag": lag_of(snapshot.sample.groups[one["group"]], topic)} for one in rows]
-            rows = [one for one in rows if one["lag"] is not None]
-        charted = nlargest(MAX_LAG_SERIES, listing.matching(rows, "group"), key=lambda one: one["lag"])
-        history = self._live.lag_history(sorted(one["group"] for one in charted))
+            rows = [row | {"lag": lag_of(snapshot.sample.groups[row["group"]], topic)} for row in rows]
+            rows = [row for row in rows if row["lag"] is not None]
+
+        charted = nlargest(MAX_LAG_SERIES, listing.matching(rows, "group"), key=lambda row: row["lag"])
+        history = self._live.lag_history(sorted(row["group"] for row in charted))
         return listing.page_of(rows, "group") | {"status": self._live.status(), "history": history}
 
     def group(self, group: str) -> Row:
         """Describe a group."""
         (info,) = self._store.admin.groups(group)
-        topics = sorted({one.topic for one in info.partitions})
+        topics = sorted({partition.topic for partition in info.partitions})
         return {
-            "state": diagnosis.status(info), "hints": diagnosis.hints(info),
-            "type": info.type, "assignor": info.assignor, "members": len(info.members),
-            "lag": info.lag, "partitions": len(info.partitions), "topics": topics[:MAX_LISTED_TOPICS],
+            "state": diagnosis.status(info),
+            "hints": diagnosis.hints(info),
+            "type": info.type,
+            "assignor": info.assignor,
+            "members": len(info.members),
+            "lag": info.lag,
+            "partitions": len(info.partitions),
+            "topics": topics[:MAX_LISTED_TOPICS],
             "history": self._live.lag_history([group]),
-        }  # fmt: skip
+        }
 
     def members(self, group: str, listing: Listing = FIRST_PAGE) -> Row:
         """List a group's members."""
@@ -96,39 +102,46 @@ class GroupOperations:
         """Return the new offset of each selected partition. One that is out of range becomes the nearest valid one."""
         (info,) = self._store.admin.groups(group)
         by_topic = defaultdict(list)
-        for one in info.partitions:
-            if topic in (None, one.topic) and partition in (None, one.partition):
-                by_topic[one.topic].append(one)
+        for progress in info.partitions:
+            if topic in (None, progress.topic) and partition in (None, progress.partition):
+                by_topic[progress.topic].append(progress)
         if not by_topic:
-            where = ("" if partition is None else f" {partition}") + ("" if topic is None else f" of topic {topic!r}")
+            where = ""
+            if partition is not None:
+                where += f" {partition}"
+            if topic is not None:
+                where += f" of topic {topic!r}"
             raise ValueError(f"group {group!r} reads no partition{where}: choose one that its page lists")
+
         rows = []
         for name, partitions in by_topic.items():
             handle = open_topic(self._store, name)
-            at_time = handle.offsets_for_time(parse_time(value)) if to == "time" else {}
-            for one in partitions:
-                current = one.start if one.committed is None else one.committed
-                if to in ("offset", "shift"):
-                    wanted = parse_integer(value) + (current if to == "shift" else 0)
-                else:
-                    wanted = at_time[one.partition] if to == "time" else one.start if to == "earliest" else one.end
-                offset = max(one.start, min(wanted, one.end))
-                change = msgspec.structs.asdict(
-                    OffsetChange(name, handle.topic_id, one.partition, one.committed, offset)
-                )
-                deleted = max(0, one.start - current)
-                rows.append(change | {"deleted": deleted, "shift": offset - current - deleted, "lag": one.end - offset})
+            offsets_at_time = {}
+            if to == "time":
+                offsets_at_time = handle.offsets_for_time(parse_time(value))
+            for progress in partitions:
+                current = progress.start if progress.committed is None else progress.committed
+                requested = _requested_offset(to, value, progress, current, offsets_at_time)
+                offset = max(progress.start, min(requested, progress.end))
+                change = OffsetChange(name, handle.topic_id, progress.partition, progress.committed, offset)
+                deleted = max(0, progress.start - current)
+                effects = {"deleted": deleted, "shift": offset - current - deleted, "lag": progress.end - offset}
+                rows.append(msgspec.structs.asdict(change) | effects)
         return rows
 
     def reset_offsets(self, group: str, changes: list[OffsetChange]) -> None:
         """Apply a preview, unless the group has committed other offsets since."""
-        for name, topic_id in {(one.topic, one.topic_id) for one in changes}:
+        for name, topic_id in {(change.topic, change.topic_id) for change in changes}:
             open_topic(self._store, name, topic_id)
+
         (info,) = self._store.admin.groups(group)
-        committed = {(one.topic, one.partition): one.committed for one in info.partitions}
-        if not info.members and any(committed.get((one.topic, one.partition)) != one.committed for one in changes):
+        committed = {(progress.topic, progress.partition): progress.committed for progress in info.partitions}
+        if not info.members and any(
+            committed.get((change.topic, change.partition)) != change.committed for change in changes
+        ):
             raise ValueError(f"the offsets of group {group!r} have changed since the preview: preview the reset again")
-        offsets = {kafkalite.TopicPartition(one.topic, one.partition): one.offset for one in changes}
+
+        offsets = {kafkalite.TopicPartition(change.topic, change.partition): change.offset for change in changes}
         self._store.admin.alter_offsets(group, offsets)
 
     def delete_group(self, group: str, topics: list[str]) -> None:
@@ -138,7 +151,26 @@ class GroupOperations:
         self._store.admin.delete_group(group)
 
 
+def _requested_offset(
+    to: str, value: str, progress: kafkalite.GroupPartition, current: int, offsets_at_time: dict[int, int]
+) -> int:
+    """Return the offset that a reset asks for in one partition. It may be out of range."""
+    match to:
+        case "offset":
+            return parse_integer(value)
+        case "shift":
+            return current + parse_integer(value)
+        case "time":
+            return offsets_at_time[progress.partition]
+        case "earliest":
+            return progress.start
+        case _:
+            return progress.end
+
+
 def lag_of(group: kafkalite.GroupInfo, topic: str) -> int | None:
     """Return a group's lag in a topic, or None if it does not read the topic."""
-    lags = [one.lag or 0 for one in group.partitions if one.topic == topic]
-    return sum(lags) if lags else None
+    lags = [partition.lag or 0 for partition in group.partitions if partition.topic == topic]
+    if lags:
+        return sum(lags)
+    return None

@@ -1,5 +1,6 @@
 """Filters, sorts and pages a list, so that the browser never receives more than one page of it."""
 
+import math
 from collections.abc import Iterable
 from typing import Annotated, Any, Final
 
@@ -28,15 +29,18 @@ class Listing(msgspec.Struct, frozen=True):
 
     def page_of(self, rows: Iterable[Row], *searched: str) -> Row:
         """Return a page of the matching rows. Rows without a value to sort by come last."""
-        found, name = self.matching(rows, *searched), self.sort.removeprefix("-")
+        matches = self.matching(rows, *searched)
+        name = self.sort.removeprefix("-")
         if name:
-            known = [row for row in found if isinstance(row.get(name), str | int | float)]
-            known.sort(key=lambda row: row[name], reverse=name != self.sort)
-            found = known + [row for row in found if not isinstance(row.get(name), str | int | float)]
-        pages = max(1, -(-len(found) // PAGE_ROWS))
+            sortable = [row for row in matches if isinstance(row.get(name), str | int | float)]
+            others = [row for row in matches if not isinstance(row.get(name), str | int | float)]
+            sortable.sort(key=lambda row: row[name], reverse=self.sort.startswith("-"))
+            matches = sortable + others
+
+        pages = max(1, math.ceil(len(matches) / PAGE_ROWS))
         page = min(self.page, pages)
-        rows = found[(page - 1) * PAGE_ROWS : page * PAGE_ROWS]
-        return {"rows": rows, "total": len(found), "page": page, "pages": pages}
+        rows = matches[(page - 1) * PAGE_ROWS : page * PAGE_ROWS]
+        return {"rows": rows, "total": len(matches), "page": page, "pages": pages}
 
 
 FIRST_PAGE: Final = Listing()

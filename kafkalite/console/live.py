@@ -1,4 +1,8 @@
-"""Samples the store in a thread, for the lists of topics and groups, the rates, and the history of the charts."""
+"""Samples the store in a thread, for the lists of topics and groups, the rates, and the history of the charts.
+
+A *point* is a sample that the charts show. The extra samples that follow the console's own writes are not points if
+they come too soon after the last one.
+"""
 
 import math
 import threading
@@ -27,7 +31,7 @@ MAX_LAG_HISTORIES: Final = 200
 """The number of groups whose lag is recorded. Those with the highest lag come first."""
 LARGEST_TOPICS: Final = 5
 MAX_STALLED_GROUPS: Final = 10
-"""How many of them the overview names."""
+"""How many stalled groups the overview names."""
 CHARTED: Final = ("records_per_s", "journal_bytes")
 
 
@@ -84,15 +88,19 @@ class Live:
     def is_behind(self) -> bool:
         """Return whether the latest sample lacks a write of the console, or is old because sampling is slow."""
         status = self.status()
-        return not status["error"] and (
-            self._completed < self._requested or (status["age"] or 0) > 2 * INTERVAL_SECONDS
-        )
+        if status["error"]:
+            return False
+        return self._completed < self._requested or (status["age"] or 0) > 2 * INTERVAL_SECONDS
 
     def status(self) -> Row:
         """Return the age in seconds of the latest sample, and why there is no newer one."""
-        snapshot, now = self._snapshot, monotonic()
-        error = self._error or ("The store is not responding." if now > self._overdue_at else None)
-        return {"age": None if snapshot is None else round(now - snapshot.sample.time), "error": error}
+        snapshot = self._snapshot
+        now = monotonic()
+        error = self._error or None
+        if error is None and now > self._overdue_at:
+            error = "The store is not responding."
+        age = None if snapshot is None else round(now - snapshot.sample.time)
+        return {"age": age, "error": error}
 
     def lag_history(self, groups: list[str]) -> Row:
         """Return the times of the samples, and a list of lags for each of these groups."""
@@ -102,20 +110,22 @@ class Live:
 
     def overview(self) -> Row:
         """Return the totals of the store, their history, and the largest topics."""
-        snapshot, points = self.snapshot(), list(self._history)
+        snapshot = self.snapshot()
+        points = list(self._history)
         if snapshot is None:
             return {"status": self.status(), "totals": None}
+
         stats = snapshot.sample.stats
-        sized = (one for one in snapshot.topics.values() if one["bytes"])
+        sized = (topic for topic in snapshot.topics.values() if topic["bytes"])
         stalled = [name for name, group in snapshot.sample.groups.items() if group.is_stalled]
         return {
             "status": self.status(),
             "stalled": {"groups": stalled[:MAX_STALLED_GROUPS], "total": len(stalled)},
             "totals": snapshot.totals,
-            "stats": stats and stats.as_dict(),
+            "stats": stats.as_dict() if stats else None,
             "disk": self._describe_disk(snapshot.sample.disk_usage),
             "history": {name: [point[name] for point in points] for name in ("time", *CHARTED)},
-            "largest": nlargest(LARGEST_TOPICS, sized, key=lambda one: one["bytes"]),
+            "largest": nlargest(LARGEST_TOPICS, sized, key=lambda topic: topic["bytes"]),
         }
 
     def _describe_disk(self, usage: DiskUsage | None) -> Row | None:
@@ -132,14 +142,15 @@ class Live:
 
     def brokers(self) -> list[Row]:
         """Return the brokers. They are not part of a sample, which fails while a replicated store has no leader."""
-        return [one._asdict() for one in self._store.admin.brokers()]
+        return [broker._asdict() for broker in self._store.admin.brokers()]
 
     def _run(self) -> None:
         sampler = Sampler(self._store)
         durations: deque[float] = deque(maxlen=2)  # the shorter one counts, since an outage makes a single one long
         outage = Outage("reading the store's metrics", "kafkalite.console")
         while not self._is_stopping:
-            started, requested = monotonic(), self._requested
+            started = monotonic()
+            requested = self._requested
             self._overdue_at = started + STALL_SECONDS + 2 * min(durations, default=math.inf)
             try:
                 self._add(sampler.sample(started))
@@ -148,11 +159,14 @@ class Live:
                 outage.end()
             except Exception as error:  # noqa: BLE001  (neither an outage nor a bug may freeze every open page)
                 outage.fail(error)
-                self._error = str(error) if isinstance(error, kafkalite.KafkaliteError | OSError) else repr(error)
+                is_expected = isinstance(error, kafkalite.KafkaliteError | OSError)
+                self._error = str(error) if is_expected else repr(error)
+
             pause = INTERVAL_SECONDS if self._history else INTERVAL_SECONDS / 4
             if self._error is None and len(durations) > 1:
                 pause = max(pause, min(durations) / MAX_DUTY_CYCLE)
             self._overdue_at = math.inf
+
             with self._changed:
                 self._completed = requested
                 self._changed.notify_all()
@@ -163,16 +177,22 @@ class Live:
         is_point = bool(bases) and now.time - bases[-1].time >= INTERVAL_SECONDS / 4
         if is_point or not bases:
             bases.append(now)
-        totals: dict[str, Any] = compare(bases[0] if len(bases) > 1 else now._replace(time=now.time - 1), now)
-        topics = {one["topic"]: one for one in totals.pop("topics")}
-        groups = {one["group"]: one for one in totals.pop("groups")}
+
+        # The first sample is compared with itself, as if a second had passed, so that its rates are zero.
+        before = bases[0] if len(bases) > 1 else now._replace(time=now.time - 1)
+        totals: dict[str, Any] = compare(before, now)
+        topics = {row["topic"]: row for row in totals.pop("topics")}
+        groups = {row["group"]: row for row in totals.pop("groups")}
         for name, group in now.groups.items():
             groups[name] |= {"type": group.type, "partitions": len(group.partitions)}
         totals |= {"topics": len(topics), "groups": len(groups)}
-        totals["partitions"] = sum(one["partitions"] for one in topics.values())
+        totals["partitions"] = sum(row["partitions"] for row in topics.values())
         if now.disk_usage:
             totals |= {"disk_bytes": now.disk_usage.total_bytes, "reclaimable_bytes": now.disk_usage.reclaimable_bytes}
+
         self._snapshot = LiveSnapshot(now, totals, dict(sorted(topics.items())), dict(sorted(groups.items())))
         if is_point:
             lags = {name: groups[name]["lag"] for name in list(groups)[:MAX_LAG_HISTORIES]}
-            self._history.append({"time": round(time(), 2), "lags": lags} | {one: totals.get(one) for one in CHARTED})
+            self._history.append(
+                {"time": round(time(), 2), "lags": lags} | {metric: totals.get(metric) for metric in CHARTED}
+            )

@@ -20,7 +20,7 @@ import os
 import re
 import sys
 from asyncio.subprocess import Process
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from datetime import date
 from decimal import Decimal
 from threading import Thread
@@ -67,14 +67,14 @@ class PersistentQueries:
 
     def drop_query(self, name: str, sql: str) -> None:
         """Drop a persistent query, if it still has the text that the user saw. Its target topic remains."""
-        if any(one["name"] == name and one["sql"] != sql for one in self._all()):
+        if any(query["name"] == name and query["sql"] != sql for query in self._all()):
             raise ValueError(f"query {name!r} was replaced in the meantime: cancel, and check it before you drop it")
         self._store.sql('DROP QUERY "{}"'.format(name.replace('"', '""')))
 
     def _all(self) -> list[Row]:
         try:
             self._store.topic(CATALOG_TOPIC, create=False)
-        except UnknownTopicError:  # which needs no DuckDB
+        except UnknownTopicError:  # Without the topic there are no queries, and DuckDB need not be installed.
             return []
         result = self._store.sql("SHOW QUERIES")
         return [dict(zip(result.columns, row, strict=True)) for row in result]
@@ -85,7 +85,7 @@ class Queries:
 
     def __init__(self, store: str, *, write: bool, config: Config | None = None) -> None:
         self._config = config
-        self._arguments = [store, *(["write"] if write else [])]
+        self._arguments = [store, "write"] if write else [store]
         self._next: asyncio.Task[Process] | None = None
         self._children: list[Process] = []
 
@@ -104,9 +104,12 @@ class Queries:
 
     async def _take(self) -> Process:
         """Return the prepared process if it is still alive, or else a new one."""
-        prepared, self._next = self._next, None
+        prepared = self._next
+        self._next = None
         child = await (prepared or self._start())
-        return child if child.returncode is None else await self._start()
+        if child.returncode is not None:
+            child = await self._start()
+        return child
 
     async def run(self, query: str, *, is_confirmed: bool = False) -> AsyncGenerator[str, None]:
         """Yield the lines that the process prints. Closing the iterator stops the process."""
@@ -118,15 +121,19 @@ class Queries:
         assert child.stdin is not None
         assert child.stdout is not None
         assert child.stderr is not None
+
         deadline: float | None = monotonic() + TIMEOUT_SECONDS
         try:
             child.stdin.write(json.dumps([query, self._config, is_confirmed]).encode() + b"\n")
-            while line := await asyncio.wait_for(
-                child.stdout.readline(), None if deadline is None else deadline - monotonic()
-            ):
+            while True:
+                timeout = None if deadline is None else deadline - monotonic()
+                line = await asyncio.wait_for(child.stdout.readline(), timeout)
+                if not line:
+                    break
                 yield line.decode().strip()
-                if b'"is_endless": true' in line[:40]:
+                if b'"is_endless": true' in line[:40]:  # A streaming query has no time limit.
                     deadline = None
+
             if await child.wait():
                 stderr = (await child.stderr.read()).decode(errors="replace").strip().splitlines()
                 reason = stderr[-1] if stderr else "it was killed, possibly because it ran out of memory"
@@ -164,6 +171,7 @@ def main(store: str, write: str = "") -> None:
     request = sys.stdin.buffer.readline()
     if not request:
         return
+
     query, config, is_confirmed = json.loads(request)
     Thread(target=_interrupt_at_eof, args=(_detach_stdin(),), daemon=True).start()
     try:
@@ -174,7 +182,10 @@ def main(store: str, write: str = "") -> None:
             _print_rows(result, adds_window=is_windowed and not WINDOW_COLUMN.search(code))
     except kafkalite.KafkaliteError as error:
         if isinstance(error, StorePermissionError) and "read_only=True" in str(error):
-            _print({"needs_confirmation": True} if write else {"error": READ_ONLY})
+            if write:
+                _print({"needs_confirmation": True})
+            else:
+                _print({"error": READ_ONLY})
         else:
             _print({"error": _shortened(str(error), MAX_ERROR_CHARACTERS)})
     except KeyboardInterrupt:
@@ -183,9 +194,10 @@ def main(store: str, write: str = "") -> None:
 
 def _detach_stdin() -> int:
     """Move standard input to another descriptor. On Windows, loading a library may wait for a pending read of it."""
-    moved, nothing = os.dup(0), os.open(os.devnull, os.O_RDONLY)
-    os.dup2(nothing, 0)
-    os.close(nothing)
+    moved = os.dup(0)
+    null_device = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(null_device, 0)
+    os.close(null_device)
     return moved
 
 
@@ -196,37 +208,62 @@ def _interrupt_at_eof(fd: int) -> None:
 
 def _print_rows(result: kafkalite.QueryResult, *, adds_window: bool) -> None:
     """Print a result. With `adds_window`, its rows differ only in their windows, so each starts with that."""
-    extra, names = ["window_start"] * adds_window, result.columns
-    kinds: list[str | None] = [None] * len([*extra, *names])
-    _print({"is_endless": result.is_endless, "columns": [*extra, *map(_cell, names)]})
-    is_truncated, warning_count = False, 0
+    extra = ["window_start"] if adds_window else []
+
+    def print_columns(names: Sequence[str]) -> None:
+        _print({"is_endless": result.is_endless, "columns": [*extra, *map(_cell, names)]})
+
+    names = result.columns
+    print_columns(names)
+    kinds: list[str | None] = [None] * (len(extra) + len(names))
+    is_truncated = False
+    warning_count = 0
     for count, row in enumerate(result):
         if row.columns != names:  # they were not known before this record
-            names, kinds = row.columns, [None] * len([*extra, *row.columns])
-            _print({"is_endless": result.is_endless, "columns": [*extra, *map(_cell, names)]})
-        if is_truncated := count == MAX_ROWS and not result.is_endless:
+            names = row.columns
+            print_columns(names)
+            kinds = [None] * (len(extra) + len(names))
+        if count == MAX_ROWS and not result.is_endless:
+            is_truncated = True
             break
+
         key = row.key
-        values = (key and _window_start(key), *row) if adds_window else row
-        if None in kinds and kinds != (known := [kind or _kind(one) for kind, one in zip(kinds, values, strict=True)]):
-            kinds = known
-            _print({"kinds": kinds})
+        values: Sequence[Any] = row
+        if adds_window:
+            window_start = _window_start(key) if key else key
+            values = (window_start, *row)
+        if None in kinds:
+            known = [kind or _kind(value) for kind, value in zip(kinds, values, strict=True)]
+            if known != kinds:
+                kinds = known
+                _print({"kinds": kinds})
+
         cells = None if row.deleted else [_cell(value) for value in values]
-        _print(cells if key is None else {"key": key.hex(), "row": cells})
-        if result.is_endless and warning_count < (warning_count := len(result.warnings)):
+        if key is None:
+            _print(cells)
+        else:
+            _print({"key": key.hex(), "row": cells})
+        if result.is_endless and len(result.warnings) > warning_count:
+            warning_count = len(result.warnings)
             _print({"warnings": result.warnings})
     _print({"is_truncated": is_truncated, "warnings": result.warnings})
 
 
 def _window_start(key: bytes) -> date:
     group = json.loads(key)
-    return utc_time(group[-1] if isinstance(group, list) else group)
+    if isinstance(group, list):  # The start of the window is the last value of a group.
+        return utc_time(group[-1])
+    return utc_time(group)
 
 
 def _kind(value: object) -> str | None:
+    if value is None:
+        return None
     if isinstance(value, int | float | Decimal) and not isinstance(value, bool):
         return "number"
-    return None if value is None else "time" if isinstance(value, date) else "label"
+    if isinstance(value, date):
+        return "time"
+    return "label"
 
 
 def _print(value: object) -> None:
@@ -238,15 +275,17 @@ def _cell(value: Any) -> Any:
     """Convert a value for the page: a number if JavaScript can represent it exactly, or else text."""
     if value is None or isinstance(value, bool):
         return value
-    if (isinstance(value, int) and abs(value) < MAX_EXACT_INTEGER) or (
-        isinstance(value, float) and math.isfinite(value)
-    ):
+    if isinstance(value, int) and abs(value) < MAX_EXACT_INTEGER:
+        return value
+    if isinstance(value, float) and math.isfinite(value):
         return value
     return _shortened(as_text(value), MAX_CHARACTERS)
 
 
 def _shortened(text: str, limit: int) -> str:
-    return text if len(text) <= limit else text[:limit] + "…"
+    if len(text) <= limit:
+        return text
+    return text[:limit] + "…"
 
 
 if __name__ == "__main__":

@@ -60,64 +60,93 @@ class RecordOperations:
         return RecordFilter(selection.key, selection.text, selection.type, Schemas(self._store), handle.formats)
 
     def search(
-        self, topic: str, selection: Selection, cursor: Cursor | None = None, topic_id: str | None = None,
-        limit: Limit = MAX_RECORDS, *, follow: bool = False, skip: bool = False,
-    ) -> Row:  # fmt: skip
+        self,
+        topic: str,
+        selection: Selection,
+        cursor: Cursor | None = None,
+        topic_id: str | None = None,
+        limit: Limit = MAX_RECORDS,
+        *,
+        follow: bool = False,
+        skip: bool = False,
+    ) -> Row:
         """Search from the start position, or from the cursor of the previous response. Following starts at the end.
 
         With `skip`, the search jumps to the last records of each partition.
         """
         handle = open_topic(self._store, topic, topic_id)
-        wanted = self._filter(handle, selection)
+        record_filter = self._filter(handle, selection)
         if cursor is None:
-            cursor = search.start(handle, "newest" if follow else selection.start, selection.at, selection.partition)
+            position = "newest" if follow else selection.start
+            cursor = search.start(handle, position, selection.at, selection.partition)
         elif follow and selection.partition is None and len(cursor) < handle.partition_count:
-            cursor = handle.beginning_offsets() | cursor
+            cursor = handle.beginning_offsets() | cursor  # Partitions were added since the last request.
+
         skipped = 0
         if skip and cursor:
-            ends, kept, before = handle.end_offsets(), 1 + MAX_RECORDS // len(cursor), sum(cursor.values())
-            cursor = {number: max(offset, ends.get(number, 0) - kept) for number, offset in cursor.items()}
-            skipped = sum(cursor.values()) - before
+            ends = handle.end_offsets()
+            kept_per_partition = 1 + MAX_RECORDS // len(cursor)
+            sum_before = sum(cursor.values())
+            cursor = {
+                number: max(offset, ends.get(number, 0) - kept_per_partition) for number, offset in cursor.items()
+            }
+            skipped = sum(cursor.values()) - sum_before
+
         fields: dict[str, None] = {}
-        sampled = iter(range(SAMPLED_RECORDS))
+        sampled_count = 0
 
         def describe(record: RawRecord) -> Row:
-            key, value = wanted.decode(topic, record.key, record.value)
-            if next(sampled, None) is not None:
+            nonlocal sampled_count
+            key, value = record_filter.decode(topic, record.key, record.value)
+            if sampled_count < SAMPLED_RECORDS:
+                sampled_count += 1
                 fields.update(dict.fromkeys(islice(field_paths(value), MAX_FIELDS)))
             cells = field_texts(value, selection.columns)
-            return _row(record, key, value, wanted) | {"fields": cells, "hit": wanted.hit(record)}
+            return _row(record, key, value, record_filter) | {"fields": cells, "hit": record_filter.hit(record)}
 
         backward = selection.start == "newest" and not follow
-        keys = wanted.raw_keys() if selection.key and handle.settings.get("key_index") else ()
-        result = search.search(handle, cursor, wanted.matches, describe, limit, backward=backward, keys=keys)
+        keys: set[bytes] = set()
+        if selection.key and handle.settings.get("key_index"):
+            keys = record_filter.raw_keys()
+        result = search.search(handle, cursor, record_filter.matches, describe, limit, backward=backward, keys=keys)
         return result._asdict() | {"fields": list(fields)[:MAX_FIELDS], "skipped": skipped, "topic_id": handle.topic_id}
 
     def record(self, topic: str, partition: int, offset: int, selection: Selection) -> Row:
         """Return one record with its headers. Of a long key or value, return the part around the search hit."""
         handle = open_topic(self._store, topic)
         record = self._read(handle, partition, offset)
-        wanted = self._filter(handle, selection)
-        key, value = wanted.decode(topic, record.key, record.value)
-        headers, room = [], MAX_NON_ASCII_CHARACTERS
+        record_filter = self._filter(handle, selection)
+        key, value = record_filter.decode(topic, record.key, record.value)
+
+        headers = []
+        room = MAX_NON_ASCII_CHARACTERS
         for name, data in record.headers[:MAX_HEADERS]:
             shown = render(data, "auto", max(room, MAX_PREVIEW_CHARACTERS))
             headers.append((name[:MAX_PREVIEW_CHARACTERS], shown))
             room -= len(shown["text"] or "")
+
+        schema_id = None
+        if value != record.value:  # It was decoded with a schema, whose id follows the magic byte.
+            schema_id = int.from_bytes((record.value or b"")[1:5])
         return {
             "time": record.timestamp_ms,
-            "key": _excerpt(key, wanted.key_type, wanted),
-            "value": _excerpt(value, wanted.type, wanted),
-            "schema_id": int.from_bytes((record.value or b"")[1:5]) if value != record.value else None,
-            "hit": wanted.hit(record),
+            "key": _excerpt(key, record_filter.key_type, record_filter),
+            "value": _excerpt(value, record_filter.type, record_filter),
+            "schema_id": schema_id,
+            "hit": record_filter.hit(record),
             "headers": headers,
             "header_count": len(record.headers),
             "size": len(record.value or b""),
         }
 
     def content(
-        self, topic: str, partition: int, offset: int, part: Literal["key", "value"], type: Kind | None = None  # noqa: A002
-    ) -> bytes:  # fmt: skip
+        self,
+        topic: str,
+        partition: int,
+        offset: int,
+        part: Literal["key", "value"],
+        type: Kind | None = None,  # noqa: A002
+    ) -> bytes:
         """Return an entire key or value: as text of this type, or else as it is stored."""
         handle = open_topic(self._store, topic)
         record = self._read(handle, partition, offset)
@@ -125,12 +154,12 @@ class RecordOperations:
             data = record.key if part == "key" else record.value
             return data or b""
 
-        decoder = self._filter(handle, Selection(type=type))
-        key, value = decoder.decode(topic, record.key, record.value)
+        record_filter = self._filter(handle, Selection(type=type))
+        key, value = record_filter.decode(topic, record.key, record.value)
         if part == "key":
-            shown = full_text(key, decoder.key_type if type == "auto" else type)
+            shown = full_text(key, record_filter.key_type if type == "auto" else type)
         else:
-            shown = full_text(value, decoder.type)
+            shown = full_text(value, record_filter.type)
         return (shown["text"] or "").encode(errors="replace")
 
     def _read(self, handle: Raw, partition: int, offset: int) -> RawRecord:
@@ -140,9 +169,13 @@ class RecordOperations:
         raise ValueError(f"partition {partition} has no record at offset {offset}: it may have been deleted")
 
     def append(
-        self, topic: str, key: tuple[Encoding, str], value: tuple[Encoding, str], headers: Sequence[tuple[str, str]],
+        self,
+        topic: str,
+        key: tuple[Encoding, str],
+        value: tuple[Encoding, str],
+        headers: Sequence[tuple[str, str]],
         partition: int | None = None,
-    ) -> Row:  # fmt: skip
+    ) -> Row:
         """Append a record. The key and the value each come with their encoding. Text gets the topic's format."""
         handle = open_topic(self._store, topic)
         key_format, value_format = handle.formats
@@ -169,19 +202,23 @@ class RecordOperations:
                 formats = open_topic(self._store, source).formats
             return RecordFilter(text=listing.search, schemas=schemas, formats=formats)
 
-        letters, rows = kafkalite.dead_letters(self._store, topic), []
+        letters = kafkalite.dead_letters(self._store, topic)
+        rows = []
         for letter in islice(letters, MAX_LETTERS):
-            values = tuple(("", data) for _, data in letter.record.headers)  # every letter has "errors" in their names
+            # Only the values of headers are searched. Their names would make every letter match "errors".
+            values = tuple(("", data) for _, data in letter.record.headers)
             record = letter.record._replace(topic=letter.source_topic or topic, headers=values)
-            decoder = filter_of(record.topic)
-            if decoder.matches(record):
-                row = _row(record, *decoder.decode(record.topic, record.key, record.value), decoder)
+            record_filter = filter_of(record.topic)
+            if record_filter.matches(record):
+                row = _row(record, *record_filter.decode(record.topic, record.key, record.value), record_filter)
                 texts = {"source": letter.source_topic, "group": letter.group_id, "error": letter.error}
                 row |= {name: text and text[:MAX_PREVIEW_CHARACTERS] for name, text in texts.items()}
                 rows.append(row | {"attempts": letter.delivery_count})
+
+        has_more = next(letters, None) is not None
         return listing.page_of(rows) | {
-            "matching": [(one["partition"], one["offset"], one["source"]) for one in rows],
-            "limit": next(letters, None) and MAX_LETTERS,
+            "matching": [(row["partition"], row["offset"], row["source"]) for row in rows],
+            "limit": MAX_LETTERS if has_more else None,
             "topic_id": handle.topic_id,
         }
 
@@ -189,34 +226,40 @@ class RecordOperations:
         """Resend the dead letters at these partitions and offsets. Those that were already resent are ignored."""
         open_topic(self._store, topic, topic_id)
         report = kafkalite.resend(
-            self._store, topic, where=lambda one: (one.record.partition, one.record.offset) in letters, to=to
+            self._store, topic, where=lambda letter: (letter.record.partition, letter.record.offset) in letters, to=to
         )
         return {"sent": sum(report.sent.values())}
 
 
-def _row(record: RawRecord, key: bytes | None, value: bytes | None, decoder: RecordFilter) -> Row:
+def _row(record: RawRecord, key: bytes | None, value: bytes | None, record_filter: RecordFilter) -> Row:
     return {
         "partition": record.partition,
         "offset": record.offset,
         "time": record.timestamp_ms,
-        "key": render(key, decoder.key_type, MAX_PREVIEW_CHARACTERS),
-        "value": render(value, decoder.type, MAX_PREVIEW_CHARACTERS),
+        "key": render(key, record_filter.key_type, MAX_PREVIEW_CHARACTERS),
+        "value": render(value, record_filter.type, MAX_PREVIEW_CHARACTERS),
         "is_dead_letter": any(name == HEADER_PREFIX + "topic" for name, _ in record.headers),
     }
 
 
-def _excerpt(data: bytes | None, kind: str, wanted: RecordFilter) -> Row:
+def _excerpt(data: bytes | None, kind: str, record_filter: RecordFilter) -> Row:
+    """Render a key or value. If it is too long, keep only the part around the first search hit."""
     shown = full_text(data, kind, pretty=True)
     text = shown["text"]
     if text is None:
         return shown
-    position = wanted.position_in(text) or 0
+
+    position = record_filter.position_in(text) or 0
     is_ascii = text[max(0, position - MAX_CHARACTERS) : position + MAX_CHARACTERS].isascii()
     limit = MAX_CHARACTERS if is_ascii else MAX_NON_ASCII_CHARACTERS
     if len(text) <= limit:
         return shown
-    if start := max(0, position - limit // 2):
-        start = text.find("\n", start, start + MAX_PREVIEW_CHARACTERS) + 1 or start
+
+    start = max(0, position - limit // 2)
+    if start:
+        line_end = text.find("\n", start, start + MAX_PREVIEW_CHARACTERS)
+        if line_end >= 0:
+            start = line_end + 1
     return shown | {"text": text[start : start + limit], "truncated": True, "start": start}
 
 
@@ -228,10 +271,14 @@ def _stored(topic: str, part: recorded.Part, format_name: str, encoding: Encodin
 
 
 def _encode(part: str, encoding: Encoding, text: str) -> bytes | None:
+    if encoding == "null":
+        return None
     try:
         if encoding == "json":
             msgspec.json.decode(text, type=msgspec.Raw)
-        return None if encoding == "null" else bytes.fromhex(text) if encoding == "hex" else text.encode()
+        if encoding == "hex":
+            return bytes.fromhex(text)
+        return text.encode()
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         name = "JSON" if encoding == "json" else "hexadecimal"
         raise ValueError(f"the {part} is not valid {name} ({error}): correct it, or append it as text") from None

@@ -39,8 +39,8 @@ class _Version(msgspec.Struct):
         with contextlib.suppress(msgspec.DecodeError, RecursionError, UnicodeError):  # Protobuf is already text
             text = msgspec.json.format(text, indent=2)
         references = [
-            f"// references {one.get('name')}: {one.get('subject')}, version {one.get('version')}"
-            for one in self.references or ()
+            f"// references {reference.get('name')}: {reference.get('subject')}, version {reference.get('version')}"
+            for reference in self.references or ()
         ]
         return references + text.splitlines()
 
@@ -54,7 +54,8 @@ class SchemaOperations:
         self._reset(None)
 
     def _reset(self, topic_id: str | None) -> None:
-        self._topic_id, self._end = topic_id, 0
+        self._topic_id = topic_id
+        self._end = 0
         self._versions: defaultdict[str, dict[int, _Version]] = defaultdict(dict)
         self._levels: dict[str | None, str | None] = {}
 
@@ -74,29 +75,39 @@ class SchemaOperations:
             if not versions:
                 raise ValueError(f"there is no subject {subject!r}: the screen Schemas lists them")
             summary = self._summary(subject, versions)
+
         for number in version, base:
             if number is not None and number not in versions:
                 raise ValueError(f"subject {subject!r} has no version {number}: it has {sorted(versions)}")
+
         shown = versions[max(versions) if version is None else version]
         new = shown.lines()
         old = new if base is None else versions[base].lines()
         lines = list(_diff(old[:MAX_LINES], new[:MAX_LINES]))
-        is_truncated = max(len(old), len(new)) > MAX_LINES or any(len(one) > MAX_LINE_CHARACTERS for _, one in lines)
+        is_truncated = max(len(old), len(new)) > MAX_LINES or any(len(line) > MAX_LINE_CHARACTERS for _, line in lines)
         return summary | {
-            "numbers": sorted(versions), "version": shown.version, "id": shown.id, "type": shown.type,
-            "schema": shown.schema, "lines": [(sign, line[:MAX_LINE_CHARACTERS]) for sign, line in lines],
+            "numbers": sorted(versions),
+            "version": shown.version,
+            "id": shown.id,
+            "type": shown.type,
+            "schema": shown.schema,
+            "lines": [(sign, line[:MAX_LINE_CHARACTERS]) for sign, line in lines],
             "is_truncated": is_truncated,
-        }  # fmt: skip
+        }
 
     def _live_versions(self, subject: str) -> dict[int, _Version]:
-        return {number: one for number, one in self._versions.get(subject, {}).items() if not one.deleted}
+        return {number: version for number, version in self._versions.get(subject, {}).items() if not version.deleted}
 
     def _summary(self, subject: str, versions: dict[int, _Version]) -> Row:
         latest = versions[max(versions)]
         return {
-            "subject": subject, "type": latest.type, "version": latest.version, "id": latest.id,
-            "versions": len(versions), "compatibility": self._levels.get(subject) or self._levels.get(None),
-        }  # fmt: skip
+            "subject": subject,
+            "type": latest.type,
+            "version": latest.version,
+            "id": latest.id,
+            "versions": len(versions),
+            "compatibility": self._levels.get(subject) or self._levels.get(None),
+        }
 
     def _catch_up(self) -> None:
         try:
@@ -104,14 +115,18 @@ class SchemaOperations:
         except UnknownTopicError:
             self._reset(None)
             return
-        start, end = topic.beginning_offsets()[0], topic.end_offsets()[0]
+        start = topic.beginning_offsets()[0]
+        end = topic.end_offsets()[0]
         if topic.topic_id != self._topic_id or not start <= self._end <= end:
             self._reset(topic.topic_id)
+
         if max(start, self._end) < end:
             for record in topic.read(0, start=max(start, self._end)):
                 end = max(end, record.offset + 1)
                 with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
-                    self._apply(json.loads(record.key or b""), json.loads(record.value) if record.value else None)
+                    key = json.loads(record.key or b"")
+                    value = json.loads(record.value) if record.value else None
+                    self._apply(key, value)
         self._end = end
 
     def _apply(self, key: Any, value: Any) -> None:
@@ -132,9 +147,12 @@ class SchemaOperations:
 
 def _diff(old: list[str], new: list[str]) -> Iterator[tuple[str, str]]:
     """Yield all lines, each with the sign of a unified diff. A comma that only continues a list is no difference."""
-    before, after = ([line.removesuffix(",") for line in one] for one in (old, new))
+    before = [line.removesuffix(",") for line in old]
+    after = [line.removesuffix(",") for line in new]
     matcher = difflib.SequenceMatcher(None, before, after)
     for tag, old_start, old_end, new_start, new_end in matcher.get_opcodes():
-        if tag != "equal":
+        if tag == "equal":
+            yield from ((" ", line) for line in new[new_start:new_end])
+        else:
             yield from (("-", line) for line in old[old_start:old_end])
-        yield from ((" " if tag == "equal" else "+", line) for line in new[new_start:new_end])
+            yield from (("+", line) for line in new[new_start:new_end])

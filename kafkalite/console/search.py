@@ -64,7 +64,9 @@ def parse_time(text: str) -> datetime:
         time = datetime.fromisoformat(text)
     except ValueError:
         raise ValueError(f"{text!r} is not a time: enter one such as 2013-01-01T05:00") from None
-    return time if time.tzinfo else time.replace(tzinfo=UTC)
+    if time.tzinfo:
+        return time
+    return time.replace(tzinfo=UTC)
 
 
 class RecordFilter:
@@ -89,6 +91,7 @@ class RecordFilter:
         # A large integer looks like a schema id.
         self._keys_may_have_schema = key_format not in recorded.BINARY_FORMATS
         self._values_may_have_schema = type == "auto" and value_format not in recorded.BINARY_FORMATS
+
         self._keys = (key, json.dumps(key, ensure_ascii=False)) if key else ()
         self._schemas = schemas
         self._is_hex = re.fullmatch(r"[0-9a-f]{2}( [0-9a-f]{2})+", text.lower()) is not None
@@ -117,7 +120,8 @@ class RecordFilter:
         text = self._keys[0] if self._keys else ""
         if not text or text.lstrip().startswith(("{", "[")) or (self._schemas and self._schemas.may_have_keys()):
             return set()
-        keys = {one.encode(errors="replace") for one in self._keys}
+
+        keys = {key.encode(errors="replace") for key in self._keys}
         with contextlib.suppress(ValueError, OverflowError):
             keys.add(int(text).to_bytes(LONG_BYTES, signed=True))
         with contextlib.suppress(ValueError):
@@ -142,21 +146,31 @@ class RecordFilter:
         parts = [("value", searchable_text(value, self.type)), ("key", searchable_text(key, self.key_type))]
         if self._is_hex:  # binary data is displayed as hexadecimal, but is otherwise searched for the text in it
             shown = {"value": full_text(value, self.type), "key": full_text(key, self.key_type)}
-            parts += [(name, one["text"]) for name, one in shown.items() if one["type"] == "hex"]
+            parts += [(name, rendered["text"]) for name, rendered in shown.items() if rendered["type"] == "hex"]
         return parts + [("header", f"{name}: {searchable_text(data, 'auto')}") for name, data in record.headers]
 
     def position_in(self, text: str) -> int | None:
         """Return the position of the first search hit."""
-        found = self._pattern.search(text) if self._needles else None
-        return None if found is None else found.start()
+        if not self._needles:
+            return None
+        match = self._pattern.search(text)
+        if match is None:
+            return None
+        return match.start()
 
     def hit(self, record: RawRecord) -> Row | None:
         """Return the first search hit with the text around it, and the part of the record that has it."""
-        if self._needles:
-            for part, text in self._parts(*self.decode(record.topic, record.key, record.value), record):
-                if found := self._pattern.search(text):
-                    start, end = max(0, found.start() - HIT_CONTEXT), found.end() + HIT_CONTEXT
-                    return {"part": part, "text": "…" * (start > 0) + text[start:end] + "…" * (end < len(text))}
+        if not self._needles:
+            return None
+
+        key, value = self.decode(record.topic, record.key, record.value)
+        for part, text in self._parts(key, value, record):
+            if match := self._pattern.search(text):
+                start = max(0, match.start() - HIT_CONTEXT)
+                end = match.end() + HIT_CONTEXT
+                prefix = "…" if start > 0 else ""
+                suffix = "…" if end < len(text) else ""
+                return {"part": part, "text": prefix + text[start:end] + suffix}
         return None
 
 
@@ -178,18 +192,23 @@ def start(topic: Raw, position: str, value: str = "", partition: int | None = No
         if partition not in ranges:
             raise ValueError(f"topic {topic.name!r} has no partition {partition}: use 0 to {len(ranges) - 1}")
         ranges = {partition: ranges[partition]}
+
     if position == "time":
-        wanted = topic.offsets_for_time(parse_time(value))
+        requested = topic.offsets_for_time(parse_time(value))
+    elif position == "newest":
+        requested = {number: offsets.stop for number, offsets in ranges.items()}
+    elif position == "offset":
+        requested = dict.fromkeys(ranges, parse_integer(value))
     else:
-        offset = parse_integer(value) if position == "offset" else 0
-        wanted = {number: offsets.stop if position == "newest" else offset for number, offsets in ranges.items()}
-    return {number: min(max(wanted[number], offsets.start), offsets.stop) for number, offsets in ranges.items()}
+        requested = dict.fromkeys(ranges, 0)
+    return {number: min(max(requested[number], offsets.start), offsets.stop) for number, offsets in ranges.items()}
 
 
 class _Entry(NamedTuple):
     """A match, or the point up to which a partition has been read. Entries sort in display order."""
 
     order: float
+    """The timestamp, negated in a backward search."""
     is_frontier: bool
     partition: int
     offset: int
@@ -218,42 +237,64 @@ class _Scan:
 
 
 def search(
-    topic: Raw, cursor: Cursor, matches: Callable[[RawRecord], bool], describe: Callable[[RawRecord], Row], limit: int,
-    *, backward: bool, keys: Collection[bytes] = (),
-) -> SearchResult:  # fmt: skip
+    topic: Raw,
+    cursor: Cursor,
+    matches: Callable[[RawRecord], bool],
+    describe: Callable[[RawRecord], Row],
+    limit: int,
+    *,
+    backward: bool,
+    keys: Collection[bytes] = (),
+) -> SearchResult:
     """Find up to `limit` records, starting at a cursor, and return the row that `describe` makes of each.
 
     With `keys`, only their records are read. The topic must have a key index.
     """
-    window = max(2, -(-limit // max(1, len(cursor))))
-    scans = {number: _Scan(number, one, window) for number, one in _unread(topic, cursor, backward=backward).items()}
-    total, deadline = sum(len(scan.unread) for scan in scans.values()), None
-    for scan in scans.values() if keys else ():
-        offsets = scan.unread[:: scan.unread.step]
-        scan.keys = [key for key in keys if offsets and any(_history(topic, scan.partition, key, offsets))]
-        scan.unread = scan.unread if scan.keys else scan.unread[len(offsets) :]
+    window = max(2, math.ceil(limit / max(1, len(cursor))))
+    unread = _unread(topic, cursor, backward=backward)
+    scans = {number: _Scan(number, offsets, window) for number, offsets in unread.items()}
+    total = sum(len(scan.unread) for scan in scans.values())
+    if keys:
+        for scan in scans.values():
+            _restrict_to_keys(topic, scan, keys)
+
+    deadline = None
     taken: list[_Entry] = []
     pending = [scan for scan in scans.values() if scan.unread]
     while pending and (deadline is None or monotonic() < deadline):
         _read_windows(topic, pending, matches, describe, backward=backward)
-        deadline = deadline or monotonic() + SEARCH_SECONDS  # the first round alone may be slow
+        if deadline is None:  # The first round alone may be slow, so it does not count.
+            deadline = monotonic() + SEARCH_SECONDS
         for scan in pending:
             scan.window *= 2
         taken, pending = _next_matches(scans, limit)
+
+    # The next search starts at the first match that is not returned, or else at the first unread offset.
     for entry in taken:
         scans[entry.partition].matches.pop(0)
-    rests = {
-        number: range(scan.matches[0].offset, scan.unread.stop, scan.unread.step) if scan.matches else scan.unread
-        for number, scan in scans.items()
-    }
-    remaining = sum(map(len, rests.values()))
-    cursor = {number: rest.start + backward for number, rest in rests.items()}
-    return SearchResult([entry.row for entry in taken if entry.row], cursor, total - remaining, remaining)
+    next_cursor = {}
+    remaining = 0
+    for number, scan in scans.items():
+        rest = scan.unread
+        if scan.matches:
+            rest = range(scan.matches[0].offset, rest.stop, rest.step)
+        remaining += len(rest)
+        next_cursor[number] = rest.start + 1 if backward else rest.start
+    return SearchResult([entry.row for entry in taken if entry.row], next_cursor, total - remaining, remaining)
+
+
+def _restrict_to_keys(topic: Raw, scan: _Scan, keys: Collection[bytes]) -> None:
+    """Have a scan read only those of the keys that its partition has. If it has none, the scan is finished."""
+    ascending = scan.unread[:: scan.unread.step]
+    scan.keys = [key for key in keys if ascending and any(_history(topic, scan.partition, key, ascending))]
+    if not scan.keys:
+        scan.unread = scan.unread[len(ascending) :]
 
 
 def _unread(topic: Raw, cursor: Cursor, *, backward: bool) -> dict[int, range]:
     """Return the offsets that remain after a cursor. Records that were removed meanwhile are left out."""
-    ranges, unread = offset_ranges(topic), {}
+    ranges = offset_ranges(topic)
+    unread = {}
     for number, offset in cursor.items():
         offsets = ranges.get(number)
         if offsets is None or offset > offsets.stop:
@@ -262,7 +303,10 @@ def _unread(topic: Raw, cursor: Cursor, *, backward: bool) -> dict[int, range]:
                 "restored. Start the search again"
             )
         first = max(offset, offsets.start)
-        unread[number] = range(first - 1, offsets.start - 1, -1) if backward else range(first, offsets.stop)
+        if backward:
+            unread[number] = range(first - 1, offsets.start - 1, -1)
+        else:
+            unread[number] = range(first, offsets.stop)
     return unread
 
 
@@ -270,34 +314,55 @@ def _history(topic: Raw, partition: int, key: bytes, offsets: range) -> Iterator
     return topic.read(partition, key=key, start=offsets.start, until=offsets.stop)
 
 
+def _read_keys(topic: Raw, scans: Sequence[_Scan], windows: dict[int, range]) -> Iterator[list[RawRecord]]:
+    """Yield each record with one of the scans' keys as a batch of its own, in the order of each partition."""
+    for scan in scans:
+        histories = [_history(topic, scan.partition, key, windows[scan.partition]) for key in scan.keys]
+        for record in merge(*histories):
+            yield [record]
+
+
 def _read_windows(
-    topic: Raw, scans: Sequence[_Scan], matches: Callable[[RawRecord], bool], describe: Callable[[RawRecord], Row],
-    *, backward: bool,
-) -> None:  # fmt: skip
+    topic: Raw,
+    scans: Sequence[_Scan],
+    matches: Callable[[RawRecord], bool],
+    describe: Callable[[RawRecord], Row],
+    *,
+    backward: bool,
+) -> None:
     """Read the next window of these partitions, in one request."""
     sign = -1 if backward else 1
-    windows = {scan.partition: scan.unread[: scan.window][::sign] for scan in scans}
-    found: dict[int, list[_Entry]] = {number: [] for number in windows}
-    frontiers: dict[int, int] = {}
+    windows = {scan.partition: scan.unread[: scan.window][::sign] for scan in scans}  # in ascending order
     batches: Iterable[Sequence[RawRecord]]
     if scans[0].keys:
-        reads = ([_history(topic, one.partition, key, windows[one.partition]) for key in one.keys] for one in scans)
-        batches = ([record] for some in reads for record in merge(*some))
+        batches = _read_keys(topic, scans, windows)
     else:
-        starts = {number: one.start for number, one in windows.items()}
-        batches = topic.batches(start=starts, until={number: one.stop for number, one in windows.items()})
+        starts = {number: window.start for number, window in windows.items()}
+        ends = {number: window.stop for number, window in windows.items()}
+        batches = topic.batches(start=starts, until=ends)
+
+    new_matches: dict[int, list[_Entry]] = {number: [] for number in windows}
+    frontiers: dict[int, int] = {}
     for batch in filter(None, batches):
-        edge = batch[0 if backward else -1]
+        # Batches arrive in ascending order, so the frontier of a backward search is a partition's first record.
+        edge = batch[0] if backward else batch[-1]
         number = edge.partition
         if not (backward and number in frontiers):
             frontiers[number] = sign * edge.timestamp_ms
-        found[number] += [
-            _Entry(sign * one.timestamp_ms, is_frontier=False, partition=number, offset=one.offset, row=describe(one))
-            for one in batch
-            if matches(one)
+        new_matches[number] += [
+            _Entry(
+                sign * record.timestamp_ms,
+                is_frontier=False,
+                partition=number,
+                offset=record.offset,
+                row=describe(record),
+            )
+            for record in batch
+            if matches(record)
         ]
+
     for scan in scans:
-        scan.matches += found[scan.partition][::sign]
+        scan.matches += new_matches[scan.partition][::sign]
         scan.unread = scan.unread[scan.window :]
         scan.frontier = frontiers.get(scan.partition, scan.frontier)
 

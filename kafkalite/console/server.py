@@ -56,7 +56,7 @@ def serve(
 
 
 def _limited(console: ASGIApp, token: str) -> uvicorn.Config:
-    """Configure a server whose descriptors other users of this machine cannot use up."""
+    """Configure a server whose file descriptors cannot be used up by other users of this machine."""
     unauthenticated: dict[object, asyncio.Transport] = {}
 
     class Connection(H11Protocol):
@@ -76,9 +76,15 @@ def _limited(console: ASGIApp, token: str) -> uvicorn.Config:
         await console(scope, receive, send)
 
     return uvicorn.Config(
-        application, http=Connection, ws="none", proxy_headers=False, backlog=MAX_UNAUTHENTICATED // 4, log_config=None,
-        access_log=False, timeout_graceful_shutdown=1,
-    )  # fmt: skip
+        application,
+        http=Connection,
+        ws="none",
+        proxy_headers=False,
+        backlog=MAX_UNAUTHENTICATED // 4,
+        log_config=None,
+        access_log=False,
+        timeout_graceful_shutdown=1,
+    )
 
 
 class _Server(uvicorn.Server):

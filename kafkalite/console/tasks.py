@@ -24,16 +24,22 @@ class TaskOperations:
 
     def tasks(self, status: Literal["READY", "RUNNING", "SUCCESSFUL", "FAILED"], prefix: str, name: str) -> Row:
         """Count an application's tasks, by default those of the first, and list the newest ones of a status."""
-        if not (prefixes := topics.prefixes(self._store)):
+        prefixes = topics.prefixes(self._store)
+        if not prefixes:
             return {}
+
         tasks = self._open(prefix or prefixes[0])
-        found = list(islice(tasks.find(status, name=name or None), MAX_LISTED))
-        rows = [[one.id, one.name[:200], one.time.isoformat(), one.reason[:300], one.is_canceled] for one in found]
+        states = islice(tasks.find(status, name=name or None), MAX_LISTED)
+        rows = [
+            [task.id, task.name[:200], task.time.isoformat(), task.reason[:300], task.is_canceled] for task in states
+        ]
         return {"prefixes": prefixes, "prefix": tasks.prefix, "counts": tasks.counts(), "rows": rows}
 
     def task(self, prefix: str, task_id: str) -> Row:
         """Describe a task."""
-        if not (state := (tasks := self._open(prefix)).get(task_id)):
+        tasks = self._open(prefix)
+        state = tasks.get(task_id)
+        if not state:
             raise ValueError(f"there is no task {task_id!r}: its result may have expired")
         return display.describe_fully(tasks, state)
 

@@ -34,24 +34,33 @@ class TopicOperations:
         """
         snapshot = self._live.snapshot()
         sampled = {} if snapshot is None else snapshot.topics
-        names = self._store.topics() if snapshot is None or self._live.is_behind() else sampled
+        is_sample_current = snapshot is not None and not self._live.is_behind()
+        names = sampled if is_sample_current else self._store.topics()
         rows = [sampled.get(name) or {"topic": name} for name in names]
-        shown = [one for one in rows if internal or not one["topic"].startswith("_")]
-        more = {"status": self._live.status(), "totals": snapshot and snapshot.totals, "hidden": len(rows) - len(shown)}
-        return listing.page_of(shown, "topic") | more
+        shown = [row for row in rows if internal or not row["topic"].startswith("_")]
+        return listing.page_of(shown, "topic") | {
+            "status": self._live.status(),
+            "totals": None if snapshot is None else snapshot.totals,
+            "hidden": len(rows) - len(shown),
+        }
 
     def topic(self, topic: str) -> Row:
         """Describe a topic. Its size and its groups are as of the latest sample."""
-        handle, snapshot = open_topic(self._store, topic), self._live.snapshot()
+        handle = open_topic(self._store, topic)
+        snapshot = self._live.snapshot()
         settings: Mapping[str, Any] = {}
         with contextlib.suppress(StorePermissionError):  # a consumer needs no DESCRIBE_CONFIGS
             settings = handle.settings
         ends = handle.end_offsets(isolation_level="read_uncommitted")
         hidden = sum(max(0, ends.get(number, 0) - end) for number, end in handle.end_offsets().items())
-        known = {} if snapshot is None else snapshot.sample.groups
-        groups = [name for name, one in known.items() if lag_of(one, topic) is not None]
+
+        sampled: Row = {}
+        groups = []
+        if snapshot is not None:
+            sampled = snapshot.topics.get(topic, {})
+            groups = [name for name, group in snapshot.sample.groups.items() if lag_of(group, topic) is not None]
         return {
-            **({} if snapshot is None else snapshot.topics.get(topic, {})),
+            **sampled,
             **{name: settings.get(name) for name in RETENTION_SETTINGS},
             "topic_id": handle.topic_id,
             "partitions": handle.partition_count,
@@ -64,30 +73,40 @@ class TopicOperations:
     def partitions(self, topic: str, listing: Listing = FIRST_PAGE) -> Row:
         """List a topic's partitions with their offsets and sizes."""
         partitions = self._store.admin.partition_stats(topic)
-        counts = [one.records for one in partitions]
+        counts = [partition.records for partition in partitions]
         totals = {
             "records": None if None in counts else sum(filter(None, counts)),
-            "offsets": sum(one.end_offset - one.start_offset for one in partitions),
+            "offsets": sum(partition.end_offset - partition.start_offset for partition in partitions),
         }
-        return listing.page_of(one._asdict() for one in partitions) | {"totals": totals}
+        return listing.page_of(partition._asdict() for partition in partitions) | {"totals": totals}
 
     def settings(self, topic: str, listing: Listing = FIRST_PAGE) -> Row:
         """List a topic's settings, starting with those that differ from their defaults."""
         handle = open_topic(self._store, topic)
-        found = sorted(handle.describe_settings(), key=lambda one: (one.default in (None, one.value), _rank(one.name)))
-        return listing.page_of((one._asdict() for one in found), "name") | {"topic_id": handle.topic_id}
+        settings = sorted(
+            handle.describe_settings(),
+            key=lambda setting: (setting.default in (None, setting.value), _rank(setting.name)),
+        )
+        return listing.page_of((setting._asdict() for setting in settings), "name") | {"topic_id": handle.topic_id}
 
     def scheduled(self, topic: str) -> Row:
         """List the scheduled records that are due first."""
         handle = open_topic(self._store, topic)
         decoder = RecordFilter(schemas=Schemas(self._store), formats=handle.formats)
         rows = []
-        for one in islice(handle.scheduled(), MAX_SCHEDULED):
-            key, value = decoder.decode(topic, one.key, one.value)
-            parts = {"key": render(key, decoder.key_type, MAX_PREVIEW_CHARACTERS)}
-            parts["value"] = render(value, decoder.type, MAX_PREVIEW_CHARACTERS)
-            rows.append({"id": one.schedule_id, "due": one.deliver_at_ms, "partition": one.partition} | parts)
-        return {"rows": rows, "total": len(rows) if len(rows) < MAX_SCHEDULED else handle.scheduled_count()}
+        for record in islice(handle.scheduled(), MAX_SCHEDULED):
+            key, value = decoder.decode(topic, record.key, record.value)
+            row = {
+                "id": record.schedule_id,
+                "due": record.deliver_at_ms,
+                "partition": record.partition,
+                "key": render(key, decoder.key_type, MAX_PREVIEW_CHARACTERS),
+                "value": render(value, decoder.type, MAX_PREVIEW_CHARACTERS),
+            }
+            rows.append(row)
+
+        total = len(rows) if len(rows) < MAX_SCHEDULED else handle.scheduled_count()
+        return {"rows": rows, "total": total}
 
     def cancel_scheduled(self, topic: str, schedule_id: str) -> None:
         """Cancel a scheduled record."""
@@ -106,7 +125,9 @@ class TopicOperations:
     def alter_topic(self, topic: str, topic_id: str, setting: str, before: str, value: str) -> None:
         """Change a setting from the value that the user saw. Whether the page asks first depends on both values."""
         handle = open_topic(self._store, topic, topic_id)
-        current = next((one.value for one in handle.describe_settings() if one.name == setting), before)
+        current = next(
+            (described.value for described in handle.describe_settings() if described.name == setting), before
+        )
         if current != before:
             raise ValueError(f"{setting} was changed to {current} in the meantime: cancel, and edit it again")
         if not value.isascii():  # Python would accept the digits of other scripts, which the page cannot compare
@@ -131,4 +152,6 @@ class TopicOperations:
 
 
 def _rank(setting: str) -> int:
-    return COMMON_SETTINGS.index(setting) if setting in COMMON_SETTINGS else len(COMMON_SETTINGS)
+    if setting in COMMON_SETTINGS:
+        return COMMON_SETTINGS.index(setting)
+    return len(COMMON_SETTINGS)
