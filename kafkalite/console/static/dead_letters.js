@@ -12,7 +12,8 @@ const MAX_NAMED_TOPICS = 10;
 
 export function showDeadLetters(container, route, topic, onDeadLetter) {
   const selected = new Set();
-  const [tools, footnote] = [h("div", { className: "buttons last" }), note()];
+  const tools = h("div", { className: "buttons last" });
+  const footnote = note();
   const idOf = (partition, offset) => `${partition}-${offset}`;
   let loaded = null;
 
@@ -20,38 +21,54 @@ export function showDeadLetters(container, route, topic, onDeadLetter) {
     const { matching } = loaded;
     const chosen = matching.filter(([partition, offset]) => selected.has(idOf(partition, offset)));
     const letters = chosen.length ? chosen : matching;
-    patch(tools, route.about.write && letters.length > 0
-      && button(chosen.length ? `Resend ${count(chosen.length)} selected` : `Resend all ${count(matching.length)}`, () => resend(route, topic, loaded.topic_id, letters), "main"));
+    const label = chosen.length ? `Resend ${count(chosen.length)} selected` : `Resend all ${count(matching.length)}`;
+    const canResend = route.about.write && letters.length > 0;
+    patch(tools, canResend && button(label, () => resend(route, topic, loaded.topic_id, letters), "main"));
   }
 
-  const box = (one) => h("input", { type: "checkbox", ariaLabel: `Select offset ${one.offset} of partition ${one.partition}`, checked: selected.has(idOf(one.partition, one.offset)), onchange: (event) => {
-    selected[event.target.checked ? "add" : "delete"](idOf(one.partition, one.offset));
-    drawTools();
-  } });
-  container.append(panel(null, h("div", { className: "records" }, listing(route, "dead_letters", {
+  function selectionBox({ partition, offset }) {
+    const id = idOf(partition, offset);
+    return h("input", {
+      type: "checkbox",
+      ariaLabel: `Select offset ${offset} of partition ${partition}`,
+      checked: selected.has(id),
+      onchange(event) {
+        if (event.target.checked) selected.add(id);
+        else selected.delete(id);
+        drawTools();
+      },
+    });
+  }
+
+  const list = listing(route, "dead_letters", {
     args: () => ({ topic }),
     repeats: false, // rows must not move while the user selects them
     searchLabel: "Find by error, group, key or value",
     tools,
     columns: () => [
-      route.about.write && ["", box, "meta"],
-      ["Failed (UTC)", (one) => formatTime(one.time).slice(0, 19), "time", "time"],
-      ["Source", (one) => one.source && link("topics", one.source), "meta", "source"],
-      ["Group", (one) => one.group, "key", "group"],
-      ["Attempts", (one) => count(one.attempts), "number wide", "attempts"],
-      ["Key", (one) => rendered(one.key), "key"],
-      ["Error", (one) => one.error && h("span", { className: "error" }, one.error), "reason", "error"],
-      ["Value", (one) => rendered(one.value), "value"],
+      route.about.write && ["", selectionBox, "meta"],
+      ["Failed (UTC)", (letter) => formatTime(letter.time).slice(0, 19), "time", "time"],
+      ["Source", (letter) => letter.source && link("topics", letter.source), "meta", "source"],
+      ["Group", (letter) => letter.group, "key", "group"],
+      ["Attempts", (letter) => count(letter.attempts), "number wide", "attempts"],
+      ["Key", (letter) => rendered(letter.key), "key"],
+      ["Error", (letter) => letter.error && h("span", { className: "error" }, letter.error), "reason", "error"],
+      ["Value", (letter) => rendered(letter.value), "value"],
     ],
-    onOpen: (one) => openRecord(topic, one.partition, one.offset, {}, route.signal).catch(showError),
+    onOpen: (letter) => openRecord(topic, letter.partition, letter.offset, {}, route.signal).catch(showError),
     nothing: () => "No dead letters are waiting to be resent.",
     onLoad(result) {
       loaded = result;
       drawTools();
       onDeadLetter();
-      patch(footnote, result.limit && `Only the oldest ${count(result.limit)} are listed and searched. `, "Open a letter to see its traceback. Letters that were resent remain in the tab Records.");
+      patch(
+        footnote,
+        result.limit && `Only the oldest ${count(result.limit)} are listed and searched. `,
+        "Open a letter to see its traceback. Letters that were resent remain in the tab Records.",
+      );
     },
-  })), footnote));
+  });
+  container.append(panel(null, h("div", { className: "records" }, list), footnote));
 }
 
 // `letters` is a list of [partition, offset, source topic].
@@ -62,20 +79,38 @@ function resend(route, topic, id, letters) {
   const target = input({ placeholder: "their source topics", required: counts.has(null), oninput: drawPlan });
 
   function drawPlan() {
-    const destinations = target.value.trim() ? [[target.value.trim(), letters.length]] : [...counts];
-    const lines = destinations.slice(0, MAX_NAMED_TOPICS).map(([name, number]) => [plural(number, "record"), ...(name === null ? [" without a source topic: enter one below"] : [" to ", code(name)])]);
-    patch(plan, facts(...lines, destinations.length > lines.length && `the others to ${plural(destinations.length - lines.length, "more topic")}`));
+    const otherTopic = target.value.trim();
+    const destinations = otherTopic ? [[otherTopic, letters.length]] : [...counts];
+    const lines = destinations.slice(0, MAX_NAMED_TOPICS).map(([name, number]) => {
+      if (name === null) return [plural(number, "record"), " without a source topic: enter one below"];
+      return [plural(number, "record"), " to ", code(name)];
+    });
+    const unnamed = destinations.length - lines.length;
+    patch(plan, facts(...lines, unnamed > 0 && `the others to ${plural(unnamed, "more topic")}`));
   }
 
   drawPlan();
   ask({
     title: `Resend ${plural(letters.length, "dead letter")} of ${topic}?`,
     action: "Resend",
-    body: [plan, note("Every group that reads these topics receives the records, not only the one that failed. Each letter is resent once."), field("Send to another topic", target)],
+    body: [
+      plan,
+      note(
+        "Every group that reads these topics receives the records, not only the one that failed. Each letter is resent once.",
+      ),
+      field("Send to another topic", target),
+    ],
     async submit() {
       try {
-        const { sent } = await request("resend", { topic, topic_id: id, letters: letters.map((one) => one.slice(0, 2)), to: target.value.trim() || null });
-        notify(`Resent ${plural(sent, "dead letter")}.${sent < letters.length ? " The others were resent or removed in the meantime." : ""}`);
+        const positions = letters.map(([partition, offset]) => [partition, offset]);
+        const { sent } = await request("resend", {
+          topic,
+          topic_id: id,
+          letters: positions,
+          to: target.value.trim() || null,
+        });
+        const remark = sent < letters.length ? " The others were resent or removed in the meantime." : "";
+        notify(`Resent ${plural(sent, "dead letter")}.${remark}`);
       } finally {
         route.refresh(); // some may have been resent before an error
       }

@@ -8,14 +8,29 @@ let timer = null;
 export function notify(text) {
   toast.textContent = text;
   clearTimeout(timer);
-  timer = setTimeout(() => { toast.textContent = ""; }, TOAST_MS);
+  timer = setTimeout(() => {
+    toast.textContent = "";
+  }, TOAST_MS);
 }
 
 // Opens a modal dialog, which removes itself when it is closed.
 export function openDialog(title, className, ...children) {
-  for (const other of document.querySelectorAll("dialog")) if (other.ariaLabel === title) other.close(); // a double click
-  const close = h("button", { type: "button", ariaLabel: "Close", className: "quiet", onclick: () => dialog.close() }, "✕");
-  const dialog = h("dialog", { ariaLabel: title, className }, h("div", { className: "title" }, h("h2", {}, title), close), children);
+  // A double click would otherwise open the same dialog twice.
+  for (const other of document.querySelectorAll("dialog")) {
+    if (other.ariaLabel === title) other.close();
+  }
+
+  const close = h(
+    "button",
+    { type: "button", ariaLabel: "Close", className: "quiet", onclick: () => dialog.close() },
+    "✕",
+  );
+  const dialog = h(
+    "dialog",
+    { ariaLabel: title, className },
+    h("div", { className: "title" }, h("h2", {}, title), close),
+    children,
+  );
   dialog.addEventListener("close", () => dialog.remove());
   document.body.append(dialog);
   dialog.showModal();
@@ -29,48 +44,76 @@ export function ask({ title, body, action, isDestructive = false, submit = () =>
   const problem = h("p", { className: "alert", role: "alert", hidden: true });
   const cancel = button("Cancel", () => dialog.close());
   const confirm = h("button", { className: isDestructive ? "danger" : "main" }, action);
-  const form = h("form", { className: "stack" }, body, problem, h("div", { className: "buttons end" }, cancel, confirm));
+  const form = h(
+    "form",
+    { className: "stack" },
+    body,
+    problem,
+    h("div", { className: "buttons end" }, cancel, confirm),
+  );
   const dialog = openDialog(title, "", form);
-  (form.querySelector("input, select, textarea") ?? (isDestructive ? cancel : confirm)).focus();
+  const defaultButton = isDestructive ? cancel : confirm;
+  const focused = form.querySelector("input, select, textarea") ?? defaultButton;
+  focused.focus();
   let running = Promise.resolve(false);
 
   async function run() {
-    [confirm.disabled, cancel.disabled, problem.hidden] = [true, true, true];
+    confirm.disabled = true;
+    cancel.disabled = true;
+    problem.hidden = true;
     try {
-      if (await submit() === false) return false;
+      if ((await submit()) === false) return false;
       dialog.close();
       return true;
     } catch (error) {
-      [problem.textContent, problem.hidden] = [error.message, false];
+      problem.textContent = error.message;
+      problem.hidden = false;
       if (!dialog.open) notify(error.message);
       return false;
     } finally {
-      [confirm.disabled, cancel.disabled] = [false, false];
+      confirm.disabled = false;
+      cancel.disabled = false;
     }
   }
 
-  form.oninput = () => { problem.hidden = true; };
+  form.oninput = () => {
+    problem.hidden = true;
+  };
   form.onsubmit = (event) => {
     event.preventDefault();
     running = run();
   };
-  return new Promise((resolve) => { dialog.addEventListener("close", () => resolve(running)); });
+  return new Promise((resolve) => {
+    dialog.addEventListener("close", () => resolve(running));
+  });
 }
 
-export const facts = (...items) => h("ul", {}, items.filter(Boolean).map((item) => h("li", {}, item)));
+export const facts = (...items) =>
+  h(
+    "ul",
+    {},
+    items.filter(Boolean).map((item) => h("li", {}, item)),
+  );
 
 // A button that copies text. `content` returns a promise of a Blob, or the text itself.
 export function copyButton(label, content) {
-  const element = button("Copy", async () => {
-    try {
-      const blob = Promise.resolve(content()).then((text) => new Blob([text], { type: "text/plain" }));
-      await navigator.clipboard.write([new ClipboardItem({ "text/plain": blob })]);
-      element.textContent = "Copied";
-    } catch (error) {
-      [element.textContent, element.title] = ["Copy failed", error.message];
-    }
-    setTimeout(() => { element.textContent = "Copy"; }, 2000);
-  }, "small");
+  const element = button(
+    "Copy",
+    async () => {
+      try {
+        const blob = Promise.resolve(content()).then((text) => new Blob([text], { type: "text/plain" }));
+        await navigator.clipboard.write([new ClipboardItem({ "text/plain": blob })]);
+        element.textContent = "Copied";
+      } catch (error) {
+        element.textContent = "Copy failed";
+        element.title = error.message;
+      }
+      setTimeout(() => {
+        element.textContent = "Copy";
+      }, 2000);
+    },
+    "small",
+  );
   element.ariaLabel = label;
   return element;
 }

@@ -2,11 +2,33 @@
 import { request } from "./api.js";
 import { Chart } from "./chart.js";
 import { ask, facts, notify } from "./dialog.js";
-import { badge, button, field, h, heading, href, input, link, note, panel, patch, select, table, tiles, timeInput } from "./dom.js";
+import {
+  badge,
+  button,
+  field,
+  h,
+  heading,
+  href,
+  input,
+  link,
+  note,
+  panel,
+  patch,
+  select,
+  table,
+  tiles,
+  timeInput,
+} from "./dom.js";
 import { count, duration, names, plural, rate } from "./format.js";
 import { listing } from "./listing.js";
 
-const POSITIONS = [["earliest", "the earliest offset"], ["latest", "the latest offset"], ["time", "a time (UTC)"], ["offset", "an offset"], ["shift", "the current offset, shifted"]];
+const POSITIONS = [
+  ["earliest", "the earliest offset"],
+  ["latest", "the latest offset"],
+  ["time", "a time (UTC)"],
+  ["offset", "an offset"],
+  ["shift", "the current offset, shifted"],
+];
 const MAX_PREVIEW_ROWS = 200;
 
 const stateBadge = (state) => badge(state, { Stable: "", Empty: "neutral", Stalled: "bad" }[state] ?? "warning");
@@ -14,26 +36,36 @@ const stateBadge = (state) => badge(state, { Stable: "", Empty: "neutral", Stall
 // The age of a partition's oldest unprocessed record, and what keeps it there.
 function oldestRecord(partition) {
   if (partition.age_seconds === null) return null;
-  return h("span", {},
+  return h(
+    "span",
+    {},
     partition.stalled_since_ms !== null && [badge("stalled", "bad"), " "],
     partition.failed_attempts > 0 && [badge(plural(partition.failed_attempts, "failure"), "warning"), " "],
-    duration(partition.age_seconds * 1000));
+    duration(partition.age_seconds * 1000),
+  );
 }
 
 export function show(container, route) {
-  if (route.path[1]) return showGroup(container, route, route.path[1]);
+  if (route.path[1]) {
+    showGroup(container, route, route.path[1]);
+    return;
+  }
   const lag = lagChart(route);
-  return container.append(heading("Groups"), panel(null, groupList(route, null, lag.draw)), lag.element);
+  container.append(heading("Groups"), panel(null, groupList(route, null, lag.draw)), lag.element);
 }
 
 function lagChart(route) {
   const chart = new Chart(route.signal);
   const element = panel("Lag", chart.element);
   element.hidden = true;
-  return { element, draw({ history: { time, lags } }) {
-    element.hidden = time.length < 2 || !lags.some(([, values]) => values.some((value) => value !== null));
+
+  function draw({ history: { time, lags } }) {
+    const hasValues = lags.some(([, values]) => values.some((value) => value !== null));
+    element.hidden = time.length < 2 || !hasValues;
     if (!element.hidden) chart.draw(time, lags, { x: "Time (UTC)", y: "Lag (offsets)" });
-  } };
+  }
+
+  return { element, draw };
 }
 
 // All groups, or those that read a topic.
@@ -42,70 +74,125 @@ export function groupList(route, topic, onLoad) {
     args: () => ({ topic }),
     searchLabel: "Find a group",
     columns: () => [
-      ["Group", (one) => link("groups", one.group), "name", "group"],
-      ["State", (one) => stateBadge(one.state), "", "state"],
-      ["Type", (one) => one.type, "wide", "type"],
-      ["Members", (one) => count(one.members), "number wide", "members"],
-      [topic ? "Lag in this topic" : "Lag", (one) => (one.partitions ? count(one.lag) : null), "number", "lag"],
-      !topic && ["Offsets/s", (one) => rate(Math.max(0, one.records_per_s)), "number wide", "records_per_s"],
+      ["Group", (row) => link("groups", row.group), "name", "group"],
+      ["State", (row) => stateBadge(row.state), "", "state"],
+      ["Type", (row) => row.type, "wide", "type"],
+      ["Members", (row) => count(row.members), "number wide", "members"],
+      [topic ? "Lag in this topic" : "Lag", (row) => (row.partitions ? count(row.lag) : null), "number", "lag"],
+      !topic && ["Offsets/s", (row) => rate(Math.max(0, row.records_per_s)), "number wide", "records_per_s"],
     ],
-    onOpen: (one) => route.go(["groups", one.group]),
-    nothing: ({ status }) => (status.age === null ? "" : topic ? "No group reads this topic." : "There are no groups yet."),
+    onOpen: (row) => route.go(["groups", row.group]),
+    nothing({ status }) {
+      if (status.age === null) return ""; // The first sample is not complete yet.
+      return topic ? "No group reads this topic." : "There are no groups yet.";
+    },
     onLoad,
   });
 }
 
-function showGroup(container, route, group) {
-  const [summary, actions, lag] = [h("div", { className: "summary" }), h("div", { className: "buttons" }), lagChart(route)];
-  const hints = h("div");
-  const offsets = listing(route, "offsets", {
+// The committed offset of a partition, as a link to the records from there on.
+function committedLink({ topic, partition, committed }) {
+  if (committed === null) return null;
+  const target = href(["topics", topic, "records"], { partition, from: "offset", offset: committed });
+  return h("a", { href: target }, String(committed));
+}
+
+function offsetList(route, group) {
+  return listing(route, "offsets", {
     args: () => ({ group }),
     columns: ({ type }) => [
-      ["Topic", (one) => link("topics", one.topic), "name", "topic"],
-      ["Partition", (one) => String(one.partition), "number", "partition"],
-      [type === "Share" ? "Start offset" : "Committed", (one) => one.committed !== null
-        && h("a", { href: href(["topics", one.topic, "records"], { partition: one.partition, from: "offset", offset: one.committed }) }, String(one.committed)) || null, "number", "committed"],
-      ["End offset", (one) => String(one.end), "number wide", "end"],
-      ["Lag", (one) => count(one.lag), "number", "lag"],
+      ["Topic", (row) => link("topics", row.topic), "name", "topic"],
+      ["Partition", (row) => String(row.partition), "number", "partition"],
+      [type === "Share" ? "Start offset" : "Committed", committedLink, "number", "committed"],
+      ["End offset", (row) => String(row.end), "number wide", "end"],
+      ["Lag", (row) => count(row.lag), "number", "lag"],
       ["Oldest record", oldestRecord, "number", "age_seconds"],
       ...(type === "Share"
-        ? [["In flight", (one) => count(one.in_flight), "number wide", "in_flight"], ["Delayed", (one) => count(one.delayed), "number wide", "delayed"]]
-        : [["Member", (one) => one.owner, "wide name", "owner"]]),
+        ? [
+            ["In flight", (row) => count(row.in_flight), "number wide", "in_flight"],
+            ["Delayed", (row) => count(row.delayed), "number wide", "delayed"],
+          ]
+        : [["Member", (row) => row.owner, "wide name", "owner"]]),
     ],
     nothing: () => "This group has no offsets in a topic that this user may see.",
   });
-  const members = listing(route, "members", {
+}
+
+function memberList(route, group) {
+  return listing(route, "members", {
     args: () => ({ group }),
     prefix: "members_",
     columns: () => [
-      ["Member", (one) => one.member, "name", "member"],
-      ["Client", (one) => one.client || null, "wide name", "client"],
-      ["Host", (one) => one.host || null, "name", "host"],
-      ["PID", (one) => one.pid?.toString() ?? null, "number", "pid"],
-      ["Partitions", (one) => count(one.partitions), "number", "partitions"],
+      ["Member", (row) => row.member, "name", "member"],
+      ["Client", (row) => row.client || null, "wide name", "client"],
+      ["Host", (row) => row.host || null, "name", "host"],
+      ["PID", (row) => row.pid?.toString() ?? null, "number", "pid"],
+      ["Partitions", (row) => count(row.partitions), "number", "partitions"],
     ],
     nothing: () => "This group has no active members.",
   });
-  container.append(heading(group, ["Groups", "#groups"], actions), summary, hints, lag.element, panel("Offsets", offsets), panel("Members", members));
-  route.poll("group", () => ({ group }), (info) => {
-    patch(summary, tiles({ State: stateBadge(info.state), Type: info.type, Members: count(info.members), Lag: info.partitions ? count(info.lag) : null, Assignor: info.assignor || null }, "facts"));
-    patch(hints, info.hints.length > 0 && panel("Why it is behind", facts(...info.hints)));
-    patch(actions, route.about.write && [button("Reset offsets", () => reset(route, group, info), "main"), button("Delete group", () => remove(route, group, info), "danger quiet")]);
-    lag.draw(info);
-  });
 }
 
-const membersWarning = ({ members }) => members > 0
-  && h("p", { className: "alert" }, `This group has ${plural(members, "active member")}. Stop its consumers first, or the change is refused.`);
+function showGroup(container, route, group) {
+  const summary = h("div", { className: "summary" });
+  const actions = h("div", { className: "buttons" });
+  const lag = lagChart(route);
+  const hints = h("div");
+  const offsets = panel("Offsets", offsetList(route, group));
+  const members = panel("Members", memberList(route, group));
+  container.append(heading(group, ["Groups", "#groups"], actions), summary, hints, lag.element, offsets, members);
+
+  route.poll(
+    "group",
+    () => ({ group }),
+    (info) => {
+      patch(
+        summary,
+        tiles(
+          {
+            State: stateBadge(info.state),
+            Type: info.type,
+            Members: count(info.members),
+            Lag: info.partitions ? count(info.lag) : null,
+            Assignor: info.assignor || null,
+          },
+          "facts",
+        ),
+      );
+      patch(hints, info.hints.length > 0 && panel("Why it is behind", facts(...info.hints)));
+      patch(
+        actions,
+        route.about.write && [
+          button("Reset offsets", () => reset(route, group, info), "main"),
+          button("Delete group", () => remove(route, group, info), "danger quiet"),
+        ],
+      );
+      lag.draw(info);
+    },
+  );
+}
+
+const membersWarning = ({ members }) =>
+  members > 0 &&
+  h(
+    "p",
+    { className: "alert" },
+    `This group has ${plural(members, "active member")}. Stop its consumers first, or the change is refused.`,
+  );
 
 function remove(route, group, info) {
+  const topics = info.topics.length ? ` of ${names(info.topics)}` : "";
   ask({
     title: `Delete the group ${group}?`,
     action: "Delete group",
     isDestructive: true,
-    body: [membersWarning(info), facts(
-      `This deletes its offsets in ${plural(info.partitions, "partition")}${info.topics.length ? ` of ${names(info.topics)}` : ""}.`,
-      "A consumer that joins it again starts as in a new group, and may process records again or skip some.")],
+    body: [
+      membersWarning(info),
+      facts(
+        `This deletes its offsets in ${plural(info.partitions, "partition")}${topics}.`,
+        "A consumer that joins it again starts as in a new group, and may process records again or skip some.",
+      ),
+    ],
     async submit() {
       await request("delete_group", { group, topics: info.topics });
       notify(`Deleted the group ${group}.`);
@@ -122,25 +209,58 @@ function reset(route, group, info) {
     offset: field("Offset", input({ inputMode: "numeric", value: "0" })),
     shift: field("Shift by (negative to go back)", input({ value: "-1" })),
   };
-  const choose = () => Object.entries(values).forEach(([name, element]) => { element.hidden = name !== to.value; });
-  const to = select(POSITIONS, { onchange: choose });
-  choose();
+  const to = select(POSITIONS, { onchange: showValueField });
+
+  function showValueField() {
+    for (const [name, element] of Object.entries(values)) element.hidden = name !== to.value;
+  }
+
+  showValueField();
   ask({
     title: `Reset the offsets of ${group}`,
     action: "Preview",
-    body: [membersWarning(info), h("div", { className: "fields" }, field("Topic", topic, "broad"), field("Partition", partition, "narrow")), h("div", { className: "fields" }, field("Reset to", to), Object.values(values))],
+    body: [
+      membersWarning(info),
+      h("div", { className: "fields" }, field("Topic", topic, "broad"), field("Partition", partition, "narrow")),
+      h("div", { className: "fields" }, field("Reset to", to), Object.values(values)),
+    ],
     async submit() {
       const value = values[to.value]?.lastChild.value ?? "";
-      const changes = await request("preview_reset", { group, to: to.value, value, topic: topic.value || null, partition: partition.value ? partition.valueAsNumber : null });
+      const changes = await request("preview_reset", {
+        group,
+        to: to.value,
+        value,
+        topic: topic.value || null,
+        partition: partition.value ? partition.valueAsNumber : null,
+      });
       return confirmReset(route, group, info, changes);
     },
   });
 }
 
 function confirmReset(route, group, info, changes) {
-  const sum = (sign) => changes.reduce((total, one) => total + Math.max(0, sign * one.shift), 0);
-  const [repeated, skipped, deleted] = [sum(-1), sum(1), changes.reduce((total, one) => total + one.deleted, 0)];
-  const largest = changes.length > MAX_PREVIEW_ROWS ? changes.toSorted((a, b) => Math.abs(b.shift) - Math.abs(a.shift)).slice(0, MAX_PREVIEW_ROWS) : changes;
+  const sum = (offsetsOf) => changes.reduce((total, change) => total + offsetsOf(change), 0);
+  const repeated = sum((change) => Math.max(0, -change.shift));
+  const skipped = sum((change) => Math.max(0, change.shift));
+  const deleted = sum((change) => change.deleted);
+
+  let largest = changes;
+  if (changes.length > MAX_PREVIEW_ROWS) {
+    largest = changes.toSorted((a, b) => Math.abs(b.shift) - Math.abs(a.shift)).slice(0, MAX_PREVIEW_ROWS);
+  }
+  const signed = (number) => (number > 0 ? `+${count(number)}` : count(number));
+  const preview = table(
+    [
+      ["Topic", (change) => change.topic, "name"],
+      ["Partition", (change) => String(change.partition), "number"],
+      ["Current", (change) => change.committed?.toString(), "number"],
+      ["New", (change) => h("b", {}, String(change.offset)), "number"],
+      ["Change", (change) => signed(change.shift + change.deleted), "number wide"],
+      ["New lag", (change) => count(change.lag), "number wide"],
+    ],
+    largest,
+  );
+
   return ask({
     title: `Reset ${plural(changes.length, "partition")} of ${group}?`,
     action: "Reset offsets",
@@ -150,17 +270,13 @@ function confirmReset(route, group, info, changes) {
       facts(
         repeated > 0 && `The group goes back by ${plural(repeated, "offset")}, and processes their records again.`,
         skipped > 0 && `The group skips ${plural(skipped, "offset")}, and never processes their records.`,
-        deleted > 0 && `${plural(deleted, "offset")} that the group had not read ${deleted === 1 ? "was" : "were"} already deleted.`,
+        deleted > 0 &&
+          `${plural(deleted, "offset")} that the group had not read ${deleted === 1 ? "was" : "were"} already deleted.`,
         !repeated && !skipped && "The group continues with the same records as it would have.",
-        info.type === "Share" && "A share group delivers all records from these offsets on, even those that it has already processed."),
-      h("div", { className: "limited" }, table([
-        ["Topic", (one) => one.topic, "name"],
-        ["Partition", (one) => String(one.partition), "number"],
-        ["Current", (one) => one.committed?.toString(), "number"],
-        ["New", (one) => h("b", {}, String(one.offset)), "number"],
-        ["Change", (one) => (one.shift + one.deleted > 0 ? "+" : "") + count(one.shift + one.deleted), "number wide"],
-        ["New lag", (one) => count(one.lag), "number wide"],
-      ], largest)),
+        info.type === "Share" &&
+          "A share group delivers all records from these offsets on, even those that it has already processed.",
+      ),
+      h("div", { className: "limited" }, preview),
       largest.length < changes.length && note(`Showing the ${count(largest.length)} largest changes.`),
     ],
     async submit() {

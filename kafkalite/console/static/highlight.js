@@ -7,17 +7,29 @@ const MAX_HITS = 500;
 
 // The pattern of a search text. As on the server, the space after the name of a JSON field is optional.
 export function patternOf(text) {
-  return text ? new RegExp(text.replace(/[.*+?^${}()|[\]\\/]/g, "\\$&").replace(/": ?/g, '": ?'), "giu") : null;
+  if (!text) return null;
+  const escaped = text.replace(/[.*+?^${}()|[\]\\/]/g, "\\$&");
+  return new RegExp(escaped.replace(/": ?/g, '": ?'), "giu");
 }
 
+function tokenClass([token, string, colon]) {
+  if (colon) return "json-name";
+  if (string) return "json-string";
+  return /\d/.test(token) ? "json-number" : "json-literal";
+}
+
+// Divides JSON into consecutive pieces [start, end, class]. The text between two tokens has no class.
 function* tokens(text) {
-  let [end, count] = [0, 0];
-  for (const found of text.matchAll(TOKEN)) {
-    if (++count > MAX_TOKENS) break;
-    const [all, string, colon] = found;
-    yield [end, found.index, ""];
-    end = found.index + (string ?? all).length;
-    yield [found.index, end, colon ? "json-name" : string ? "json-string" : /\d/.test(all) ? "json-number" : "json-literal"];
+  let end = 0;
+  let count = 0;
+  for (const match of text.matchAll(TOKEN)) {
+    count += 1;
+    if (count > MAX_TOKENS) break;
+
+    const [token, string] = match;
+    yield [end, match.index, ""];
+    end = match.index + (string ?? token).length;
+    yield [match.index, end, tokenClass(match)];
   }
   yield [end, text.length, ""];
 }
@@ -25,23 +37,36 @@ function* tokens(text) {
 // Lets a line wrap after a comma. Without spaces, it would otherwise wrap anywhere, even inside a number.
 function breakable(text) {
   const pieces = text.split(/(?<=,)(?! )/);
-  return pieces.length > MAX_TOKENS ? text : pieces.map((piece) => (piece.endsWith(",") ? [piece, h("wbr")] : piece));
+  if (pieces.length > MAX_TOKENS) return text;
+  return pieces.map((piece) => (piece.endsWith(",") ? [piece, h("wbr")] : piece));
+}
+
+// Returns the [start, end] of each search hit.
+function findHits(text, pattern) {
+  const hits = [];
+  for (const match of text.matchAll(pattern)) {
+    hits.push([match.index, match.index + match[0].length]);
+    if (hits.length === MAX_HITS) break;
+  }
+  return hits;
 }
 
 // Returns the nodes of a text. A hit that spans several tokens becomes adjacent marks.
 export function highlight(text, isJson, pattern = null) {
-  const hits = [];
-  for (const found of pattern ? text.matchAll(pattern) : []) {
-    if (hits.push([found.index, found.index + found[0].length]) === MAX_HITS) break;
-  }
+  const hits = pattern ? findHits(text, pattern) : [];
+  const pieces = isJson ? tokens(text) : [[0, text.length, ""]];
   const nodes = [];
-  for (let [start, end, className] of isJson ? tokens(text) : [[0, text.length, ""]]) {
+  for (let [start, end, className] of pieces) {
     while (start < end) {
       while (hits.length && hits[0][1] <= start) hits.shift();
-      const [from, to] = hits[0] ?? [end, end];
-      const stop = Math.min(end, from <= start ? to : from);
+      const [hitStart, hitEnd] = hits[0] ?? [end, end];
+      const isInHit = hitStart <= start;
+      const stop = Math.min(end, isInHit ? hitEnd : hitStart);
       const part = breakable(text.slice(start, stop));
-      nodes.push(from <= start ? h("mark", {}, part) : className ? h("span", { className }, part) : part);
+
+      if (isInHit) nodes.push(h("mark", {}, part));
+      else if (className) nodes.push(h("span", { className }, part));
+      else nodes.push(part);
       start = stop;
     }
   }
@@ -53,5 +78,6 @@ export function rendered(part, pattern = null) {
   if (part.text === null) return h("i", { className: "null" }, "null");
   if (part.text === "") return h("i", { className: "null" }, "empty");
   const nodes = highlight(part.text, ["json", "msgpack"].includes(part.type), pattern);
-  return h("span", part.error ? { className: "problem", title: part.error } : {}, part.start ? "… " : null, nodes, part.truncated && " …");
+  const properties = part.error ? { className: "problem", title: part.error } : {};
+  return h("span", properties, part.start ? "… " : null, nodes, part.truncated && " …");
 }

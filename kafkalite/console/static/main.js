@@ -21,18 +21,25 @@ function show(about) {
   route?.leave();
   route = new Route(about, location.hash);
   const screen = SCREENS.has(route.path[0]) ? route.path[0] : "topics";
+
   for (const dialog of document.querySelectorAll("dialog")) dialog.close();
   for (const link of links) link.ariaCurrent = link.hash === `#${screen}` ? "page" : null;
   document.title = `${route.path[1] ?? links.find((link) => link.ariaCurrent).textContent} · ${about.store}`;
   if (previous[0] !== route.path[0] || previous[1] !== route.path[1]) scrollTo(0, 0);
+
   container.className = screen;
   container.replaceChildren();
   SCREENS.get(screen).show(container, route);
 }
 
+// Moves the focus to the next row of a table, or with a negative step to the previous one.
 function move(event, step) {
   const row = document.activeElement?.closest?.("tr[tabindex]");
-  const next = row ? (step > 0 ? row.nextElementSibling : row.previousElementSibling) : container.querySelector("tr[tabindex]");
+  let next;
+  if (!row) next = container.querySelector("tr[tabindex]");
+  else if (step > 0) next = row.nextElementSibling;
+  else next = row.previousElementSibling;
+
   if (next) {
     event.preventDefault();
     next.focus();
@@ -40,12 +47,18 @@ function move(event, step) {
 }
 
 document.addEventListener("keydown", (event) => {
-  if (event.target.closest("input, textarea, select") || document.querySelector("dialog") || event.ctrlKey || event.metaKey || event.altKey) return;
+  const isTyping = event.target.closest("input, textarea, select");
+  const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
+  if (isTyping || hasModifier || document.querySelector("dialog")) return;
+
   const link = links[Number(event.key) - 1];
-  if (link) location.hash = link.hash;
-  else if (event.key === "ArrowDown" || event.key === "j") move(event, 1);
-  else if (event.key === "ArrowUp" || event.key === "k") move(event, -1);
-  else if (event.key === "/") {
+  if (link) {
+    location.hash = link.hash;
+  } else if (event.key === "ArrowDown" || event.key === "j") {
+    move(event, 1);
+  } else if (event.key === "ArrowUp" || event.key === "k") {
+    move(event, -1);
+  } else if (event.key === "/") {
     event.preventDefault();
     container.querySelector("input[type=search], textarea")?.focus();
   }
@@ -54,10 +67,20 @@ document.addEventListener("keydown", (event) => {
 try {
   const about = await request("about");
   rememberToken();
-  const name = about.store.replace(/[/\\]$/, "").split(/[/\\]/).pop(); // a phone has no room for more
+
+  // Only the last part of a path is shown, because a phone has no room for more.
+  const name = about.store
+    .replace(/[/\\]$/, "")
+    .split(/[/\\]/)
+    .pop();
   const mode = about.write ? badge("read-write", "warning") : badge("read-only");
   mode.title = about.write ? "" : "Start the console with --write to make changes";
-  fill(document.getElementById("store"), h("span", { className: "path", title: about.store }, about.is_remote ? about.store : name), mode);
+  fill(
+    document.getElementById("store"),
+    h("span", { className: "path", title: about.store }, about.is_remote ? about.store : name),
+    mode,
+  );
+
   addEventListener("hashchange", () => show(about));
   show(about);
 } catch (error) {

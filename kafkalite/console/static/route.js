@@ -29,7 +29,10 @@ export class Route {
   constructor(about, hash) {
     const [path, ...query] = hash.slice(1).split("?");
     this.about = about;
-    this.path = path.split("/").map(decode).filter((part, index) => part || !index);
+    this.path = path
+      .split("/")
+      .map(decode)
+      .filter((part, index) => part || !index);
     this.params = new URLSearchParams(query.join("?"));
     this.signal = this.#controller.signal;
     document.addEventListener("visibilitychange", () => this.refresh(), { signal: this.signal });
@@ -53,32 +56,47 @@ export class Route {
   set(values) {
     for (const [name, value] of Object.entries(values)) {
       this.params.delete(name);
-      for (const each of [value].flat()) if (each) this.params.append(name, each);
+      for (const item of [value].flat()) {
+        if (item) this.params.append(name, item);
+      }
     }
-    if (!this.signal.aborted) history.replaceState(null, "", href(this.path) + (this.params.size ? `?${this.params}` : ""));
+
+    if (this.signal.aborted) return;
+    const query = this.params.size ? `?${this.params}` : "";
+    history.replaceState(null, "", href(this.path) + query);
   }
 
   // Draws the response of a request now, and again periodically while the page is visible, unless `repeats` is false.
   // `args` returns its arguments. Returns a function that requests it again at once.
   poll(name, args, draw, { repeats = true, onError = showError } = {}) {
-    let [timer, current, message] = [null, null, null];
+    let timer = null;
+    let latestRequest = 0; // The responses to earlier requests are ignored.
+    let lastErrorMessage = null;
+
     const load = async () => {
       clearTimeout(timer);
-      if (this.signal.aborted || (document.hidden && current)) return;
+      if (this.signal.aborted || (document.hidden && latestRequest > 0)) return;
+
       const started = performance.now();
-      const mine = current = {};
+      latestRequest += 1;
+      const thisRequest = latestRequest;
       try {
         const result = await request(name, args(), this.signal);
-        if (mine !== current) return;
-        if (banner.textContent === message) showError(null);
+        if (thisRequest !== latestRequest) return;
+        if (banner.textContent === lastErrorMessage) showError(null);
         draw(result);
       } catch (error) {
-        if (mine !== current || this.signal.aborted) return;
-        message = error.message;
+        if (thisRequest !== latestRequest || this.signal.aborted) return;
+        lastErrorMessage = error.message;
         onError(error);
       }
-      if (repeats) timer = setTimeout(load, Math.min(MAX_PAUSE_MS, Math.max(POLL_MS, (performance.now() - started) / MAX_DUTY_CYCLE)));
+
+      if (repeats) {
+        const pauseMs = Math.max(POLL_MS, (performance.now() - started) / MAX_DUTY_CYCLE);
+        timer = setTimeout(load, Math.min(MAX_PAUSE_MS, pauseMs));
+      }
     };
+
     this.#polls.push(load);
     load();
     return load;

@@ -9,60 +9,128 @@ const CONTEXT_LINES = 20;
 const MAX_COLORED_CHARACTERS = 50000;
 
 export function show(container, route) {
-  if (route.path[1]) return container.append(heading(route.path[1], ["Schemas", "#schemas"]), subjectPanel(route, route.path[1], null, ""));
-  return container.append(heading("Schemas"), panel(null, listing(route, "subjects", {
+  const subject = route.path[1];
+  if (subject) {
+    container.append(heading(subject, ["Schemas", "#schemas"]), subjectPanel(route, subject, null, ""));
+    return;
+  }
+
+  const list = listing(route, "subjects", {
     searchLabel: "Find a subject",
     columns: () => [
-      ["Subject", (one) => link("schemas", one.subject), "name", "subject"],
-      ["Type", (one) => badge(one.type), "", "type"],
-      ["Compatibility", (one) => one.compatibility ?? "default", "wide", "compatibility"],
-      ["Versions", (one) => count(one.versions), "number", "versions"],
-      ["Latest id", (one) => String(one.id), "number wide", "id"],
+      ["Subject", (row) => link("schemas", row.subject), "name", "subject"],
+      ["Type", (row) => badge(row.type), "", "type"],
+      ["Compatibility", (row) => row.compatibility ?? "default", "wide", "compatibility"],
+      ["Versions", (row) => count(row.versions), "number", "versions"],
+      ["Latest id", (row) => String(row.id), "number wide", "id"],
     ],
-    onOpen: (one) => route.go(["schemas", one.subject]),
+    onOpen: (row) => route.go(["schemas", row.subject]),
     nothing: () => ["There are no schemas. A schema registry keeps them in the topic ", code("_schemas"), "."],
-  })));
+  });
+  container.append(heading("Schemas"), panel(null, list));
 }
 
 // The tab of a topic.
 export function showSchemasOf(container, route, topic) {
-  route.poll("subjects", () => ({ topic }), ({ rows }) => fill(container, rows.length
-    ? rows.map(({ subject }) => subjectPanel(route, subject, link("schemas", subject), subject.endsWith("-key") ? "key_" : ""))
-    : panel(null, empty("The registry has no subject ", code(`${topic}-value`), " or ", code(`${topic}-key`), "."))), { repeats: false });
+  function panelOf({ subject }) {
+    const prefix = subject.endsWith("-key") ? "key_" : "";
+    return subjectPanel(route, subject, link("schemas", subject), prefix);
+  }
+
+  function draw({ rows }) {
+    if (rows.length) {
+      fill(container, rows.map(panelOf));
+    } else {
+      fill(
+        container,
+        panel(null, empty("The registry has no subject ", code(`${topic}-value`), " or ", code(`${topic}-key`), ".")),
+      );
+    }
+  }
+
+  route.poll("subjects", () => ({ topic }), draw, { repeats: false });
 }
 
 // `prefix` tells the parameters of two panels on one screen apart.
 function subjectPanel(route, subject, title, prefix) {
-  const [controls, body] = [h("div", { className: "fields" }), h("div")];
+  const controls = h("div", { className: "fields" });
+  const body = h("div");
   const chosen = (name) => parseInt(route.get(prefix + name), 10) || null;
-  const reload = route.poll("subject", () => ({ subject, version: chosen("version"), base: chosen("base") }), (result) => {
-    const focused = controls.querySelector(":focus")?.ariaLabel;
-    const numbers = result.numbers.toReversed().map((number, index) => [number, index ? String(number) : `${number} (latest)`]);
-    const choose = (name) => (event) => {
+  const args = () => ({ subject, version: chosen("version"), base: chosen("base") });
+  const reload = route.poll("subject", args, draw, { repeats: false });
+
+  function chooseOnChange(name) {
+    return (event) => {
       route.set({ [prefix + name]: event.target.value });
       reload();
     };
-    fill(controls,
-      field("Version", select(numbers, { value: result.version, onchange: choose("version") }), "narrow"),
-      numbers.length > 1 && field("Compare with", select([["", "nothing"], ...numbers.filter(([number]) => number !== result.version)], { value: chosen("base"), onchange: choose("base") }), "narrow"),
-      h("div", { className: "buttons broad end" }, badge(result.type), badge(`id ${result.id}`, "neutral"), result.compatibility && badge(result.compatibility, "neutral"), copyButton("Copy the schema", () => result.schema)));
-    [...controls.querySelectorAll("select")].find((one) => one.ariaLabel === focused)?.focus();
-    const changed = (sign) => result.lines.filter(([each]) => each === sign).length;
-    fill(body,
-      chosen("base") && chosen("base") !== result.version && note(`From version ${chosen("base")} to ${result.version}: ${plural(changed("+"), "line")} added, ${count(changed("-"))} removed.`),
+  }
+
+  function draw(result) {
+    drawControls(result);
+    drawSchema(result);
+  }
+
+  function drawControls(result) {
+    const versions = result.numbers
+      .toReversed()
+      .map((number, index) => [number, index ? String(number) : `${number} (latest)`]);
+    const bases = [["", "nothing"], ...versions.filter(([number]) => number !== result.version)];
+    const version = select(versions, { value: result.version, onchange: chooseOnChange("version") });
+    const base = select(bases, { value: chosen("base"), onchange: chooseOnChange("base") });
+    const details = [
+      badge(result.type),
+      badge(`id ${result.id}`, "neutral"),
+      result.compatibility && badge(result.compatibility, "neutral"),
+      copyButton("Copy the schema", () => result.schema),
+    ];
+
+    // The controls are replaced, so the focus has to move to the new one with the same label.
+    const focused = controls.querySelector(":focus")?.ariaLabel;
+    fill(
+      controls,
+      field("Version", version, "narrow"),
+      versions.length > 1 && field("Compare with", base, "narrow"),
+      h("div", { className: "buttons broad end" }, details),
+    );
+    [...controls.querySelectorAll("select")].find((control) => control.ariaLabel === focused)?.focus();
+  }
+
+  function drawSchema(result) {
+    const base = chosen("base");
+    let summary = null;
+    if (base && base !== result.version) {
+      const changed = (sign) => result.lines.filter(([lineSign]) => lineSign === sign).length;
+      const changes = `${plural(changed("+"), "line")} added, ${count(changed("-"))} removed`;
+      summary = note(`From version ${base} to ${result.version}: ${changes}.`);
+    }
+    fill(
+      body,
+      summary,
       h("pre", { className: "diff", tabIndex: 0 }, linesOf(result)),
-      result.is_truncated && note("The schema is too large to show and compare in full. Copy it to see all of it."));
-  }, { repeats: false });
+      result.is_truncated && note("The schema is too large to show and compare in full. Copy it to see all of it."),
+    );
+  }
+
   return panel(title, controls, body);
 }
 
 // In a diff, long runs of unchanged lines are left out.
 function linesOf({ lines, type }) {
-  const isDiff = lines.some(([sign]) => sign !== " ");
-  const isColored = type !== "PROTOBUF" && lines.reduce((sum, [, text]) => sum + text.length, 0) < MAX_COLORED_CHARACTERS;
-  const isShown = (index) => !isDiff || lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some(([sign]) => sign !== " ");
+  const isChanged = ([sign]) => sign !== " ";
+  const isDiff = lines.some(isChanged);
+  const characters = lines.reduce((sum, [, text]) => sum + text.length, 0);
+  const isColored = type !== "PROTOBUF" && characters < MAX_COLORED_CHARACTERS;
+
+  function isShown(index) {
+    if (!isDiff) return true;
+    const context = lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1);
+    return context.some(isChanged);
+  }
+
   return lines.map(([sign, text], index) => {
     if (isShown(index)) return h({ "+": "ins", "-": "del" }[sign] ?? "span", {}, highlight(text, isColored), "\n");
-    return (!index || isShown(index - 1)) && h("span", { className: "null" }, "⋯\n");
+    const startsOmission = index === 0 || isShown(index - 1);
+    return startsOmission && h("span", { className: "null" }, "⋯\n");
   });
 }
