@@ -62,6 +62,7 @@ from kafkalite.network.protocol.apis.incremental_alter_configs import (
 from kafkalite.network.protocol.apis.list_config_resources import LIST_CONFIG_RESOURCES, ListConfigResourcesRequest
 from kafkalite.network.server.apis.describe_quorum import METADATA
 from kafkalite.network.server.server import Server
+from kafkalite.storage.journal.frame import padded_size
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import produce, sent
 
@@ -250,7 +251,8 @@ def test_sizes_and_producers_are_described(client: WireClient, store: kafkalite.
     batch = sent(b"one", b"two", producer_id=7, producer_epoch=0, base_sequence=0)
     produce(client, "orders", batch)
     wanted = DescribeLogDirsRequest(topics=[DescribableLogDirTopic(topic="orders", partitions=[0])])
-    for request, sizes in ((wanted, [len(batch)]), (DescribeLogDirsRequest(topics=None), [len(batch), 0])):
+    size_on_disk = padded_size(len(batch))  # Kafka reports the size on disk too. Here, that includes the frame.
+    for request, sizes in ((wanted, [size_on_disk]), (DescribeLogDirsRequest(topics=None), [size_on_disk, 0])):
         (directory,) = client.call(DESCRIBE_LOG_DIRS, request).results
         assert [one.partition_size for one in directory.topics[0].partitions] == sizes
     request = DescribeProducersRequest(topics=[TopicRequest(name="orders", partition_indexes=[0, 1, 2])])

@@ -9,6 +9,7 @@ import kafkalite
 from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.local.groups import admin
 from kafkalite.mirror.group_offsets import GroupOffsetSync
+from kafkalite.mirror.omissions import Omissions
 from kafkalite.network.protocol.apis.delete_groups import DELETE_GROUPS, DeleteGroupsRequest
 from kafkalite.network.protocol.apis.describe_groups import DESCRIBE_GROUPS, DescribeGroupsRequest
 from kafkalite.network.protocol.apis.heartbeat import HEARTBEAT, HeartbeatRequest
@@ -138,7 +139,7 @@ def test_offsets_of_the_empty_group_id_break_no_listing(client: WireClient, stor
     with kafkalite.connect(f"kafka://{host}:{port}") as remote:
         for opened in (store, remote):
             assert [(one.group_id, one.partitions[0].committed) for one in opened.admin.groups()] == [("", 1)]
-        assert GroupOffsetSync(store, remote, {}).committed() == {}
+        assert GroupOffsetSync(store, remote, {}, Omissions()).committed() == {}
 
 
 def test_administrators_see_all_groups(client: WireClient, store: kafkalite.Store) -> None:
