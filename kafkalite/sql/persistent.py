@@ -87,8 +87,9 @@ class Compiled:
         partitions = plan.source.raw.partition_count
         with suppress(UnknownTopicError):
             target = store.topic(definition.target, create=False)
-            settings = dict(target.settings)
-            partitions = target.partition_count
+            target_settings = dict(target.settings)
+            partitions = target.partition_count  # raises if the target was deleted meanwhile
+            settings = target_settings
         self.output = RecordOutput(plan, definition.target, settings, partitions)
 
         declared = {topic.name for topic in plan.topics.values() if self._store_catalog.is_declared(topic.raw)}

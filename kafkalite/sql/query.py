@@ -40,28 +40,29 @@ def run(
 ) -> "StoredQuery | StreamingQuery | Insertion":
     """Prepare a query, or execute a statement. `handles` provide the key and value types of their topics."""
     # The outcome of a statement becomes a query too, so that it has the same kind of result.
+    # `query` is replaced last, because the hint for an error needs the user's text.
     try:
         match statement := parse_statement(query):
             case Select():
                 return StreamingQuery(store, statement, parameters, handles)
             case Create(body=Select()):
                 creation = commands.Creation(store, statement, query, parameters, handles)
-                query = MESSAGE
                 parameters = [creation.execute()]
+                query = MESSAGE
                 if statement.kind == "INSERT":
                     return Insertion(store, creation.definition, handles)
             case Create():
-                query = MESSAGE
                 parameters = [commands.declare(store, statement)]
-            case Drop():
                 query = MESSAGE
+            case Drop():
                 parameters = [commands.drop(store, statement)]
+                query = MESSAGE
             case ShowQueries():
-                query = SHOW_QUERIES
                 parameters = [json.dumps(commands.show_queries(store))]
+                query = SHOW_QUERIES
             case ShowTables():
-                query = SHOW_TABLES
                 parameters = [visible_topics(store)]
+                query = SHOW_TABLES
     except QueryError as error:
         raise QueryError(str(with_hint(store, query, error, ()))) from error.__cause__
     return StoredQuery(store, query, parameters, handles)

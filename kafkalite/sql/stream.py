@@ -91,7 +91,7 @@ class TopicStream:
     def poll_merged(self) -> Chunk | None:
         """Like `poll`, but interleave the partitions by timestamp, as far as reading `MAX_HELD_BYTES` ahead allows."""
         held = self._held
-        while not held or self._should_read_ahead():
+        while (held and self._should_read_ahead()) or not held:  # `_should_read_ahead` may seek, which empties `held`
             chunk = self.poll()
             if chunk is None or len(self.positions) == 1:
                 if not held:
