@@ -143,11 +143,15 @@ class RecordFilter:
         return False
 
     def _parts(self, key: bytes | None, value: bytes | None, record: RawRecord) -> list[tuple[str, str]]:
+        """Return the texts to search in a record, each after the name of the part that it comes from."""
         parts = [("value", searchable_text(value, self.type)), ("key", searchable_text(key, self.key_type))]
-        if self._is_hex:  # binary data is displayed as hexadecimal, but is otherwise searched for the text in it
+        if self._is_hex:
+            # The user may have copied the search text from binary data, which the page shows as hexadecimal digits.
             shown = {"value": full_text(value, self.type), "key": full_text(key, self.key_type)}
             parts += [(name, rendered["text"]) for name, rendered in shown.items() if rendered["type"] == "hex"]
-        return parts + [("header", f"{name}: {searchable_text(data, 'auto')}") for name, data in record.headers]
+
+        parts += [("header", f"{name}: {searchable_text(data, 'auto')}") for name, data in record.headers]
+        return parts
 
     def position_in(self, text: str) -> int | None:
         """Return the position of the first search hit."""

@@ -27,7 +27,8 @@ _EMPTY: Final = object()
 class _Input(BytesIO):
     """The data of one key or value."""
 
-    count: Callable[[int], None]
+    spend_values: Callable[[int], None]
+    """Counts decoded values, and raises if there are too many for the size of the data."""
 
     def take(self, size: int) -> bytes:
         data = self.read(size)
@@ -57,7 +58,7 @@ class _Input(BytesIO):
         while count := self.long():
             if count < 0:
                 self.long()  # the size of the block
-            self.count(abs(count))
+            self.spend_values(abs(count))
             yield from range(abs(count))
 
 
@@ -127,6 +128,7 @@ def _parts(document: Any) -> list[tuple[Any, int]]:
 
 def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:
     """Return a function that decodes the data of a parsed schema."""
+    # Named types may refer to each other. So their readers get this dict now, and look names up when they are called.
     named: dict[str, _Read] = {}
     named |= {name: _compile(schema, named) for name, schema in names.items()}
     is_bytes = root == "bytes" or (isinstance(root, dict) and root["type"] == "bytes")
@@ -135,7 +137,7 @@ def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:
 
     def read(content: bytes) -> Any:
         data = _Input(content)
-        data.count = ValueBudget(len(content)).spend
+        data.spend_values = ValueBudget(len(content)).spend
         value = read_root(data)
         rest = data.read()
         if rest:
@@ -163,7 +165,7 @@ def _compile_type(schema: dict[str, Any], named: Mapping[str, _Read]) -> _Read:
             weight = sum(1 + len(name) // CHARACTERS_PER_VALUE for name, _ in fields)
 
             def read_record(data: _Input) -> dict[str, Any]:
-                data.count(weight)
+                data.spend_values(weight)
                 return {name: read(data) for name, read in fields}
 
             return read_record
@@ -178,7 +180,7 @@ def _compile_type(schema: dict[str, Any], named: Mapping[str, _Read]) -> _Read:
 
             def read_symbol(data: _Input) -> Any:
                 symbol = data.choose(schema["symbols"])
-                data.count(len(symbol) // CHARACTERS_PER_VALUE)
+                data.spend_values(len(symbol) // CHARACTERS_PER_VALUE)
                 return symbol
 
             return read_symbol

@@ -482,6 +482,7 @@ class _Peer:
 
     @property
     def _is_wanted(self) -> bool:
+        """Whether the leader still replicates to this follower."""
         return not self._leader.ended and self in self._leader.peers
 
     @property
@@ -703,7 +704,10 @@ class _Peer:
             leader.poll()
 
     def _record_answer(self, position: int, end: int, answered_round: int) -> None:
-        """Record that the follower has the journal up to `position`, out of `end`. The caller holds `changed`."""
+        """Record that the follower has the journal up to `position`, out of `end`. The caller holds `changed`.
+
+        `answered_round` is the leader's round when it sent the message. The answer proves that it still led then.
+        """
         if position >= end:
             self._caught_up_at = self.heard_at = clock.monotonic()
         if position > self.acknowledged:
