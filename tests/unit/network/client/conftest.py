@@ -22,8 +22,8 @@ def server(served: kafkalite.Store) -> Iterator[kafkalite.Server]:
 
 @pytest.fixture
 def cluster(server: kafkalite.Server) -> Iterator[kafkalite.Store]:
-    with kafkalite.connect(f"kafka://{server.bootstrap}") as found:
-        yield found
+    with kafkalite.connect(f"kafka://{server.bootstrap}") as remote_store:
+        yield remote_store
 
 
 @pytest.fixture
@@ -37,5 +37,5 @@ def plain_server(served: kafkalite.Store) -> Iterator[kafkalite.Server]:
 
 @pytest.fixture
 def plain(plain_server: kafkalite.Server) -> Iterator[kafkalite.Store]:
-    with kafkalite.connect(f"kafka://{plain_server.bootstrap}") as found:
-        yield found
+    with kafkalite.connect(f"kafka://{plain_server.bootstrap}") as remote_store:
+        yield remote_store

@@ -24,7 +24,7 @@ async def test_topics_appends_and_reading(server: kafkalite.Server) -> None:
         assert await topic.append("a", partition=1) == ("t", 1, 0, (await anext(topic.read())).timestamp_ms)
         await asyncio.gather(*(topic.append(value, partition=0) for value in "bcd"))
         assert sorted(await values(topic)) == ["a", "b", "c", "d"]
-        assert (await topic.end_offsets(), len([one async for one in topic.tail(1)])) == ({0: 3, 1: 1}, 2)
+        assert (await topic.end_offsets(), len([record async for record in topic.tail(1)])) == ({0: 3, 1: 1}, 2)
         assert len([record async for record in store.read([topic, "t"])]) == 4
         with pytest.raises(UnsupportedError, match="works on the files"):
             await store.check()
@@ -79,4 +79,4 @@ async def test_producers_and_groups(server: kafkalite.Server) -> None:
             await topic.append("f")
             assert [record.value for record in await group.poll(timeout=60)] == ["f"]
             assert told == group.assignment == [TopicPartition("t", 0)]
-        assert [one.group_id for one in await store.admin.groups()] == ["g"]
+        assert [info.group_id for info in await store.admin.groups()] == ["g"]

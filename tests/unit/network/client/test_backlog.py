@@ -1,4 +1,4 @@
-"""A backlog in the client library's queue, where the records of all partitions are in the order of their arrival."""
+"""A backlog in the client library's queue, which holds the records of all partitions in arrival order."""
 
 import json
 from collections import deque

@@ -31,7 +31,7 @@ def test_append_many_behaves_as_on_a_file(
         with pytest.raises(kafkalite.OffsetConflictError):
             topic.append_many(VALUES, expected_end_offset=0)
         topic.append_many(VALUES, delay=3600)
-        records = [(one.offset, one.timestamp_ms, one.value) for one in served.topic(name).read()]
+        records = [(record.offset, record.timestamp_ms, record.value) for record in served.topic(name).read()]
         outcomes.append((offsets, records, topic.scheduled_count()))
     assert outcomes[0] == outcomes[1]
 
@@ -43,9 +43,9 @@ def test_commits_keep_their_order_when_the_limit_was_lowered(served: kafkalite.S
         local.alter(max_message_bytes=1100)
         commits = [Commit([append(topic, *values)]) for values in (VALUES, [b"small"], [bytes(2000)], [b"last"])]
         writer_of(connection).commit_all(commits, TIMEOUT)
-    assert [list(one.offsets) for one in commits] == [[0], [200], [], [201]]
+    assert [list(commit.offsets) for commit in commits] == [[0], [200], [], [201]]
     assert isinstance(commits[2].error, RecordTooLargeError)
-    assert [one.value for one in local.read()] == [*VALUES, b"small", b"last"]
+    assert [record.value for record in local.read()] == [*VALUES, b"small", b"last"]
 
 
 @pytest.mark.full

@@ -95,7 +95,7 @@ def test_a_cut_connection_ends_in_the_first_outcomes(
     proxy.cuts += [cut, cut]
     writer.commit_all(commits, TIMEOUT)
     assert not proxy.cuts
-    assert [list(one.offsets) for one in commits] == [*([n] for n in range(7)), [], list(range(7, 21, 2))]
+    assert [list(commit.offsets) for commit in commits] == [*([n] for n in range(7)), [], list(range(7, 21, 2))]
     with pytest.raises(kafkalite.OffsetConflictError) as local:
         store.topic("t").append(b"late", key=b"k", expected_key_offset=2)
     assert isinstance(commits[7].error, kafkalite.OffsetConflictError)
@@ -120,7 +120,7 @@ def test_a_cancellation_that_is_sent_again_has_its_first_outcome(
         writer.commit_all([commit], TIMEOUT)
         assert not proxy.cuts
     assert (commits[0].error, type(commits[1].error)) == (None, kafkalite.errors.NotScheduledError)
-    assert values(store) + [one.value for one in local.scheduled()] == [b"new"] * (extra != "nothing")
+    assert values(store) + [record.value for record in local.scheduled()] == [b"new"] * (extra != "nothing")
 
 
 def test_a_receipt_comes_before_fencing_and_settings(
@@ -149,9 +149,9 @@ def test_offsets_alone_are_committed_once_and_only_by_their_owner(
         member: Any = SimpleNamespace(group_id="g", member_id=group.member_id, owned={0: (topic, 0), 1: (other, 0)})
 
         def commit(offsets: dict[int, int]) -> None:
-            one = Commit()
-            one.member_offsets = MemberOffsets(member, offsets)
-            writer.commit_transaction(one, TIMEOUT)
+            offsets_commit = Commit()
+            offsets_commit.member_offsets = MemberOffsets(member, offsets)
+            writer.commit_transaction(offsets_commit, TIMEOUT)
 
         with pytest.raises(FencedMemberError, match="other-0"):
             commit({0: 2, 1: 0})
@@ -221,7 +221,7 @@ def test_the_append_time_is_the_stored_one(
     proxy.cuts.append(Cut("response"))
     writer.commit_transaction(commits[1], TIMEOUT)
     stored = [record.timestamp_ms for record in store.topic("t").read()]
-    assert [one.appends[0].batch.max_timestamp for one in commits] == stored != [1000, 1000]
+    assert [commit.appends[0].batch.max_timestamp for commit in commits] == stored != [1000, 1000]
 
 
 def test_keys_routed_with_a_stale_count_never_land_in_the_wrong_partition(
@@ -298,16 +298,18 @@ def test_lookup_returns_what_the_store_does(
     local.append_many([b"1", b"2", b"3", None], keys=[b"a", b"a", b"b", b"b"], headers=[{"h": b"v"}] * 4)
     source = Source(topic, resolve(None), resolve(None))
     for key in (b"a", b"b", b"c"):
-        wanted = KeyRange(key, lambda key: KeyPartitions(topic.partition_count)[key])
-        found = extensions.history(connection, source, wanted._replace(last=1)).latest()
-        assert (found and ("t", found.partition, *(column[0] for column in found.columns))) == local.get(key)
+        key_range = KeyRange(key, lambda key: KeyPartitions(topic.partition_count)[key])
+        latest = extensions.history(connection, source, key_range._replace(last=1)).latest()
+        assert (latest and ("t", latest.partition, *(column[0] for column in latest.columns))) == local.get(key)
         offsets = [record.offset + 1 for record in local.read(key=key)]
         request = LookupRequest(name="t", topic_id=topic.topic_id, partition=KeyPartitions(3)[key], record_key=key)
         old = connection.call_any(LOOKUP, request, 0)  # as clients of the previous version ask
         assert old.end_offset == max(offsets, default=-1)
-        assert (old.records and batch.decode(old.records)[1].values[0]) == (found and found.columns.values[0])
-        page = extensions.history(connection, source, wanted)
-        assert [offset + 1 for some in page.records for offset in some.columns.offsets] == offsets
+        assert (old.records and batch.decode(old.records)[1].values[0]) == (latest and latest.columns.values[0])
+        page = extensions.history(connection, source, key_range)
+        assert [
+            offset + 1 for partition_records in page.records for offset in partition_records.columns.offsets
+        ] == offsets
     local.alter(key_index=False)
     with pytest.raises(TopicSettingsError):
         extensions.history(connection, source, KeyRange(b"a", lambda _: 0))
@@ -412,23 +414,29 @@ def test_hostile_arguments_get_an_error_or_a_result(connection: ClusterConnectio
         [[[]]],
         ["t", b"id"],
         ["x"] * (MAX_ITEMS + 1),
-        *([one] for one in texts),
+        *([text] for text in texts),
     ]
     for name in ("retention_ms", "cleanup_policy", "segment.bytes", "durability", "partitions", ""):
-        values += [{name: one} for one in (*numbers, *texts, [1])]
-    values += [{("t", one): 0} for one in numbers] + [{T0: one} for one in numbers] + [{(one, 0): 0} for one in texts]
+        values += [{name: value} for value in (*numbers, *texts, [1])]
+    values += (
+        [{("t", number): 0} for number in numbers]
+        + [{T0: number} for number in numbers]
+        + [{(text, 0): 0} for text in texts]
+    )
     malformed = [b"", b"\xc1", b"\xdf\xff\xff\xff\xff", b"\x81\xa1\xff\x00", b"\x81\xa1x" + b"\x91" * 100_000]
     for method, arguments in valid_calls(topic):
         encoded = signature_of(method).encode_arguments(arguments, {})
         named = msgpack.unpackb(encoded, use_list=False, strict_map_key=False)
         sent = [msgpack.packb(named | {name: value}) for name in named for value in values]
         sent += [b"\x81" + msgpack.packb(name) + bytes([kind]) + b"\xff" * 4 for name in named for kind in b"\xdd\xdf"]
-        for one in (*sent, *malformed):
+        for encoded_arguments in (*sent, *malformed):
             try:
-                connection.call(ADMIN, AdminRequest(method=method.__qualname__, arguments=one), is_idempotent=False)
+                connection.call(
+                    ADMIN, AdminRequest(method=method.__qualname__, arguments=encoded_arguments), is_idempotent=False
+                )
             except kafkalite.KafkaliteError as error:
-                assert not isinstance(error, OutcomeUnknownError), (method, one[:200])  # noqa: PT017
-                assert one not in malformed or isinstance(error, InvalidRequestError)  # noqa: PT017
+                assert not isinstance(error, OutcomeUnknownError), (method, encoded_arguments[:200])  # noqa: PT017
+                assert encoded_arguments not in malformed or isinstance(error, InvalidRequestError)  # noqa: PT017
 
 
 def test_a_change_is_never_sent_twice(
@@ -542,8 +550,8 @@ def test_tls_and_each_login_mechanism(store: kafkalite.Store, tmp_path: Path) ->
 def test_stats_have_the_lag_of_a_backup(connection: ClusterConnection, monkeypatch: pytest.MonkeyPatch) -> None:
     for lag in ((None, None), (0.0, 0), (1.5, 4096)):
         monkeypatch.setattr(upload_state, "lag", lambda *_, lag=lag: lag)
-        found = extensions.call(connection, Admin.stats)
-        assert (found.backup_lag_seconds, found.backup_lag_bytes) == lag
+        stats = extensions.call(connection, Admin.stats)
+        assert (stats.backup_lag_seconds, stats.backup_lag_bytes) == lag
 
 
 def test_only_topics_that_the_client_may_describe_are_listed(

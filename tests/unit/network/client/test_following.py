@@ -1,4 +1,4 @@
-"""Followers of keys, beside Kafka clients and on a connection."""
+"""Readers that follow a key, alongside Kafka clients and over a connection."""
 
 import asyncio
 import threading
@@ -30,8 +30,8 @@ def test_followers_get_only_committed_records(served: Store, server: Server, clu
         if value == b"1":
             assert list(topics[0].read(key=b"a", until=None, timeout=0)) == []
         getattr(producer, f"{end}_transaction")()
-    for one in followers:
-        assert [next(one).value, next(one).value] == [b"1", b"2"]
+    for follower in followers:
+        assert [next(follower).value, next(follower).value] == [b"1", b"2"]
     topics[0].delete_records({0: 6})  # the scan's position is at the last marker
     assert list(polling) == []
 
@@ -41,12 +41,12 @@ def test_followers_continue_after_a_restart(served: Store, server: Server, clust
     topic = served.topic("t", key_index=key_index)
     followers = [follow(cluster.topic("t"), key) for key in (b"a", b"b")]
     topic.append_many([b"", b""], keys=[b"a", b"b"])
-    assert [next(one).offset for one in followers] == [0, 1]
+    assert [next(follower).offset for follower in followers] == [0, 1]
     port = int(server.bootstrap.rpartition(":")[2])
     server.close()
     topic.append_many([b"", b""], keys=[b"a", b"b"])
     with kafkalite.serve(served, port=port):
-        assert [next(one).offset for one in followers] == [2, 3]
+        assert [next(follower).offset for follower in followers] == [2, 3]
 
 
 @pytest.mark.parametrize("key_index", [True, False])
@@ -56,7 +56,7 @@ def test_waiting_tasks_have_no_threads_and_can_be_canceled(server: Server, key_i
             topic = await store.topic("t", key=int, value=int, key_index=key_index)
             before = set(threading.enumerate())
             followers = [topic.read(key=key, until=None) for key in range(40)]
-            tasks = [asyncio.ensure_future(anext(one)) for one in followers]
+            tasks = [asyncio.ensure_future(anext(follower)) for follower in followers]
             await asyncio.to_thread(until, lambda: sleepers() == 40)
             assert len(set(threading.enumerate()) - before) < 20
             for key, task in enumerate(tasks):

@@ -1,4 +1,4 @@
-"""A response that can be decoded, but cannot be true, raises an error."""
+"""A response that can be decoded, but has impossible contents, raises an error."""
 
 from collections.abc import Callable
 from contextlib import closing
@@ -104,4 +104,4 @@ def test_metadata_lists_a_limited_number_of_partitions(
         served.topic(name, partitions=partitions)
     with closing(ClusterConnection(server.bootstrap, config.defaults("cluster"))) as connection:
         topics = connection.call_any(METADATA, MetadataRequest(topics=None), 4).topics
-    assert [(one.error_code, len(one.partitions)) for one in topics] == [(0, 2), (44, 0), (0, 1)]
+    assert [(topic.error_code, len(topic.partitions)) for topic in topics] == [(0, 2), (44, 0), (0, 1)]

@@ -1,4 +1,4 @@
-"""A member of a group of a cluster, when the cluster fails at a bad moment."""
+"""A group member on a cluster that fails in the middle of an operation."""
 
 import contextlib
 from functools import partial
@@ -29,7 +29,7 @@ def test_failed_lookup_of_a_starting_offset_is_retried(
 
     monkeypatch.setattr(KafkaMember, "_starts", fail_once)
     with cluster.consumer_group("g", topic, partition_assignment_strategy=strategy) as group:
-        assert [one.value for one in group.records(until="end")] == [b"x"]
+        assert [record.value for record in group.records(until="end")] == [b"x"]
     assert not failures
 
 
@@ -78,7 +78,9 @@ def test_a_deleted_topic_does_not_prevent_the_last_commit(cluster: kafkalite.Sto
     with cluster.consumer_group("g", ["a", "b"]) as group:
         assert len(list(group.records(until=None, max_records=2))) == 2
         served.delete_topic("a")
-    assert [(one.topic, one.committed) for one in served.admin.groups("g")[0].partitions] == [("b", 1)]
+    assert [(partition.topic, partition.committed) for partition in served.admin.groups("g")[0].partitions] == [
+        ("b", 1)
+    ]
 
 
 def test_what_the_client_library_would_change_is_refused(plain: kafkalite.Store) -> None:
@@ -94,7 +96,7 @@ def test_what_the_client_library_would_change_is_refused(plain: kafkalite.Store)
 
 def test_a_server_stores_those_records_unchanged(cluster: kafkalite.Store, served: kafkalite.Store) -> None:
     cluster.topic("t").append(b"x", timestamp_ms=0, headers={"a\0b": b""})
-    assert [(one.timestamp_ms, one.headers) for one in served.topic("t").read()] == [(0, (("a\0b", b""),))]
+    assert [(record.timestamp_ms, record.headers) for record in served.topic("t").read()] == [(0, (("a\0b", b""),))]
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Reads and groups beside a Kafka client's transactions, on a store and through its server.
+"""Reads and groups while a Kafka client has transactions open, locally and through a server.
 
 The expected values are Apache Kafka's: see `tests/soak/clients/test_random_programs.py`.
 """

@@ -1,4 +1,4 @@
-"""Records that a cluster does not take."""
+"""Records that a cluster does not accept."""
 
 import pytest
 

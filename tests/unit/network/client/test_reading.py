@@ -16,6 +16,6 @@ def test_stale_high_watermark_does_not_end_a_read(cluster: kafkalite.Store, monk
     end = Mock(**{"topic.return_value": "t", "partition.return_value": 0, "offset.return_value": 0})
     end.error.return_value = KafkaError(KafkaError._PARTITION_EOF)
     fetched, early = reader.fetched, [end]
-    monkeypatch.setattr(reader, "fetched", lambda *given: [early.pop()] if early else fetched(*given))
-    assert [one.value for one in topic.read()] == [b"x"]
-    assert [one.value for one in topic.read(0, until=100)] == [b"x"]
+    monkeypatch.setattr(reader, "fetched", lambda *arguments: [early.pop()] if early else fetched(*arguments))
+    assert [record.value for record in topic.read()] == [b"x"]
+    assert [record.value for record in topic.read(0, until=100)] == [b"x"]

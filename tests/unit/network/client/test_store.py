@@ -1,4 +1,4 @@
-"""A connection to a cluster: addresses, logins, and what it refuses."""
+"""A connection to a cluster: addresses, authentication, and the calls that it rejects."""
 
 import itertools
 import pickle
@@ -139,7 +139,7 @@ def test_recreated_topic_is_a_different_topic(served: kafkalite.Store, cluster: 
     served.topic("t").append(b"new")
     with pytest.raises(UnknownTopicError, match="created again"):
         topic.end_offsets()
-    assert [one.value for one in cluster.topic("t").read()] == [b"new"]
+    assert [record.value for record in cluster.topic("t").read()] == [b"new"]
 
 
 def test_closed_connection_raises(cluster: kafkalite.Store) -> None:

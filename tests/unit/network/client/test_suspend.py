@@ -30,5 +30,5 @@ def test_a_client_knows_that_its_lock_and_its_login_have_expired(
         monkeypatch.setattr(clock, "boot_ns", lambda: boot_ns() + 3600 * 10**9)
         with pytest.raises(InvalidRecordStateError, match="lock expired"):
             group.accept(record)
-        assert [one.delivery_count for one in group.poll(timeout=60)] == [2]
+        assert [redelivered.delivery_count for redelivered in group.poll(timeout=60)] == [2]
         assert member.member_id == member_id, "it logged in again, and kept its connection"

@@ -1,6 +1,7 @@
-"""Every call with a timeout ends while its server is down or silent, and no record is lost or repeated afterward.
+"""Every call honors its timeout while its server is down or silent, and no record is lost or repeated afterward.
 
-The server stays away until all calls have ended. A call that ignores its timeout takes 60 s, which exceeds `PATIENCE`.
+The server is unavailable until all calls have returned. A call that ignores its timeout takes 60 s, which exceeds
+`PATIENCE`.
 """
 
 import asyncio
@@ -40,12 +41,18 @@ async def done(result: Any) -> Any:
 
 async def first(found: Any) -> list[bytes]:
     """Return the values of an iterator's next record or batch."""
-    one = await anext(found, None) if hasattr(found, "__anext__") else next(found, None)
-    return [] if one is None else list(one.values) if hasattr(one, "values") else [one.value]
+    record_or_batch = await anext(found, None) if hasattr(found, "__anext__") else next(found, None)
+    return (
+        []
+        if record_or_batch is None
+        else list(record_or_batch.values)
+        if hasattr(record_or_batch, "values")
+        else [record_or_batch.value]
+    )
 
 
 async def polled(group: Any, seconds: float) -> list[bytes]:
-    return [one.value for one in await done(group.poll(timeout=seconds))]
+    return [record.value for record in await done(group.poll(timeout=seconds))]
 
 
 class Scene:
@@ -78,9 +85,9 @@ async def member_reads(kind: str, method: str, scene: Scene) -> None:
     async def take(seconds: float) -> list[bytes]:
         if method == "poll":
             return await polled(group, seconds)
-        found = getattr(group, method)(until=None, timeout=seconds)
+        reader = getattr(group, method)(until=None, timeout=seconds)
         values = []
-        while more := await first(found):
+        while more := await first(reader):
             values += more
             if seconds == PATIENCE:
                 break
@@ -183,11 +190,14 @@ async def result_waits(method: str, scene: Scene) -> None:
 
 
 ROWS: list[tuple[str, Row]] = [
-    *((f"ConsumerGroup.{one}", partial(member_reads, "consumer_group", one)) for one in ("poll", "records", "batches")),
-    *((f"ShareGroup.{one}", partial(member_reads, "share_group", one)) for one in ("poll", "records")),
-    *((f"Topic.{one}", partial(topic_reads, one, key)) for one in ("read", "batches") for key in (..., b"k")),
-    *((f"Delivery.{one}", partial(producer_waits, one)) for one in ("result", "exception")),
-    *((f"TaskResult.{one}", partial(result_waits, one)) for one in ("get", "aget")),
+    *(
+        (f"ConsumerGroup.{method}", partial(member_reads, "consumer_group", method))
+        for method in ("poll", "records", "batches")
+    ),
+    *((f"ShareGroup.{method}", partial(member_reads, "share_group", method)) for method in ("poll", "records")),
+    *((f"Topic.{method}", partial(topic_reads, method, key)) for method in ("read", "batches") for key in (..., b"k")),
+    *((f"Delivery.{method}", partial(producer_waits, method)) for method in ("result", "exception")),
+    *((f"TaskResult.{method}", partial(result_waits, method)) for method in ("get", "aget")),
     ("Producer.flush", partial(producer_waits, "flush")),
     ("Store.flush", store_flushes),
     ("Transaction.commit", transaction_commits),
@@ -270,11 +280,11 @@ def test_short_polls_get_records_from_a_server_that_is_slower_than_each(
     with cluster.consumer_group("g", topic) as group:
         topic.append(b"a")
         monkeypatch.setattr(ServerTopics, "current", slow)
-        while not (found := group.poll(timeout=0)):
+        while not (received := group.poll(timeout=0)):
             pass
         while not (read := list(records)):
             pass
-    assert [one.value for one in found + read] == [b"a", b"a"]
+    assert [record.value for record in received + read] == [b"a", b"a"]
 
 
 def test_a_share_member_keeps_its_locks_while_a_poll_times_out(
@@ -285,7 +295,7 @@ def test_a_share_member_keeps_its_locks_while_a_poll_times_out(
         assert group.poll(timeout=PATIENCE, max_records=1)
         with silenced(server):
             assert group.poll(timeout=0, max_records=1) == []
-        assert [(one.value, one.delivery_count) for one in group.poll(timeout=PATIENCE)] == [(b"b", 1)]
+        assert [(record.value, record.delivery_count) for record in group.poll(timeout=PATIENCE)] == [(b"b", 1)]
         group.commit()
 
 
@@ -323,9 +333,9 @@ def test_every_lookup_of_a_send_is_limited_by_max_block_ms(
                 patch.setattr(connection.ClusterConnection, "call", silent)
                 patch.setattr(RemoteTopicStates, "is_old", lambda _, state: state.name == "stale")
                 for target, value, partition in rows:
-                    for send, given in ((sender.send, value), (sender.send_many, [value])):
+                    for send, payload in ((sender.send, value), (sender.send_many, [value])):
                         with pytest.raises(KafkaTimeoutError):
-                            await done(send(target, given, partition=partition))
+                            await done(send(target, payload, partition=partition))
 
     asyncio.run(play())
     assert max(allowances) <= 30
@@ -362,7 +372,7 @@ def test_a_backlog_is_fetched_in_parts_that_a_slow_link_can_carry(
         local.append(bytes(size), partition=partition)
     with cluster.consumer_group("g", topic := cluster.topic("t")) as group:
         for records in (topic.read(), group.records(until="end")):
-            assert sorted(len(one.value) for one in records) == sizes
+            assert sorted(len(record.value) for record in records) == sizes
     assert limits == {4 << 20}
 
 

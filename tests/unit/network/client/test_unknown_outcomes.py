@@ -141,7 +141,7 @@ def test_a_replay_that_ends_at_the_committed_offset_is_applied_once(
 ) -> None:
     store.admin.alter_offsets("books", {TopicPartition("payments", 0): 2})
     with member(client) as group:
-        assert [one.value for one in group.poll(timeout=TIMEOUT)] == [30]
+        assert [record.value for record in group.poll(timeout=TIMEOUT)] == [30]
         group.seek(TopicPartition("payments", 0), 1)
         book(client, group, lambda: cut(proxy, where), 20, proxy.release)
     assert booked(store) == [20, 30]
@@ -189,7 +189,7 @@ def test_a_member_delivers_and_commits_nothing_until_it_has_rewound(
 ) -> None:
     opened = request.getfixturevalue("client") if is_remote else store
     with member(opened) as group:
-        assert [one.value for one in group.poll(max_records=2, timeout=TIMEOUT)] == [10, 20]
+        assert [record.value for record in group.poll(max_records=2, timeout=TIMEOUT)] == [10, 20]
         with patch.object(type(group._member), "rewind", Mock(side_effect=KafkaTimeoutError("no response"))):
             with pytest.raises(ZeroDivisionError), opened.transaction(group):
                 raise ZeroDivisionError
@@ -200,7 +200,7 @@ def test_a_member_delivers_and_commits_nothing_until_it_has_rewound(
                     call()
             group.stop()
             assert list(group) == []
-        assert [one.value for one in group.records(until="end")] == PAYMENTS
+        assert [record.value for record in group.records(until="end")] == PAYMENTS
 
 
 @pytest.mark.slow
@@ -211,12 +211,12 @@ def test_records_are_dropped_until_the_client_library_has_moved_back(client: kaf
     with member(client) as group:
         assert len(list(group.records(until="end"))) == 3
         payments.append(40)
-        assert [one.value for one in group.poll(timeout=TIMEOUT)] == [40]
+        assert [record.value for record in group.poll(timeout=TIMEOUT)] == [40]
         with patch.object(ConsumerClient, "seek", Mock(side_effect=not_started)):
             group.seek(TopicPartition("payments", 0), 0)
             payments.append(50)
             assert group.poll(timeout=0.3) == []
-        assert [one.value for one in group.records(until="end")] == [*PAYMENTS, 40, 50]
+        assert [record.value for record in group.records(until="end")] == [*PAYMENTS, 40, 50]
 
 
 @pytest.mark.slow

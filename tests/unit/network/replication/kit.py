@@ -20,7 +20,8 @@ class Wire:
     def __init__(self, meanwhile: Callable[[], object] = lambda: None, limit: int | None = None) -> None:
         self.socket, self.receive, self.disconnect = Mock(), Mock(), Mock()
         self.sent = io.BytesIO()
-        self._meanwhile, self._limit = meanwhile, limit
+        self._meanwhile = meanwhile
+        self._limit = limit
 
     def send(self, message: Message) -> None:
         self._message = message

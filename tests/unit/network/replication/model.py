@@ -15,7 +15,7 @@ A read that a leader answers has all that was published when it began (rule 10).
 `TimedWorld` continues such a world with time, and checks progress instead (rule 12).
 
 Leaders and takeovers run the product's code, `kafkalite.network.replication.in_sync`. `broken` names a rule that the
-world breaks, mostly by changing what that code has decided: then it must come to harm, or the model would prove
+world breaks, mostly by changing what that code has decided: an invariant must then fail, or the model would prove
 nothing.
 """
 
@@ -83,10 +83,13 @@ class World:
     """Three hosts and etcd. `step` does one thing that may happen."""
 
     def __init__(self, draw: random.Random, broken: str = "", scenario: str = "") -> None:
-        self.draw, self.broken, self.scenario = draw, broken, scenario
+        self.draw = draw
+        self.broken = broken
+        self.scenario = scenario
         self.hosts = [Host(number, f"{number}:0", term=draw.random()) for number in range(3)]
         members = draw.sample([host.copy for host in self.hosts], draw.randint(MIN_IN_SYNC, 3))
-        self.record, self.revision = Record(0, "", 0, frozenset(members)), 1
+        self.record = Record(0, "", 0, frozenset(members))
+        self.revision = 1
         self.requests: list[tuple[int, Record, int, float]] = []
         self.answers: list[tuple[int, float, float, bool, Record, int]] = []
         self.acks: list[tuple[int, int, float, int, int]] = []
@@ -104,7 +107,8 @@ class World:
         if scenario == "replacement":
             self.etcd_losses = 0
         if scenario == "founding":
-            self.record, self.etcd_losses = Record(0, "", 0, frozenset()), 1
+            self.record = Record(0, "", 0, frozenset())
+            self.etcd_losses = 1
 
     def step(self) -> None:
         """One event, for one host and perhaps another, and what must hold after it."""
@@ -122,10 +126,10 @@ class World:
         self.check()
 
     def check(self) -> None:
-        for one in self.hosts:
-            assert len(one.log) >= one.published, "a copy lost what it had published"
-            if one.copy in self.record.in_sync and not self.is_forced:
-                assert one.log[: len(self.published)] == self.published, "in sync, and lacks what was published"
+        for replica in self.hosts:
+            assert len(replica.log) >= replica.published, "a copy lost what it had published"
+            if replica.copy in self.record.in_sync and not self.is_forced:
+                assert replica.log[: len(self.published)] == self.published, "in sync, and lacks what was published"
         if self.scenario == "replacement" and not self.has_lost_disks:
             logs = [self.hosts[number].log[: len(self.published)] for number in self.record.machines]
             assert logs.count(self.published) >= MIN_IN_SYNC, "what was published depends on a replaced host"
@@ -169,9 +173,12 @@ class World:
         elif not is_written and record.term != host.term:
             host.restart(self.draw)
         if host.role == "leader":
-            host.record, host.revision = record, revision
+            host.record = record
+            host.revision = revision
             if self.broken != "adds a replaced host":
-                host.sessions = {number: one for number, one in host.sessions.items() if number in record.machines}
+                host.sessions = {
+                    number: session for number, session in host.sessions.items() if number in record.machines
+                }
             addresses = host.sessions if self.broken == "adds a replaced host" else record.machines
             host.rules.adopt(sorted(record.in_sync), addresses, is_written=is_written)
 
@@ -186,7 +193,7 @@ class World:
         if self.record.in_sync:
             return
         if not self.record.epoch or self.draw.random() < 0.05:
-            epoch = max(one.epoch for one in self.hosts if one is not missing)
+            epoch = max(replica.epoch for replica in self.hosts if replica is not missing)
             record, self.tails = Record(max(epoch, self.record.epoch) + 1000, "", 0, frozenset()), {}
         elif host.epoch <= self.record.epoch and host is not missing:
             if self.broken != "hosts continue with an old leader during a recovery":
@@ -205,7 +212,7 @@ class World:
 
     def force(self, host: Host, _: Host) -> None:
         """`recover --force`, or an etcd that is restored from a backup: any copy may be the next leader."""
-        epoch = max(self.record.epoch, *(one.epoch for one in self.hosts)) + 1000
+        epoch = max(self.record.epoch, *(replica.epoch for replica in self.hosts)) + 1000
         self.record, self.revision = Record(epoch, "", 0, frozenset([host.copy])), self.revision + 1
         self.is_forced = True
 
@@ -227,7 +234,7 @@ class World:
     def found(self, *_: Host) -> None:
         """The first host founds a cluster if etcd has none, and no host has an epoch."""
         host = self.hosts[0]
-        has_epochs = any(one.epoch for one in self.hosts)
+        has_epochs = any(replica.epoch for replica in self.hosts)
         if self.record.epoch or self.record.in_sync or host.epoch or host.role != "follower":
             return
         if not has_epochs and len(self.published) > 1:  # all disks were lost: no rule can help
@@ -246,7 +253,7 @@ class World:
 
     def take_over(self, host: Host, _: Host) -> None:
         """Whenever a copy thinks so: no rule depends on time."""
-        if self.draw.random() < self.calm or all(one.role != "leader" for one in self.hosts):
+        if self.draw.random() < self.calm or all(replica.role != "leader" for replica in self.hosts):
             self.stand(host)
 
     def stand(self, host: Host) -> None:
@@ -269,7 +276,10 @@ class World:
             return
         other.role, other.epoch = "follower", host.record.epoch
         pairs = zip(host.log, other.log, strict=False)
-        common = next((at for at, (one, two) in enumerate(pairs) if one != two), min(len(host.log), len(other.log)))
+        common = next(
+            (at for at, (first_entry, second_entry) in enumerate(pairs) if first_entry != second_entry),
+            min(len(host.log), len(other.log)),
+        )
         if self.broken == "a follower cuts to what it knows as published":
             common = min(common, other.published)
         if common < other.published and self.broken != "replaces a copy that is ahead":
@@ -319,7 +329,9 @@ class World:
             host.published = end
             self.published += host.log[len(self.published) : end]
             if not self.has_lost_disks:
-                assert sum(one.log[:end] == host.log[:end] for one in self.hosts) >= MIN_IN_SYNC, "on one host only"
+                assert sum(replica.log[:end] == host.log[:end] for replica in self.hosts) >= MIN_IN_SYNC, (
+                    "on one host only"
+                )
 
     def read(self, host: Host, _: Host) -> None:
         """The leader answers the reads that it may, and gets another one. Sometimes it also asks etcd."""
@@ -332,7 +344,9 @@ class World:
                 and not self.is_forced
             ):
                 assert host.published >= published, "a stale read"
-        host.reads = [one for one in host.reads[-3:] if not rules.is_leadership_verified(one[0])]
+        host.reads = [
+            pending_read for pending_read in host.reads[-3:] if not rules.is_leadership_verified(pending_read[0])
+        ]
         rules.round += 1
         host.reads.append((rules.round, len(self.published)))
         if self.draw.random() < 0.3 and self.record.term == host.term:
@@ -342,18 +356,19 @@ class World:
         """Any replica may seem late, or to have caught up."""
         if host.role != "leader" or host.record is None:
             return
-        rules, found, before = host.rules, host.rules.initial_end, set(host.rules.waits_for)
+        rules, initial_end, before = host.rules, host.rules.initial_end, set(host.rules.waits_for)
         late = [copy for copy in sorted(before - {host.copy}) if self.draw.random() < 0.3]
         caught_up = [copy for _, copy in host.sessions.values() if copy not in late and self.draw.random() < 0.6]
         if self.broken == "adds without what it found":
             rules.initial_end = rules.published
-        wanted, rules.initial_end = rules.propose(caught_up, late), found
+        proposal = rules.propose(caught_up, late)
+        rules.initial_end = initial_end
         if self.broken == "adds before it waits":
             rules.waits_for = before
-        if wanted is not None:
+        if proposal is not None:
             if self.broken == "stops waiting before etcd knows":
-                rules.waits_for &= set(wanted)
-            self.ask(host, replace(host.record, in_sync=frozenset(wanted)))
+                rules.waits_for &= set(proposal)
+            self.ask(host, replace(host.record, in_sync=frozenset(proposal)))
 
     # Failing
 
@@ -374,13 +389,15 @@ class World:
         host.has_lost_disk = self.has_lost_disks = True
         self.tails.pop(host.number, None)
         del host.log[self.draw.randrange(1, len(host.log) + 1) :]
-        host.epoch, host.published = self.draw.choice((0, host.epoch)), 1
+        host.epoch = self.draw.choice((0, host.epoch))
+        host.published = 1
         if self.broken != "an older copy keeps its name":
             host.copy = f"{host.number}:{self.draw.random()}"
 
 
 TICK_SECONDS = 0.25
-REPLICA_TIMEOUT, LEADER_TIMEOUT = 2.0, 3.0
+REPLICA_TIMEOUT = 2.0
+LEADER_TIMEOUT = 3.0
 COPY_SECONDS = 8.0
 """How long a replica that is not in sync needs to catch up. It starts again with each new leader."""
 MAX_PAUSE_SECONDS = 15.0
@@ -395,7 +412,8 @@ class TimedWorld(World):
     def settle(self) -> bool:
         """Break some links, and let time pass; return whether progress was required."""
         draw, numbers = self.draw, range(len(self.hosts))
-        pairs, now = list(itertools.permutations(numbers, 2)), 0.0
+        pairs = list(itertools.permutations(numbers, 2))
+        now = 0.0
         self.connects = {pair for pair in pairs if draw.random() < 0.7}
         """Who can connect to whom: a firewall may allow only one direction."""
         if draw.random() < 0.5:  # one broken link, or one host that is cut off
@@ -451,7 +469,9 @@ class TimedWorld(World):
         if host.number not in self.reach_etcd or not watch.is_due(host.copy, record, now, LEADER_TIMEOUT):
             return
         answers = {
-            str(one.number): self.heard_epoch(one) for one in self.hosts if (host.number, one.number) in self.connects
+            str(peer.number): self.heard_epoch(peer)
+            for peer in self.hosts
+            if (host.number, peer.number) in self.connects
         }
         if self.broken == "takes over without an answer":
             answers.setdefault("nobody", 0)
@@ -480,11 +500,11 @@ class TimedWorld(World):
         rules = host.rules
         silence = {copy: now - self.heard_at.get((host.term, host.epoch, copy), began) for copy in rules.waits_for}
         late = [copy for copy, seconds in silence.items() if seconds > REPLICA_TIMEOUT and copy != host.copy]
-        caught_up = [one.copy for one in self.hosts if self.heard_at.get((host.term, host.epoch, one.copy)) == now]
-        wanted = rules.propose(caught_up, late)
+        caught_up = [peer.copy for peer in self.hosts if self.heard_at.get((host.term, host.epoch, peer.copy)) == now]
+        proposal = rules.propose(caught_up, late)
         self.blocked.discard(host.number)
-        if wanted is not None:
-            self.ask(host, replace(host.record, in_sync=frozenset(wanted)))
+        if proposal is not None:
+            self.ask(host, replace(host.record, in_sync=frozenset(proposal)))
             self.call_etcd(host)
             if late and host.number not in self.reach_etcd and self.broken != "a blocked leader counts as heard":
                 self.blocked.add(host.number)

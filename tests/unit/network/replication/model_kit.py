@@ -1,4 +1,4 @@
-"""Runs the model of replication, and reports any harm or stall."""
+"""Runs the replication model, and reports any safety violation or stall."""
 
 import random
 from collections.abc import Sequence

@@ -21,13 +21,13 @@ def filled(path: Path) -> Store:
 
 
 def file_with(path: Path, mark: bytes) -> Path:
-    return next(one for one in path.glob("*.segment") if mark in one.read_bytes())
+    return next(segment_path for segment_path in path.glob("*.segment") if mark in segment_path.read_bytes())
 
 
 def flip(path: Path, mark: bytes, at: int | None = None) -> None:
     """Flip a bit of a record, or of the byte `at` in its segment."""
-    found = file_with(path, mark)
-    data = found.read_bytes()
+    segment_path = file_with(path, mark)
+    data = segment_path.read_bytes()
     at = data.index(mark) if at is None else at
-    with found.open("r+b") as file:
+    with segment_path.open("r+b") as file:
         os.pwrite(file.fileno(), bytes([data[at] ^ 1]), at)

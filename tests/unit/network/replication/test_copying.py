@@ -1,4 +1,4 @@
-"""A copy of a whole store, on its way to another host."""
+"""Copying a whole store to another host."""
 
 import contextlib
 import random
@@ -20,11 +20,13 @@ SEGMENT_BYTES = segment.FIRST_SIZE
 
 def assert_is_copy(path: Path, store: kafkalite.Store) -> None:
     with kafkalite.connect(path, create=False) as copy:
-        found, expected = ([(one.offset, one.value) for one in each.topic("t").read()] for each in (copy, store))
-        is_equal = found == expected
+        copied, expected = (
+            [(record.offset, record.value) for record in replica.topic("t").read()] for replica in (copy, store)
+        )
+        is_equal = copied == expected
         assert is_equal
         assert copy.check().ok
-    assert not [one.name for one in path.parent.glob(f"{path.name}-*")]
+    assert not [sibling.name for sibling in path.parent.glob(f"{path.name}-*")]
 
 
 @pytest.fixture
@@ -43,7 +45,7 @@ def test_a_copy_is_sent_from_the_journal_itself(tmp_path: Path, store: kafkalite
     store.topic("t").delete_records({0: 1})
     (tmp_path / "b" / "lost+found").mkdir(parents=True)
     seen: set[str] = set()
-    transfer(store, tmp_path / "b", Wire(lambda: seen.update(one.name for one in (tmp_path / "a").iterdir())))
+    transfer(store, tmp_path / "b", Wire(lambda: seen.update(entry.name for entry in (tmp_path / "a").iterdir())))
     assert seen == {"store"}
     assert (tmp_path / "b" / "lost+found").is_dir()
     assert_is_copy(tmp_path / "b", store)

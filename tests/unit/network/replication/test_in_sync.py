@@ -46,7 +46,7 @@ def test_a_replica_is_waited_for_until_its_removal_is_known_to_be_the_last_write
 
 def test_an_in_sync_replica_without_published_data_needs_a_new_id() -> None:
     cases = [("b", 9), ("b", 10), ("c", 9)]
-    assert [leader("ab").has_lost_data(*one) for one in cases] == [True, False, False]
+    assert [leader("ab").has_lost_data(*case) for case in cases] == [True, False, False]
 
 
 def test_a_read_needs_later_answers_of_all_followers_or_of_etcd() -> None:
@@ -107,7 +107,7 @@ def test_a_host_vouches_only_for_a_leader_that_it_has_heard() -> None:
 
 def test_a_pre_vote_needs_an_answer_and_no_follower_that_hears_the_leader() -> None:
     cases: list[dict[str, int]] = [{}, {"c": 7}, {"c": 8}, {"a": 0, "c": 7}, {"c": 0}, {"c": 6}, {"a": 0}]
-    assert [LeaderWatch().wins("b", RECORD, one, 0) for one in cases] == [False] * 4 + [True] * 3
+    assert [LeaderWatch().wins("b", RECORD, heard_epochs, 0) for heard_epochs in cases] == [False] * 4 + [True] * 3
 
 
 def test_a_leader_that_answers_only_for_itself_gets_one_more_timeout() -> None:

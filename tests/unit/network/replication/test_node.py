@@ -1,4 +1,4 @@
-"""A host's part in the cluster, where the timing of its threads matters."""
+"""The behavior of a replication node that depends on the timing of its threads."""
 
 import contextlib
 import errno
@@ -62,7 +62,7 @@ def etcd() -> Mock:
     """An etcd that writes what it is told, and cannot be read."""
     etcd = Mock()
     etcd.get.side_effect = EtcdUnavailableError("no etcd here")
-    etcd.replace.side_effect = lambda _name, found, value: (True, VersionedValue(value, found.revision + 1))
+    etcd.replace.side_effect = lambda _name, current, value: (True, VersionedValue(value, current.revision + 1))
     return etcd
 
 
@@ -357,7 +357,7 @@ def test_a_leader_distinguishes_an_old_replica_from_one_that_is_ahead(
     for number, name in enumerate(("freed", "kept", "freed", "kept"), 1):
         store.topic(name, max_message_bytes=1 << 24).append(random.randbytes(segment.FIRST_SIZE * 2**number // 3))
         ends.append(leader.rules.end)
-    assert len({segment.number_of(one.position) for one in ends}) == 4
+    assert len({segment.number_of(end.position) for end in ends}) == 4
     store.topic("freed").delete_records({0: 2})
     peer, era = leader.peers[0], leader.record.epoch
     cases = [
@@ -425,17 +425,17 @@ def followers(node: ReplicationNode, monkeypatch: pytest.MonkeyPatch) -> Iterato
         assert node.leader is not None
         for name, port in ports.items():
             connections.append(
-                one := stack.enter_context(contextlib.closing(ReplicationConnection(port.accept()[0], 60)))
+                connection := stack.enter_context(contextlib.closing(ReplicationConnection(port.accept()[0], 60)))
             )
-            one.receive()
-            one.send(
+            connection.receive()
+            connection.send(
                 Message(
                     TAIL,
                     2,
                     body=json_body(versions=own_versions(), copy=f"{name}:1", boundaries=[node.leader.rules.end]),
                 )
             )
-            acknowledge(node, one)
+            acknowledge(node, connection)
         until(lambda: node.is_leading)
         yield connections
 
@@ -454,15 +454,15 @@ def test_a_read_waits_for_answers_to_later_messages(
     monkeypatch.setattr(leader_module, "ISOLATION_SECONDS", 60)
     leader = node.leader
     assert leader is not None
-    for one in followers:
-        one.socket.recv(1, socket.MSG_PEEK)
+    for follower in followers:
+        follower.socket.recv(1, socket.MSG_PEEK)
     with ThreadPoolExecutor() as pool:
         proof = pool.submit(leader.verify_leadership)
         until(lambda: leader.rules.round)
         for is_leadership_verified in (False, True):
-            for one in followers:
-                acknowledge(node, one)
-                one.socket.recv(1, socket.MSG_PEEK)  # the leader has taken the answer
+            for follower in followers:
+                acknowledge(node, follower)
+                follower.socket.recv(1, socket.MSG_PEEK)  # the leader has taken the answer
             assert leader.rules.is_leadership_verified(1) == is_leadership_verified
         proof.result()
 
@@ -506,7 +506,8 @@ def test_a_segment_is_as_large_as_a_follower_has_room_for(
 def test_a_leader_that_cannot_write_hands_over_only_to_replicas_that_can(
     node: ReplicationNode, followers: list[ReplicationConnection], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader, (first, _) = node.leader, followers
+    leader = node.leader
+    (first, _) = followers
     assert leader is not None
     acknowledge(node, first, STALLED)
     first.socket.recv(1, socket.MSG_PEEK)
@@ -529,8 +530,10 @@ def test_an_outage_of_etcd_logs_one_line(
     reasons = [EtcdUnavailableError(reason) for reason in ("timed out", "refused", "no leader")]
     etcd.get.side_effect = lambda *_: _raise(reasons.pop() if reasons else EtcdUnavailableError())
     until(lambda: not reasons)
-    records = [one for when in ("setup", "call") for one in caplog.get_records(when) if one.levelno >= logging.INFO]
-    assert [(one.levelname, one.exc_info) for one in records] == [("WARNING", None)]
+    records = [
+        record for when in ("setup", "call") for record in caplog.get_records(when) if record.levelno >= logging.INFO
+    ]
+    assert [(record.levelname, record.exc_info) for record in records] == [("WARNING", None)]
 
 
 def report_progress(leader: Leader, number: int, follower: ReplicationConnection) -> None:
@@ -549,23 +552,24 @@ def test_a_commit_waits_while_followers_make_progress_but_not_for_one_that_trick
 ) -> None:  # fmt: skip
     monkeypatch.setattr(leader_module, "CONFIRM_TIMEOUT", HOUR)
     monkeypatch.setattr(node_module, "ISOLATION_SECONDS", 100 * HOUR)
-    leader, (first, second) = node.leader, followers
+    leader = node.leader
+    (first, second) = followers
     assert leader is not None
     until(lambda: len(leader.record.in_sync) == 3)
     before = leader.rules.end.position
     with ThreadPoolExecutor() as pool:
         commit = pool.submit(store.topic, "t")
-        for one in followers:
-            while one.receive().kind != DATA:
-                one.send(Message(ACK, 2, position=before))
+        for follower in followers:
+            while follower.receive().kind != DATA:
+                follower.send(Message(ACK, 2, position=before))
         done = Message(ACK, 2, position=leader.rules.end.position)
         if trickles:
             first.send(done)
             report_progress(leader, 0, first)
         for _ in range(3):
             manual_clock.jump(HOUR / 2)
-            for number, one in enumerate(followers):
-                report_progress(leader, number, one)
+            for number, follower in enumerate(followers):
+                report_progress(leader, number, follower)
         if not trickles:
             assert not commit.done()
             first.send(done)
@@ -581,7 +585,8 @@ def test_a_leader_waits_for_a_follower_that_makes_room_and_begins_no_segment_wit
     monkeypatch: pytest.MonkeyPatch, *, is_cleaning: bool,
 ) -> None:  # fmt: skip
     monkeypatch.setattr(node_module, "ISOLATION_SECONDS", 100 * HOUR)
-    leader, (_, follower) = node.leader, followers
+    leader = node.leader
+    (_, follower) = followers
     assert leader is not None
     with ThreadPoolExecutor() as pool:
         requesting = pool.submit(leader.request_segment, [30])

@@ -1,4 +1,4 @@
-"""The replication port keeps few connections that have not authenticated."""
+"""The replication port limits the number of unauthenticated connections."""
 
 import contextlib
 import socket

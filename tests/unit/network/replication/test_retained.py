@@ -1,4 +1,4 @@
-"""Copies and scans beside the cleaner: no append waits for them, and they are right or fail."""
+"""Copies and scans while the cleaner runs: they block no append, and either return correct data or fail."""
 
 import contextlib
 import random
@@ -68,9 +68,9 @@ class Workload:
 def work(open_store: OpenStore, path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> Workload:
     monkeypatch.setattr(check, "PROGRESS_BYTES", segment.FIRST_SIZE)
     monkeypatch.setattr(copying, "CHUNK_BYTES", segment.FIRST_SIZE // 2)
-    found = Workload(open_store(path, max_store_bytes=BOUND, durability="none"), seed)
-    found.append(35, keeps=35)
-    return found
+    new_workload = Workload(open_store(path, max_store_bytes=BOUND, durability="none"), seed)
+    new_workload.append(35, keeps=35)
+    return new_workload
 
 
 def assert_equal(path: Path, model: Model) -> None:
@@ -78,7 +78,9 @@ def assert_equal(path: Path, model: Model) -> None:
     for _ in range(2):
         with kafkalite.connect(path, create=False) as store:
             assert store.check().problems == []
-            is_equal = {name: {one.offset: one.value for one in store.topic(name).read()} for name in model} == model
+            is_equal = {
+                name: {record.offset: record.value for record in store.topic(name).read()} for name in model
+            } == model
             assert is_equal
         resolve(path).index.unlink()
 

@@ -1,4 +1,4 @@
-"""The scrubber finds damage anywhere in a journal, and never takes the cleaner's work for damage."""
+"""The scrubber finds damage anywhere in a journal, and never mistakes the cleaner's work for damage."""
 
 import errno
 import os
@@ -59,7 +59,7 @@ def test_a_segment_that_is_freed_meanwhile_is_no_damage(tmp_path: Path) -> None:
         chunks = verify(engine_of(store))
         next(chunks)
         store.topic("t").delete_records({0: 2})
-        assert not any(MARKS[1] in one.read_bytes() for one in tmp_path.glob("*.segment"))
+        assert not any(MARKS[1] in segment_path.read_bytes() for segment_path in tmp_path.glob("*.segment"))
         sum(chunks)
 
 

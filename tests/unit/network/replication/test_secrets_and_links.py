@@ -1,4 +1,4 @@
-"""What a host is given may contain a secret, and what lies beside its store may be a link."""
+"""A host's arguments may contain secrets, and the files next to its store may be links."""
 
 import shutil
 from pathlib import Path
@@ -57,5 +57,5 @@ def test_a_copy_is_not_received_through_a_link(tmp_path: Path, open_store: OpenS
     for name in ("b-received", "b-replaced"):
         (tmp_path / name).symlink_to(other)
     transfer(open_store(tmp_path / "a"), tmp_path / "b")
-    assert [one.name for one in other.iterdir()] == ["file"]
-    assert sorted(one.name for one in tmp_path.iterdir()) == ["a", "b", "other"]
+    assert [entry.name for entry in other.iterdir()] == ["file"]
+    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["a", "b", "other"]

@@ -1,4 +1,4 @@
-"""`kafkalite cluster status` reports what is true now, and fails if the cluster is degraded."""
+"""`kafkalite cluster status` reports the current state, and fails if the cluster is degraded."""
 
 import json
 from typing import Any

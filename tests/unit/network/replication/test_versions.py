@@ -1,4 +1,4 @@
-"""Which releases replicate together, and what a replacement refuses. The soak tier runs both under load."""
+"""Replication between releases, and when replacing a host is rejected. The soak tier runs both under load."""
 
 from typing import Any
 from unittest.mock import Mock
@@ -54,7 +54,7 @@ def replaced(monkeypatch: pytest.MonkeyPatch, peers: str, in_sync: str, changes:
     answers = {name: host(name, members=OLD_ADDRESSES, versions=own_versions()) for name in "abc"} | changes
     monkeypatch.setattr(replacing, "request_status", lambda member: answers.get(member.host, {}))
     etcd.get.return_value = [
-        VersionedValue(LeadershipRecord(2, "b:1", [f"{one}:1" for one in in_sync], "", "").to_write(), 7)
+        VersionedValue(LeadershipRecord(2, "b:1", [f"{replica}:1" for replica in in_sync], "", "").to_write(), 7)
     ]
     etcd.replace.return_value = True, None
     replacing.replace_host(parse_peers(peers), "b", etcd, is_own_etcd=False)
@@ -62,8 +62,8 @@ def replaced(monkeypatch: pytest.MonkeyPatch, peers: str, in_sync: str, changes:
 
 def test_one_write_moves_the_host_and_removes_its_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     replaced(monkeypatch, NEW_PEERS, "abc", {"b": {}}, etcd := Mock())
-    (((_, found, value), _),) = etcd.replace.call_args_list
-    assert (found.revision, value["in_sync"], value["moved"]) == (7, ["a:1", "c:1"], {"b": ["new", 9092]})
+    (((_, previous, value), _),) = etcd.replace.call_args_list
+    assert (previous.revision, value["in_sync"], value["moved"]) == (7, ["a:1", "c:1"], {"b": ["new", 9092]})
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,9 @@ def test_a_recovery_does_not_count_a_replaced_host(monkeypatch: pytest.MonkeyPat
     etcd = Mock()
     etcd.get.return_value = [VersionedValue(None, 0)]
     known = {"a": OLD_ADDRESSES | {"b": ["new", 9092]}, "b": OLD_ADDRESSES, "c": OLD_ADDRESSES}
-    monkeypatch.setattr(recovery, "request_status", lambda one: host(one.name, store="s", members=known[one.name]))
+    monkeypatch.setattr(
+        recovery, "request_status", lambda member: host(member.name, store="s", members=known[member.name])
+    )
     with pytest.raises(ConfigError, match="different --peers"):
         recovery.recover(parse_peers("a=a,b=b,c=c"), etcd, force=False)
     assert not etcd.replace.called

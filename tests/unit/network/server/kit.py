@@ -42,22 +42,22 @@ def produce_request(topic: str, *batches: bytes, acks: int = -1, **fields: Any) 
 
 def produce(client: WireClient, topic: str, batch: bytes, version: int = BY_NAME) -> PartitionProduceResponse:
     """Append a batch to partition 0."""
-    found = client.call(PRODUCE, produce_request(topic, batch), version)
-    outcome: PartitionProduceResponse = found.responses[0].partition_responses[0]
+    response = client.call(PRODUCE, produce_request(topic, batch), version)
+    outcome: PartitionProduceResponse = response.responses[0].partition_responses[0]
     return outcome
 
 
 def fetch_request(topic: str, offset: int, **fields: Any) -> FetchRequest:
     """What partition 0 has from an offset on, without waiting."""
-    wanted = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1 << 20)
-    given = {"max_wait_ms": 0, "min_bytes": 1, "topics": [FetchTopic(topic=topic, partitions=[wanted])]}
-    return FetchRequest(**given | fields)
+    partition = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1 << 20)
+    defaults = {"max_wait_ms": 0, "min_bytes": 1, "topics": [FetchTopic(topic=topic, partitions=[partition])]}
+    return FetchRequest(**defaults | fields)
 
 
 def fetch(client: WireClient, topic: str, offset: int, **fields: Any) -> PartitionData:
     """Fetch from partition 0."""
-    found = client.call(FETCH, fetch_request(topic, offset, **fields), BY_NAME)
-    outcome: PartitionData = found.responses[0].partitions[0]
+    response = client.call(FETCH, fetch_request(topic, offset, **fields), BY_NAME)
+    outcome: PartitionData = response.responses[0].partitions[0]
     return outcome
 
 

@@ -49,17 +49,17 @@ class Decoded(NamedTuple):
 @pytest.fixture
 def decoded(store: Store, monkeypatch: pytest.MonkeyPatch) -> list[Decoded]:
     """The payloads that are decompressed, and whether that thread held WRITE."""
-    found, decompress = list[Decoded](), compression.decompress
+    decodings, decompress = list[Decoded](), compression.decompress
     write: Any = engine_of(store).locks.write.threads
 
     def recorded(codec: int, *arguments: Any) -> bytes | memoryview:
         data = decompress(codec, *arguments)
         if codec:
-            found.append(Decoded(len(data), write._is_owned()))
+            decodings.append(Decoded(len(data), write._is_owned()))
         return data
 
     monkeypatch.setattr(compression, "decompress", recorded)
-    return found
+    return decodings
 
 
 def connect(server: Server, **settings: Any) -> Store:
@@ -86,8 +86,12 @@ def rejection(first: int, last: int, message: bytes | None = None) -> OffsetRang
 
 def fetched(store: Store, client: WireClient) -> object:
     count = engine_of(store).topic("t").partition_count
-    wanted = [FetchPartition(partition=one, fetch_offset=0, partition_max_bytes=1 << 24) for one in range(count)]
-    response = client.call(FETCH, fetch_request("t", 0, topics=[FetchTopic(topic="t", partitions=wanted)]), BY_NAME)
+    fetch_partitions = [
+        FetchPartition(partition=number, fetch_offset=0, partition_max_bytes=1 << 24) for number in range(count)
+    ]
+    response = client.call(
+        FETCH, fetch_request("t", 0, topics=[FetchTopic(topic="t", partitions=fetch_partitions)]), BY_NAME
+    )
     return b"".join(response.responses[0].partitions[0].records)
 
 
@@ -97,12 +101,15 @@ def looked_up(_: Store, client: WireClient) -> object:
 
 def share_fetched(store: Store, client: WireClient) -> object:
     topic = engine_of(store).topic("t")
-    wanted = [share_fetch.FetchPartition(partition_index=one) for one in range(topic.partition_count)]
+    fetch_partitions = [share_fetch.FetchPartition(partition_index=number) for number in range(topic.partition_count)]
     request = share_fetch.ShareFetchRequest(
         group_id="g", member_id="m", share_session_epoch=0, max_wait_ms=0, min_bytes=1, max_records=500,
-        batch_size=500, topics=[share_fetch.FetchTopic(topic_id=topic.topic_id, partitions=wanted)],
+        batch_size=500, topics=[share_fetch.FetchTopic(topic_id=topic.topic_id, partitions=fetch_partitions)],
     )  # fmt: skip
-    return any(one.acquired_records for one in client.call(share_fetch.SHARE_FETCH, request).responses[0].partitions)
+    return any(
+        partition.acquired_records
+        for partition in client.call(share_fetch.SHARE_FETCH, request).responses[0].partitions
+    )
 
 
 def exchanged(_: Store, client: WireClient) -> object:
@@ -119,7 +126,7 @@ def test_a_read_stops_at_its_budget_but_returns_one_batch(
     store.topic("t", partitions=partitions, key_index=True)
     topic = engine_of(store).topic("t")
     sealed = native.encode([b"", LARGE], keys=[b"k", b"other"], headers=[None, HEADERS], base_timestamp=1, codec=ZSTD)
-    engine_of(store).append([Append(topic.log_ids[one % partitions], sealed, topic) for one in range(COUNT)])
+    engine_of(store).append([Append(topic.log_ids[number % partitions], sealed, topic) for number in range(COUNT)])
     monkeypatch.setattr(limits, limit, 1000)
     decoded.clear()
     assert read(store, client)
@@ -138,18 +145,19 @@ def test_a_client_gets_all_records_from_reads_that_stop_early(
         )
     with connect(server) as remote, remote.share_group("g", remote.topic("t")) as queue:
         for records in (remote.topic("t").read(), remote.topic("t").read(key=b"k"), queue.records(until="end")):
-            assert [one.value for one in records] == values
+            assert [record.value for record in records] == values
 
 
 @pytest.mark.parametrize("records_per_batch", [1, 6])
 def test_a_page_of_a_key_counts_the_names_of_headers(store: Store, client: WireClient, records_per_batch: int) -> None:
-    topic, count = store.topic("t", partitions=1, key_index=True), records_per_batch
+    topic = store.topic("t", partitions=1, key_index=True)
+    count = records_per_batch
     for _ in range(6 // count):
-        one = sent(*[b""] * count, keys=[b"k"] * count, headers=[(("x" * 600_000, b""),)] * count, codec=ZSTD)
-        assert produce(client, "t", one).error_code == 0
+        wire_batch = sent(*[b""] * count, keys=[b"k"] * count, headers=[(("x" * 600_000, b""),)] * count, codec=ZSTD)
+        assert produce(client, "t", wire_batch).error_code == 0
     pages: Any = looked_up(store, client)
-    assert [list(batch.decode(one.records)[1].offsets) for one in pages] == [[0, 1]]
-    assert [one.offset for one in topic.read(key=b"k")] == list(range(6))
+    assert [list(batch.decode(page.records)[1].offsets) for page in pages] == [[0, 1]]
+    assert [record.offset for record in topic.read(key=b"k")] == list(range(6))
 
 
 def test_the_event_loop_leaves_a_large_conversion_to_a_thread(
@@ -178,8 +186,8 @@ def test_nothing_is_decompressed_under_the_write_lock(
     store.topic("t", partitions=1, key_index=True, compression_type="zstd")
     store.topic("recent", compression_type="zstd", message_timestamp_before_max_ms=10**9)
     store.topic("letters", key_index=True, compression_type="zstd")
-    one = sent(b"", None, keys=[b"a", b"gone"], headers=[HEADERS] * 2, codec=ZSTD, base_timestamp=clock.now_ms())
-    assert [produce(client, "t", one).base_offset for _ in range(2)] == [0, 2]
+    wire_batch = sent(b"", None, keys=[b"a", b"gone"], headers=[HEADERS] * 2, codec=ZSTD, base_timestamp=clock.now_ms())
+    assert [produce(client, "t", wire_batch).base_offset for _ in range(2)] == [0, 2]
     with connect(server) as remote:
         used = remote if is_remote else store
         topic = used.topic("t")
@@ -192,15 +200,15 @@ def test_nothing_is_decompressed_under_the_write_lock(
         with used.share_group("g", topic, dead_letter="letters") as queue:
             for record in queue.records(until="end"):
                 queue.reject(record)
-        assert [one.offset for one in topic.read(key=b"a")] == [0, 2, 4, 5, 8]
+        assert [kept.offset for kept in topic.read(key=b"a")] == [0, 2, 4, 5, 8]
         assert topic.get(b"gone") is None
         assert topic.delete_key(b"b") == 1
         topic.alter(cleanup_policy="compact")
         used.compact()
-        assert [one.offset for one in topic.read(key=b"a")] == [8]
+        assert [kept.offset for kept in topic.read(key=b"a")] == [8]
         used.topic("recent").alter(key_index=True)
     assert len(decoded) > 10
-    assert [one for one in decoded if one.is_locked] == []
+    assert [decoding for decoding in decoded if decoding.is_locked] == []
 
 
 def test_compression_does_not_let_a_batch_hold_more_headers(store: Store, client: WireClient) -> None:
@@ -216,7 +224,7 @@ def test_a_tiny_commit_of_many_records_is_sent_again_uncompressed(store: Store, 
     topic = store.topic("t", partitions=1, compression_type="zstd")
     with connect(server) as remote, patch.object(native_check, "check", wraps=native_check.check) as check:
         remote.topic("t").append_many([b""] * 60_000)
-    assert [envelope.parse(one.args[0]).codec for one in check.call_args_list] == [ZSTD, compression.NONE]
+    assert [envelope.parse(call.args[0]).codec for call in check.call_args_list] == [ZSTD, compression.NONE]
     assert topic.end_offsets()[0] == 60_000
 
 
@@ -239,8 +247,8 @@ def test_what_the_server_adds_to_a_batch_counts_against_the_quota(
 ) -> None:
     store.topic("t", **settings)
     alter_quotas(engine_of(store), (("client-id", None),), {PRODUCER: 1000})
-    one = sent(*[b""] * 500, keys=[b"%200d" % number for number in range(500)], codec=ZSTD)
-    assert bool(client.call(PRODUCE, produce_request("t", one), BY_NAME).throttle_time_ms) == is_throttled
+    wire_batch = sent(*[b""] * 500, keys=[b"%200d" % number for number in range(500)], codec=ZSTD)
+    assert bool(client.call(PRODUCE, produce_request("t", wire_batch), BY_NAME).throttle_time_ms) == is_throttled
 
 
 def test_letters_after_a_disconnect_count_against_the_quota(store: Store, server: Server, client: WireClient) -> None:
@@ -268,8 +276,8 @@ def test_a_mass_rejection_takes_several_commits_and_keeps_its_messages(
     before = engine_of(store).positions().commits
     exchange(acknowledgements=[rejection(7, 8, b"b"), rejection(0, 5, b"a"), rejection(6, 6)], is_last=True)
     assert engine_of(store).positions().commits - before >= 5
-    found = sorted((one.value, dict(one.headers).get("_dlq.errors.message")) for one in letters.read())
-    assert [message for _, message in found] == [*[b"a"] * 6, b"it was rejected", b"b", b"b"]
+    dead_letters = sorted((letter.value, dict(letter.headers).get("_dlq.errors.message")) for letter in letters.read())
+    assert [message for _, message in dead_letters] == [*[b"a"] * 6, b"it was rejected", b"b", b"b"]
 
 
 def test_the_copies_of_delete_key_count_against_the_quota(store: Store, server: Server) -> None:

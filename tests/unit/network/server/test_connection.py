@@ -1,4 +1,4 @@
-"""Connections: order, versions that are not known, and peers that are hostile or slow."""
+"""Connections: response order, unsupported API versions, and hostile or slow peers."""
 
 import pytest
 
@@ -18,9 +18,9 @@ pytestmark = pytest.mark.slow(wine=True)
 
 
 def test_a_client_learns_what_is_served(client: WireClient) -> None:
-    found = client.call(API_VERSIONS, ASK)
-    assert {one.api_key for one in found.api_keys} == set(ENDPOINTS)
-    assert all((one.min_version, one.max_version) == APIS[one.api_key][3:5] for one in found.api_keys)
+    response = client.call(API_VERSIONS, ASK)
+    assert {api.api_key for api in response.api_keys} == set(ENDPOINTS)
+    assert all((api.min_version, api.max_version) == APIS[api.api_key][3:5] for api in response.api_keys)
 
 
 def test_an_unknown_api_versions_version_gets_an_error_in_version_0(client: WireClient) -> None:
@@ -83,8 +83,8 @@ def test_a_client_that_reads_late_gets_all_answers(client: WireClient, store: ka
         client.send(FETCH, fetch_request("orders", 0), BY_NAME)
     topic.append(b"y")  # the others are served meanwhile
     for _ in range(30):
-        found = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
-        assert len(b"".join(found.records)) > 1_000_000
+        fetched = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
+        assert len(b"".join(fetched.records)) > 1_000_000
 
 
 def test_producer_ids_differ(client: WireClient) -> None:

@@ -1,4 +1,4 @@
-"""Failures on demand. The page about the test broker shows them with a real client."""
+"""Fault injection in the test broker. Its documentation page shows the same faults with a real client."""
 
 import select
 from collections.abc import Iterator
@@ -52,12 +52,12 @@ def call(client: WireClient, store: kafkalite.Store, api_name: str) -> set[int]:
 def test_every_listed_api_returns_the_error_and_changes_nothing(
     server: ControlledServer, client: WireClient, kafkalite_store: kafkalite.Store
 ) -> None:
-    before, found = engine_of(kafkalite_store).positions(), {}
+    before, outcomes = engine_of(kafkalite_store).positions(), {}
     without_session = [api for api in TOPIC_APIS if not api.startswith("Share")]
     for api, topic in [*((api, None) for api in ERROR_APIS), *((api, "t") for api in without_session)]:
         fault = server.fail(api, INJECTED, topic=topic)
-        found[api, topic] = call(client, kafkalite_store, api), fault.count
-    assert {case: outcome for case, outcome in found.items() if outcome != ({INJECTED}, 1)} == {}
+        outcomes[api, topic] = call(client, kafkalite_store, api), fault.count
+    assert {case: outcome for case, outcome in outcomes.items() if outcome != ({INJECTED}, 1)} == {}
     assert engine_of(kafkalite_store).positions() == before
 
 
@@ -84,8 +84,8 @@ def test_a_share_consumer_gets_the_errors_of_one_topic(
 def test_errors_come_in_order_and_only_for_their_topic(server: ControlledServer, client: WireClient) -> None:
     server.fail("Produce", "NOT_LEADER_OR_FOLLOWER", times=2, topic="t")
     server.fail("Produce", 19, times=None, topic="t")
-    found = [produce(client, topic, sent(b"v")).error_code for topic in ("t", "other", "t", "t", "t")]
-    assert found == [6, 0, 6, 19, 19]
+    error_codes = [produce(client, topic, sent(b"v")).error_code for topic in ("t", "other", "t", "t", "t")]
+    assert error_codes == [6, 0, 6, 19, 19]
     server.clear_faults()
     assert produce(client, "t", sent(b"v")).base_offset == 0
 

@@ -1,4 +1,4 @@
-"""Kafka's codes for errors."""
+"""The mapping of errors to Kafka's error codes."""
 
 from kafkalite import errors
 from kafkalite.network.server.error_code import code_of

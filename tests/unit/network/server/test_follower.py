@@ -1,4 +1,4 @@
-"""What a broker answers that cannot append, and what it forwards to the leader."""
+"""How a broker that cannot append responds, and which requests it forwards to the leader."""
 
 from collections.abc import Iterator
 from unittest.mock import Mock
@@ -31,7 +31,9 @@ from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import BROKERS, BY_NAME, produce_request, sent, served
 from tests.unit.network.server.security.permissions_kit import request_of
 
-LEADER_NOT_AVAILABLE, COORDINATOR_NOT_AVAILABLE, TOPIC_AUTHORIZATION_FAILED = 5, 15, 29
+LEADER_NOT_AVAILABLE = 5
+COORDINATOR_NOT_AVAILABLE = 15
+TOPIC_AUTHORIZATION_FAILED = 29
 NEW_TOPIC = MetadataRequest(topics=[MetadataRequestTopic(name="new")], allow_auto_topic_creation=True)
 
 
@@ -90,12 +92,12 @@ def test_an_isolated_broker_names_no_leader_and_sends_its_clients_elsewhere(stor
     isolated = BROKERS._replace(leader=-1, in_sync=(), is_isolated=True)
     with served(store, Replication(False, lambda: isolated)) as server:
         with WireClient(server.host, server.port) as client:
-            found = client.call(METADATA, MetadataRequest(topics=None))
-            assert (len(found.brokers), found.topics[0].partitions[0].error_code) == (2, LEADER_NOT_AVAILABLE)
+            response = client.call(METADATA, MetadataRequest(topics=None))
+            assert (len(response.brokers), response.topics[0].partitions[0].error_code) == (2, LEADER_NOT_AVAILABLE)
             assert client.socket.recv(1) == b""
         with WireClient(server.host, server.port) as client:
-            found = client.call(FIND_COORDINATOR, FindCoordinatorRequest(coordinator_keys=["g"]))
-            assert found.coordinators[0].error_code == COORDINATOR_NOT_AVAILABLE
+            response = client.call(FIND_COORDINATOR, FindCoordinatorRequest(coordinator_keys=["g"]))
+            assert response.coordinators[0].error_code == COORDINATOR_NOT_AVAILABLE
             assert client.socket.recv(1) == b""
 
 
@@ -114,8 +116,8 @@ def test_batches_after_one_that_could_not_be_replicated_get_the_same_error(
 
     def send(sequence: int) -> int:
         batch = sent(b"x", base_sequence=sequence, attributes=TRANSACTIONAL if transactional_id else 0, **fields)
-        found = client.call(PRODUCE, produce_request("t", batch, transactional_id=transactional_id), BY_NAME)
-        return int(found.responses[0].partition_responses[0].error_code)
+        response = client.call(PRODUCE, produce_request("t", batch, transactional_id=transactional_id), BY_NAME)
+        return int(response.responses[0].partition_responses[0].error_code)
 
     assert not any(map(send, range(first)))
     committer = engine_of(store).committer

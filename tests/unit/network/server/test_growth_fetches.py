@@ -1,4 +1,4 @@
-"""A fetch looks only at partitions that have changed, and idle clients cause no writes."""
+"""A fetch reads only the partitions that have changed, and idle clients cause no writes."""
 
 import pytest
 
@@ -21,11 +21,15 @@ def test_a_fetch_needs_no_lookup_in_unchanged_partitions(store: kafkalite.Store)
 
     def rows(partitions: int) -> int:
         topic = store.topic(f"t{partitions}", partitions=partitions)
-        wanted = [FetchRange(topic._state, number, int(number == 0), 1000) for number in range(partitions)]
+        ranges = [FetchRange(topic._state, number, int(number == 0), 1000) for number in range(partitions)]
 
         def bounds() -> list[tuple[int, int]]:
-            found = logs.fetch(wanted, 1000)[:2]
-            return [(one.log_start_offset, len(one.batches)) for one in found if isinstance(one, FetchedPartition)]
+            outcomes = logs.fetch(ranges, 1000)[:2]
+            return [
+                (outcome.log_start_offset, len(outcome.batches))
+                for outcome in outcomes
+                if isinstance(outcome, FetchedPartition)
+            ]
 
         topic.append(b"x", partition=0)
         assert bounds() == [(0, 0), (0, 0)]

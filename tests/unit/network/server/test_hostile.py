@@ -1,4 +1,4 @@
-"""Any request is answered or ends its connection: none triggers a bug, and none harms the store."""
+"""Every request gets a response or closes its connection. None triggers a bug or damages the store."""
 
 import logging
 import random

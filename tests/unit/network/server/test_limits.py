@@ -1,4 +1,4 @@
-"""What one client may cost.
+"""Limits on the resources that one client can use.
 
 `tests/integration/network/server/test_overload.py` sends the largest requests to a real process.
 """
@@ -63,7 +63,10 @@ from tests.unit.network.server.security.permissions_kit import codes, request_of
 pytestmark = pytest.mark.slow(wine=True)
 
 metadata = importlib.import_module("kafkalite.network.server.apis.metadata")  # its handler has the same name
-MESSAGE_TOO_LARGE, LEADER_NOT_AVAILABLE, POLICY_VIOLATION, GROUP_MAX_SIZE_REACHED = 10, 5, 44, 81
+MESSAGE_TOO_LARGE = 10
+LEADER_NOT_AVAILABLE = 5
+POLICY_VIOLATION = 44
+GROUP_MAX_SIZE_REACHED = 81
 
 
 def sample(store: kafkalite.Store, key: int) -> Any:
@@ -76,7 +79,11 @@ def tripled(message: Struct) -> Struct:
     for field in fields_of(type(message)):
         items = getattr(message, field.name)
         if isinstance(field.type, Array) and items:
-            setattr(message, field.name, [tripled(one) if isinstance(one, Struct) else one for one in items] * 3)
+            setattr(
+                message,
+                field.name,
+                [tripled(element) if isinstance(element, Struct) else element for element in items] * 3,
+            )
     return message
 
 
@@ -86,7 +93,7 @@ def test_every_table_has_an_endpoint() -> None:
 
 def test_a_resource_that_is_named_again_is_not_described_again(store: kafkalite.Store, client: WireClient) -> None:
     store.topic("t", partitions=3)
-    for key in (key for key, one in ENDPOINTS.items() if one.merges_repeats):
+    for key in (key for key, endpoint in ENDPOINTS.items() if endpoint.merges_repeats):
         client.send(APIS[key], sample(store, key))
         once = len(client.receive_frame())
         client.send(APIS[key], tripled(sample(store, key)))
@@ -115,7 +122,7 @@ def test_the_batches_of_a_request_share_a_budget(store: kafkalite.Store, client:
 
     def outcomes(*batches: bytes) -> list[int]:
         (topic,) = client.call(PRODUCE, produce_request("t", *batches), BY_NAME).responses
-        return [one.error_code for one in topic.partition_responses]
+        return [partition.error_code for partition in topic.partition_responses]
 
     assert outcomes(compressed(with_headers(2_000_000))) == [MESSAGE_TOO_LARGE]
     assert outcomes(*[compressed(with_headers(70_000))] * 3) == [0, 0, MESSAGE_TOO_LARGE]
@@ -127,23 +134,27 @@ def test_the_batches_of_a_request_share_a_budget(store: kafkalite.Store, client:
 def test_fetching_a_long_transaction_is_linear(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     count, reads, read_batch = 50, list[None](), batch_reads.read
     logs, topic = PartitionLogs(engine_of(store)), store.topic("t")._state
-    found = logs.transactions.claim("x", 900_000, None)
-    fields = {"producer_id": found.producer_id, "producer_epoch": found.epoch, "attributes": envelope.TRANSACTIONAL}
+    claimed = logs.transactions.claim("x", 900_000, None)
+    fields = {"producer_id": claimed.producer_id, "producer_epoch": claimed.epoch, "attributes": envelope.TRANSACTIONAL}
     logs.append([ProducedBatch(topic, 0, sent(b"v", base_sequence=n, **fields), "x", True) for n in range(count)])
-    logs.transactions.end(TransactionalProducer("x", found.producer_id, found.epoch), is_commit=False, gets_epoch=False)
-    monkeypatch.setattr(batch_reads, "read", lambda *given: reads.append(None) or read_batch(*given))
+    logs.transactions.end(
+        TransactionalProducer("x", claimed.producer_id, claimed.epoch), is_commit=False, gets_epoch=False
+    )
+    monkeypatch.setattr(batch_reads, "read", lambda *arguments: reads.append(None) or read_batch(*arguments))
     for offset in range(count):
         [fetched] = logs.fetch([FetchRange(topic, 0, offset, 1)], 1, reads_committed=True)
-        assert fetched.aborted == [(found.producer_id, offset)]
+        assert fetched.aborted == [(claimed.producer_id, offset)]
     assert len(reads) <= 3 * count
 
 
 def test_one_request_adds_its_partitions_to_a_transaction_once(store: kafkalite.Store, client: WireClient) -> None:
     """Each addition writes all partitions of the transaction again."""
     store.topic("t", partitions=200)
-    found = client.call(INIT_PRODUCER_ID, InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=600_000))
+    initialized = client.call(
+        INIT_PRODUCER_ID, InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=600_000)
+    )
     batch = sent(
-        b"v", producer_id=found.producer_id, producer_epoch=0, base_sequence=0, attributes=envelope.TRANSACTIONAL
+        b"v", producer_id=initialized.producer_id, producer_epoch=0, base_sequence=0, attributes=envelope.TRANSACTIONAL
     )
     before = engine_of(store).index.positions().tail
     assert codes(client.call(PRODUCE, produce_request("t", *[batch] * 200, transactional_id="x"), BY_NAME)) == {0}
@@ -169,7 +180,7 @@ def test_what_exceeds_the_budget_of_a_lookup_gets_a_retriable_error(
     assert codes(client.call(LIST_OFFSETS, sample(store, LIST_OFFSETS.key))) == {7}
     client.call(OFFSET_COMMIT, sample(store, OFFSET_COMMIT.key))
     request = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=name, topics=None) for name in "gh"])
-    assert [one.error_code for one in client.call(OFFSET_FETCH, request).groups] == [0, 14]
+    assert [group.error_code for group in client.call(OFFSET_FETCH, request).groups] == [0, 14]
 
 
 def test_reads_are_answered_while_writes_wait(
@@ -207,24 +218,26 @@ def test_reads_are_answered_while_writes_wait(
 
 
 def creation(*names: str, partitions: int = 1) -> CreateTopicsRequest:
-    wanted = [
+    new_topics = [
         CreatableTopic(name=name, num_partitions=partitions, replication_factor=1, assignments=(), configs=())
         for name in names
     ]
-    return CreateTopicsRequest(topics=wanted, timeout_ms=1000)
+    return CreateTopicsRequest(topics=new_topics, timeout_ms=1000)
 
 
 def test_new_partitions_are_limited(client: WireClient, monkeypatch: pytest.MonkeyPatch) -> None:
     def created(*names: str, partitions: int) -> list[int]:
-        return [one.error_code for one in client.call(CREATE_TOPICS, creation(*names, partitions=partitions)).topics]
+        return [
+            result.error_code for result in client.call(CREATE_TOPICS, creation(*names, partitions=partitions)).topics
+        ]
 
     monkeypatch.setattr(topics, "MAX_TOTAL_PARTITIONS", 6003)
     monkeypatch.setattr(metadata, "MAX_CREATED_TOPICS", 2)
     assert created("a", "b", partitions=6000) == [0, POLICY_VIOLATION]
     assert created("b", partitions=4) == [POLICY_VIOLATION]
     request = MetadataRequest(topics=[MetadataRequestTopic(name=name) for name in "cdef"])
-    assert [one.error_code for one in client.call(METADATA, request).topics] == [0, 0, *[LEADER_NOT_AVAILABLE] * 2]
-    assert [one.error_code for one in client.call(METADATA, request).topics] == [0, 0, 0, POLICY_VIOLATION]
+    assert [topic.error_code for topic in client.call(METADATA, request).topics] == [0, 0, *[LEADER_NOT_AVAILABLE] * 2]
+    assert [topic.error_code for topic in client.call(METADATA, request).topics] == [0, 0, 0, POLICY_VIOLATION]
 
 
 @pytest.mark.parametrize(
@@ -242,7 +255,9 @@ def test_one_client_cannot_exhaust_the_member_limit(
             ),
             SHARE_GROUP_HEARTBEAT: ShareGroupHeartbeatRequest(**names, member_epoch=0, subscribed_topic_names=["t"]),
         }[api]
-        request.group_id, request.session_timeout_ms, request.rebalance_timeout_ms = names["group_id"], 600_000, 600_000
+        request.group_id = names["group_id"]
+        request.session_timeout_ms = 600_000
+        request.rebalance_timeout_ms = 600_000
         return int(client.call(api, request, 3 if api is JOIN_GROUP else None).error_code)
 
     monkeypatch.setattr(admission, "MAX_MEMBERS_PER_CONNECTION", 3)
@@ -283,8 +298,8 @@ def test_unfinished_requests_share_a_budget(store: kafkalite.Store, monkeypatch:
     store.topic("t", max_message_bytes=8 << 20)
     with serve(store, port=0, socket_request_max_bytes=8 << 20) as server, contextlib.ExitStack() as stack:
         *slow, client = [stack.enter_context(WireClient(server.host, server.port)) for _ in range(3)]
-        for one in slow:
-            one.socket.sendall(SIZE.pack(8 << 20) + bytes(7 << 20))
+        for slow_client in slow:
+            slow_client.socket.sendall(SIZE.pack(8 << 20) + bytes(7 << 20))
         until(lambda: server._listener._buffers.free_bytes() < 3 << 20, "both have their buffers")
         assert produce(client, "t", sent(bytes(7 << 20))).error_code == 0
         until(lambda: server.connection_count == 2, "the slowest one is dropped")

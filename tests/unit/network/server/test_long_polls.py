@@ -20,7 +20,7 @@ pytestmark = pytest.mark.real_time
 @pytest.fixture
 def outcomes(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """Whether each wait of a server ended because of a change. The index is busy whenever a waiting request checks."""
-    found: list[bool] = []
+    wait_results: list[bool] = []
     until = LogWatcher.until
 
     async def busy(self: LogWatcher, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
@@ -29,11 +29,11 @@ def outcomes(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
                 patch.setattr(Broker, "can_read", lambda _: False)
                 return ready()
 
-        found.append(await until(self, interest, check, deadline))
-        return found[-1]
+        wait_results.append(await until(self, interest, check, deadline))
+        return wait_results[-1]
 
     monkeypatch.setattr(LogWatcher, "until", busy)
-    return found
+    return wait_results
 
 
 @pytest.mark.slow

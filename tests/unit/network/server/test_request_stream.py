@@ -1,4 +1,4 @@
-"""How long a transfer may take. The tests move the bytes and the clock of a connection themselves."""
+"""Transfer timeouts. The tests feed a connection its bytes and advance its clock by hand."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""Kafka clients read records that were appended one by one, which the server sends in runs."""
+"""Kafka clients read records that were appended one by one, which the server joins into larger record batches."""
 
 import random
 from collections.abc import Callable
@@ -37,7 +37,8 @@ def spans(found: FetchedPartition) -> list[tuple[int, int]]:
 @pytest.mark.parametrize("max_bytes", [300, 2000, 1 << 20])
 def test_fetches_get_the_records_of_a_mixed_log_within_their_limit(store: Store, seed: int, max_bytes: int) -> None:
     model, aborted = mixed_log(store, random.Random(seed))
-    found, offset = [], 0
+    rows = []
+    offset = 0
     while batches := (fetched := fetch(store, offset, max_bytes)).batches:
         assert sum(map(len, batches)) <= max_bytes or (len(batches), fetched.joined) == (1, 0)
         for header, columns in map(batch.decode, batches):
@@ -46,8 +47,8 @@ def test_fetches_get_the_records_of_a_mixed_log_within_their_limit(store: Store,
             assert header.is_transactional == (header.producer_id == 7)
             offset = header.last_offset + 1
             if not header.is_control and header.base_offset not in aborted:
-                found += zip(*columns, strict=True)
-    assert found == model
+                rows += zip(*columns, strict=True)
+    assert rows == model
 
 
 def test_a_fetch_joins_only_whole_batches_of_its_range_without_a_producer(store: Store) -> None:
@@ -69,7 +70,7 @@ def test_a_fetched_run_keeps_its_offsets_after_a_gap(store: Store) -> None:
     topic = store.topic("t")
     put(engine_of(store), native.encode([b"a"], base_timestamp=1, offset_deltas=[2]))
     topic.append(b"b")
-    assert [list(batch.decode(one)[1].offsets) for one in fetch(store, 0).batches] == [[2, 3]]
+    assert [list(batch.decode(data)[1].offsets) for data in fetch(store, 0).batches] == [[2, 3]]
 
 
 def test_a_fetched_run_ends_before_damage(open_store: Callable[..., Store], path: Path) -> None:
@@ -118,8 +119,8 @@ def test_a_fetch_does_not_wait_for_bytes_that_a_run_saves(
     topic = store.topic("events")
     for _ in range(100):
         topic.append(b"v")
-    found = kit.fetch(client, "events", 0, min_bytes=6_000, max_wait_ms=600_000)
-    assert 0 < len(found.records or b"") < 2_000
+    fetched = kit.fetch(client, "events", 0, min_bytes=6_000, max_wait_ms=600_000)
+    assert 0 < len(fetched.records or b"") < 2_000
 
 
 @pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator")

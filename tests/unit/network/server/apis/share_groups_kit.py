@@ -43,10 +43,10 @@ class Worker:
     def request(self, *said: Said, epoch: int | None = None, **fields: Any) -> ShareFetchRequest:
         epoch = self.epoch if epoch is None else epoch
         partitions = [FetchPartition(partition_index=0, acknowledgement_batches=batches(*said))]
-        given = {"max_wait_ms": 0, "min_bytes": 1, "max_records": 500, "batch_size": 500}
+        defaults = {"max_wait_ms": 0, "min_bytes": 1, "max_records": 500, "batch_size": 500}
         topics = [FetchTopic(topic_id=self.topic_id, partitions=partitions)]
         self.epoch = epoch + 1
-        return ShareFetchRequest(**self.names, share_session_epoch=epoch, **{"topics": topics} | given | fields)
+        return ShareFetchRequest(**self.names, share_session_epoch=epoch, **{"topics": topics} | defaults | fields)
 
     def fetch(self, *said: Said, version: int = 1, **fields: Any) -> Any:
         return self.wire.call(SHARE_FETCH, self.request(*said, **fields), version)
@@ -75,28 +75,29 @@ class Worker:
 
 def batches(*said: Said) -> list[AcknowledgementBatch]:
     return [
-        AcknowledgementBatch(first_offset=one, last_offset=two, acknowledge_types=types) for one, two, types in said
+        AcknowledgementBatch(first_offset=first, last_offset=second, acknowledge_types=types)
+        for first, second, types in said
     ]
 
 
 def records(response: Any) -> list[tuple[bytes, int]]:
     """What a consumer makes of a response: the records of the batches that are acquired."""
     assert response.error_code == 0, response
-    found = []
+    deliveries = []
     for topic in response.responses:
         for partition in topic.partitions:
             assert (partition.error_code, partition.acknowledge_error_code) == (0, 0)
             counts = {
-                offset: one.delivery_count
-                for one in partition.acquired_records
-                for offset in range(one.first_offset, one.last_offset + 1)
+                offset: acquired.delivery_count
+                for acquired in partition.acquired_records
+                for offset in range(acquired.first_offset, acquired.last_offset + 1)
             }
             values = {}
             for raw in split(b"".join(partition.records)):
                 _, columns = batch.decode(raw)
                 values |= dict(zip(columns.offsets, columns.values, strict=True))
-            found += [(values[offset], count) for offset, count in counts.items() if offset in values]
-    return found
+            deliveries += [(values[offset], count) for offset, count in counts.items() if offset in values]
+    return deliveries
 
 
 def split(records: bytes) -> Iterator[bytes]:

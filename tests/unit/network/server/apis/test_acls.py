@@ -1,4 +1,4 @@
-"""ACLs with the clients that people have: an administrator sets them, and other users meet them."""
+"""ACLs with real Kafka clients: an administrator creates them, and they are enforced for other users."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -53,11 +53,11 @@ def binding(name: str, operation: Any, kind: Any = confluent.ResourceType.TOPIC)
 
 def test_confluent_kafka_administers_acls(store: kafkalite.Store, server: kafkalite.Server) -> None:
     admin = confluent.AdminClient(settings(server, "alice"))
-    wanted = [
+    acls = [
         binding("orders", confluent.AclOperation.READ),
         binding("billing", confluent.AclOperation.READ, confluent.ResourceType.GROUP),
     ]
-    for future in admin.create_acls(wanted).values():
+    for future in admin.create_acls(acls).values():
         assert future.result(PATIENCE_S) is None
     assert store.admin.acls() == [
         Acl("User:bob", "READ", "GROUP", "billing"),
@@ -68,13 +68,13 @@ def test_confluent_kafka_administers_acls(store: kafkalite.Store, server: kafkal
         confluent.ResourceType.ANY, None, confluent.ResourcePatternType.ANY, None, None, confluent.AclOperation.ANY,
         confluent.AclPermissionType.ANY,
     )  # fmt: skip
-    assert set(admin.describe_acls(everything).result(PATIENCE_S)) == set(wanted)
+    assert set(admin.describe_acls(everything).result(PATIENCE_S)) == set(acls)
     about_orders = confluent.AclBindingFilter(
         confluent.ResourceType.TOPIC, "orders", confluent.ResourcePatternType.MATCH, None, None,
         confluent.AclOperation.ANY, confluent.AclPermissionType.ANY,
     )  # fmt: skip
     (deleted,) = admin.delete_acls([about_orders]).values()
-    assert deleted.result(PATIENCE_S) == wanted[:1]
+    assert deleted.result(PATIENCE_S) == acls[:1]
     assert store.admin.acls() == [Acl("User:bob", "READ", "GROUP", "billing")]
 
 
@@ -89,9 +89,9 @@ def test_kafka_python_administers_acls(store: kafkalite.Store, server: kafkalite
         assert admin.create_acls([acl])["failed"] == []
         assert store.admin.acls() == [Acl("User:bob", "WRITE", "TOPIC", "orders-", "PREFIXED", "*", "DENY")]
         matching = ResourcePatternFilter(ResourceType.TOPIC, "orders-eu", ACLResourcePatternType.MATCH)
-        wanted = ACLFilter(None, None, ACLOperation.ANY, ACLPermissionType.ANY, matching)
-        assert admin.describe_acls(wanted)[0] == [acl]
-        admin.delete_acls([wanted])
+        acl_filter = ACLFilter(None, None, ACLOperation.ANY, ACLPermissionType.ANY, matching)
+        assert admin.describe_acls(acl_filter)[0] == [acl]
+        admin.delete_acls([acl_filter])
         assert store.admin.acls() == []
     finally:
         admin.close()

@@ -1,4 +1,4 @@
-"""The APIs of administration: topics, partitions, records and settings, for programs and for people's tools."""
+"""The admin APIs for topics, partitions, records and configuration, as applications and admin tools use them."""
 
 from typing import Any
 
@@ -67,26 +67,28 @@ from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import produce, sent
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
-TOPIC, BROKER, LOGGER = 2, 4, 8
+TOPIC = 2
+BROKER = 4
+LOGGER = 8
 
 
 def create(client: WireClient, name: str, partitions: int = -1, *, validate_only: bool = False, **given: Any) -> Any:
     fields = {"replication_factor": -1, "assignments": (), "configs": ()} | given
-    wanted = CreatableTopic(name=name, num_partitions=partitions, **fields)
-    return client.call(CREATE_TOPICS, CreateTopicsRequest(topics=[wanted], validate_only=validate_only)).topics[0]
+    new_topic = CreatableTopic(name=name, num_partitions=partitions, **fields)
+    return client.call(CREATE_TOPICS, CreateTopicsRequest(topics=[new_topic], validate_only=validate_only)).topics[0]
 
 
 def test_topics_are_created_with_settings(client: WireClient, store: kafkalite.Store) -> None:
-    given = {
+    topic_settings = {
         "cleanup.policy": "delete,compact", "compression.type": "uncompressed", "retention.ms": "5000",
         "min.insync.replicas": "2",
     }  # fmt: skip
-    configs = [CreatableTopicConfig(name=name, value=value) for name, value in given.items()]
+    configs = [CreatableTopicConfig(name=name, value=value) for name, value in topic_settings.items()]
     assert create(client, "orders", 3, configs=configs, validate_only=True).error_code == 0
     assert store.topics() == []
     created = create(client, "orders", 3, configs=configs)
     assert (created.error_code, created.num_partitions, created.replication_factor) == (0, 3, 1)
-    assert {one.name: one.value for one in created.configs}["retention.ms"] == "5000"
+    assert {config.name: config.value for config in created.configs}["retention.ms"] == "5000"
     settings = store.topic("orders", partitions=3).settings
     assert (settings["cleanup_policy"], settings["compression_type"]) == ("compact,delete", "none")
     assert (settings["retention_ms"], settings["max_message_bytes"]) == (5000, 1 << 20)
@@ -128,23 +130,23 @@ def test_create_partitions_delete_records_and_delete_topics(client: WireClient, 
     topic.append_many([b"0", b"1", b"2"], partition=0)
 
     def grow(count: int) -> int:
-        wanted = CreatePartitionsTopic(
+        expansion = CreatePartitionsTopic(
             name="orders", count=count, assignments=[CreatePartitionsAssignment(broker_ids=[1])]
         )
-        request = CreatePartitionsRequest(topics=[wanted], timeout_ms=1000, validate_only=False)
+        request = CreatePartitionsRequest(topics=[expansion], timeout_ms=1000, validate_only=False)
         return client.call(CREATE_PARTITIONS, request).results[0].error_code
 
     assert [grow(3), grow(3), topic.partition_count] == [0, 37, 3]
-    wanted = [
+    deletions = [
         DeleteRecordsPartition(partition_index=number, offset=offset)
         for number, offset in ((0, 2), (0, -1), (0, 9), (7, 0))
     ]
-    request = DeleteRecordsRequest(topics=[DeleteRecordsTopic(name="orders", partitions=wanted)], timeout_ms=1000)
-    found = client.call(DELETE_RECORDS, request).topics[0].partitions
-    assert [(one.error_code, one.low_watermark) for one in found] == [(0, 2), (0, 3), (1, -1), (3, -1)]
-    by_id = [DeleteTopicState(name=None, topic_id=one) for one in (topic._state.topic_id, b"x" * 16)]
+    request = DeleteRecordsRequest(topics=[DeleteRecordsTopic(name="orders", partitions=deletions)], timeout_ms=1000)
+    results = client.call(DELETE_RECORDS, request).topics[0].partitions
+    assert [(result.error_code, result.low_watermark) for result in results] == [(0, 2), (0, 3), (1, -1), (3, -1)]
+    by_id = [DeleteTopicState(name=None, topic_id=topic_id) for topic_id in (topic._state.topic_id, b"x" * 16)]
     deleted = client.call(DELETE_TOPICS, DeleteTopicsRequest(topics=by_id, timeout_ms=1000)).responses
-    assert [(one.name, one.error_code) for one in deleted] == [("orders", 0), (None, 100)]
+    assert [(result.name, result.error_code) for result in deleted] == [("orders", 0), (None, 100)]
     assert store.topics() == []
     by_name = DeleteTopicsRequest(topic_names=["orders"], timeout_ms=1000)
     assert client.call(DELETE_TOPICS, by_name, 1).responses[0].error_code == 3
@@ -174,39 +176,47 @@ def test_settings_of_topics_are_changed_one_by_one_or_all(client: WireClient, st
 
 def test_settings_are_described(client: WireClient, store: kafkalite.Store) -> None:
     store.topic("orders", retention_ms=5000)
-    wanted = [
+    resources = [
         DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=keys)
         for kind, name, keys in (
             (TOPIC, "orders", ["retention.ms", "cleanup.policy"]), (BROKER, "1", ["num.partitions"]),
             (TOPIC, "missing", None), (LOGGER, "1", None),
         )
     ]  # fmt: skip
-    topic, broker, *others = client.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=wanted)).results
-    assert [(one.name, one.value, one.config_source) for one in topic.configs] == [
+    topic, broker, *others = client.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=resources)).results
+    assert [(config.name, config.value, config.config_source) for config in topic.configs] == [
         ("retention.ms", "5000", 1), ("cleanup.policy", "delete", 5),
     ]  # fmt: skip
-    assert [(one.name, one.value, one.read_only) for one in broker.configs] == [("num.partitions", "1", True)]
-    assert [one.error_code for one in others] == [3, 42]
+    assert [(config.name, config.value, config.read_only) for config in broker.configs] == [
+        ("num.partitions", "1", True)
+    ]
+    assert [result.error_code for result in others] == [3, 42]
     assert topic.configs[0].synonyms == ()
-    asked = DescribeConfigsRequest(resources=wanted[:1], include_synonyms=True)
+    asked = DescribeConfigsRequest(resources=resources[:1], include_synonyms=True)
     synonyms = client.call(DESCRIBE_CONFIGS, asked).results[0].configs[0].synonyms
-    assert [(one.name, one.value) for one in synonyms] == [("retention.ms", "5000"), ("log.retention.ms", "-1")]
-    found = client.call(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest()).config_resources
-    assert [(one.resource_type, one.resource_name) for one in found] == [(TOPIC, "orders"), (BROKER, "1")]
+    assert [(synonym.name, synonym.value) for synonym in synonyms] == [
+        ("retention.ms", "5000"),
+        ("log.retention.ms", "-1"),
+    ]
+    listed = client.call(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest()).config_resources
+    assert [(resource.resource_type, resource.resource_name) for resource in listed] == [
+        (TOPIC, "orders"),
+        (BROKER, "1"),
+    ]
     assert client.call(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest(), 0).config_resources == ()
 
 
 def test_a_broker_describes_the_address_that_it_advertises(client: WireClient, server: Server) -> None:
     keys = ["advertised.listeners"]
-    wanted = DescribeConfigsResource(resource_type=BROKER, resource_name="1", configuration_keys=keys)
-    (found,) = client.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[wanted])).results[0].configs
-    assert (found.value, found.config_source) == (f"PLAINTEXT://{server.bootstrap}", 4)  # STATIC_BROKER_CONFIG
+    resource = DescribeConfigsResource(resource_type=BROKER, resource_name="1", configuration_keys=keys)
+    (config,) = client.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[resource])).results[0].configs
+    assert (config.value, config.config_source) == (f"PLAINTEXT://{server.bootstrap}", 4)  # STATIC_BROKER_CONFIG
 
 
 def test_the_cluster_is_this_server(client: WireClient, server: Server) -> None:
-    found = client.call(DESCRIBE_CLUSTER, DescribeClusterRequest(include_cluster_authorized_operations=False))
-    (broker,) = found.brokers
-    assert (broker.host, broker.port, found.controller_id) == (server.host, server.port, broker.broker_id)
+    cluster = client.call(DESCRIBE_CLUSTER, DescribeClusterRequest(include_cluster_authorized_operations=False))
+    (broker,) = cluster.brokers
+    assert (broker.host, broker.port, cluster.controller_id) == (server.host, server.port, broker.broker_id)
     controllers = DescribeClusterRequest(include_cluster_authorized_operations=False, endpoint_type=2)
     assert client.call(DESCRIBE_CLUSTER, controllers).error_code == 114
 
@@ -215,30 +225,33 @@ def test_the_server_is_its_only_controller_and_leads_every_partition(
     client: WireClient, server: Server, store: kafkalite.Store
 ) -> None:
     store.topic("orders")
-    wanted = [
+    requested_topics = [
         QuorumTopicData(topic_name=name, partitions=[PartitionData(partition_index=0)]) for name in (METADATA, "x")
     ]
-    found = client.call(DESCRIBE_QUORUM, DescribeQuorumRequest(topics=wanted))
-    (quorum,), (unknown,) = (topic.partitions for topic in found.topics)
-    (voter,), (node,) = quorum.current_voters, found.nodes
+    response = client.call(DESCRIBE_QUORUM, DescribeQuorumRequest(topics=requested_topics))
+    (quorum,), (unknown,) = (topic.partitions for topic in response.topics)
+    (voter,), (node,) = quorum.current_voters, response.nodes
     assert (quorum.leader_id, voter.replica_id) == (node.node_id, node.node_id)
     assert voter.log_end_offset == quorum.high_watermark > 0
     assert node.listeners[0].port == server.port
     assert unknown.error_code == 3
     partitions = [TopicPartitions(topic="orders", partitions=[0, 1])]
     (outcome,) = client.call(ELECT_LEADERS, ElectLeadersRequest(topic_partitions=partitions)).replica_election_results
-    assert [one.error_code for one in outcome.partition_result] == [84, 3]
+    assert [result.error_code for result in outcome.partition_result] == [84, 3]
     assert client.call(ELECT_LEADERS, ElectLeadersRequest(topic_partitions=None)).replica_election_results == ()
 
 
 def test_partitions_are_described_page_by_page(client: WireClient, store: kafkalite.Store) -> None:
     store.topic("a", partitions=3)
     store.topic("b", partitions=2)
-    pages, cursor = [], None
+    pages = []
+    cursor = None
     while cursor is not None or not pages:
         request = DescribeTopicPartitionsRequest(topics=(), response_partition_limit=2, cursor=cursor)
         page = client.call(DESCRIBE_TOPIC_PARTITIONS, request)
-        pages.append([(topic.name, one.partition_index) for topic in page.topics for one in topic.partitions])
+        pages.append(
+            [(topic.name, partition.partition_index) for topic in page.topics for partition in topic.partitions]
+        )
         assert page.topics[0].partitions[0].eligible_leader_replicas == ()  # the Java client fails at null
         cursor = page.next_cursor
     assert pages == [[("a", 0), ("a", 1)], [("a", 2), ("b", 0)], [("b", 1)]]
@@ -250,14 +263,14 @@ def test_sizes_and_producers_are_described(client: WireClient, store: kafkalite.
     store.topic("orders", partitions=2)
     batch = sent(b"one", b"two", producer_id=7, producer_epoch=0, base_sequence=0)
     produce(client, "orders", batch)
-    wanted = DescribeLogDirsRequest(topics=[DescribableLogDirTopic(topic="orders", partitions=[0])])
-    size_on_disk = padded_size(len(batch))  # Kafka reports the size on disk too. Here, that includes the frame.
-    for request, sizes in ((wanted, [size_on_disk]), (DescribeLogDirsRequest(topics=None), [size_on_disk, 0])):
+    filtered_request = DescribeLogDirsRequest(topics=[DescribableLogDirTopic(topic="orders", partitions=[0])])
+    size = padded_size(len(batch))  # Kafka reports the size on disk too. Here, that includes the frame.
+    for request, sizes in ((filtered_request, [size]), (DescribeLogDirsRequest(topics=None), [size, 0])):
         (directory,) = client.call(DESCRIBE_LOG_DIRS, request).results
-        assert [one.partition_size for one in directory.topics[0].partitions] == sizes
+        assert [partition.partition_size for partition in directory.topics[0].partitions] == sizes
     request = DescribeProducersRequest(topics=[TopicRequest(name="orders", partition_indexes=[0, 1, 2])])
     first, second, third = client.call(DESCRIBE_PRODUCERS, request).topics[0].partitions
-    assert [(one.producer_id, one.last_sequence) for one in first.active_producers] == [(7, 1)]
+    assert [(producer.producer_id, producer.last_sequence) for producer in first.active_producers] == [(7, 1)]
     assert (second.active_producers, third.error_code) == ((), 3)
 
 
@@ -267,9 +280,9 @@ def test_the_broker_has_the_id_that_it_is_given(store: kafkalite.Store, node_id:
     with kafkalite.serve(store, port=0, node_id=node_id) as server:
         client = confluent.AdminClient({"bootstrap.servers": server.bootstrap, "log_level": 0})
         client.create_topics([confluent.NewTopic("t", 1, replica_assignment=[[node_id]])])["t"].result(60)
-        found = client.list_topics(timeout=60)
-        partition = found.topics["t"].partitions[0]
-        assert {*found.brokers, found.controller_id, partition.leader, *partition.replicas, *partition.isrs} == {
+        metadata = client.list_topics(timeout=60)
+        partition = metadata.topics["t"].partitions[0]
+        assert {*metadata.brokers, metadata.controller_id, partition.leader, *partition.replicas, *partition.isrs} == {
             node_id
         }
         (settings,) = client.describe_configs([confluent.ConfigResource("broker", str(node_id))]).values()
@@ -278,4 +291,4 @@ def test_the_broker_has_the_id_that_it_is_given(store: kafkalite.Store, node_id:
             remote.topic("t").append(b"a")
             with remote.consumer_group("g", "t") as group:
                 assert [record.value for record in group.poll(timeout=60)] == [b"a"]
-            assert [one.node_id for one in remote.admin.brokers()] == [node_id]
+            assert [broker.node_id for broker in remote.admin.brokers()] == [node_id]

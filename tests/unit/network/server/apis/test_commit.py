@@ -33,7 +33,10 @@ from kafkalite.storage.access.quotas import CLIENT_ID, PRODUCER, alter_quotas
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import fetch, produce, sent
 
-MESSAGE_TOO_LARGE, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST, INVALID_RECORD = 10, 29, 42, 87
+MESSAGE_TOO_LARGE = 10
+TOPIC_AUTHORIZATION_FAILED = 29
+INVALID_REQUEST = 42
+INVALID_RECORD = 87
 EVERYONE = "User:*"
 SCHEDULE_ID = (2**45).to_bytes(6) + bytes(10)
 
@@ -83,8 +86,8 @@ def test_the_server_chooses_the_schedule_ids_of_version_0(store: kafkalite.Store
     old.due_ms = struct.pack(">2Q", 2**45, 2**44)
     client.call(COMMIT, CommitRequest(commits=[CommitData(producer_id=1, producer_epoch=0, batches=[old])]), 0)
     topic = store.topic("t")
-    found = [(one.value, one.deliver_at_ms, topic.cancel(one.schedule_id)) for one in topic.scheduled()]
-    assert found == [(b"b", 2**44, True), (b"a", 2**45, True)]
+    scheduled = [(record.value, record.deliver_at_ms, topic.cancel(record.schedule_id)) for record in topic.scheduled()]
+    assert scheduled == [(b"b", 2**44, True), (b"a", 2**45, True)]
 
 
 def test_invalid_schedule_ids_are_refused(store: kafkalite.Store, client: WireClient) -> None:
@@ -99,8 +102,8 @@ def test_a_cancellation_needs_write_and_removes_one_record_of_its_topic(
     store: kafkalite.Store, client: WireClient
 ) -> None:
     def cancel(name: str, epoch: int) -> str | None:
-        wanted = CommitCancellation(name=name, topic_id=NO_UUID, schedule_id=SCHEDULE_ID)
-        failure = commit(client, epoch=epoch, cancellations=[wanted]).results[0].failure
+        cancellation = CommitCancellation(name=name, topic_id=NO_UUID, schedule_id=SCHEDULE_ID)
+        failure = commit(client, epoch=epoch, cancellations=[cancellation]).results[0].failure
         return failure and str(failure.error_class)
 
     commit(client, batch(store, [b"victim"], due=True), batch(store, [b"a", b"b"], "own", due=True))
@@ -119,7 +122,7 @@ def test_a_producer_id_from_a_fetch_forges_no_receipt(store: kafkalite.Store, cl
     commit(client, epoch=1, groups=group("billing"))
     commit(client, batch(store, [b"forged"], "own", due=True), producer_id=seen, epoch=2)
     commit(client, batch(store, [b"job"], due=True), epoch=2)
-    assert ([one.group_id for one in store.admin.groups()], store.topic("t").scheduled_count()) == (
+    assert ([info.group_id for info in store.admin.groups()], store.topic("t").scheduled_count()) == (
         ["billing", "own"],
         1,
     )

@@ -1,4 +1,4 @@
-"""The APIs of KIP-848: a client's life in a consumer group, and what administrators see of it."""
+"""The APIs of KIP-848: the lifecycle of a consumer group member, and what administrators see of it."""
 
 import re
 from functools import partial
@@ -57,9 +57,9 @@ def commit(client: WireClient, member_id: str, epoch: int, offset: int) -> int:
 def committed(client: WireClient, member_id: str, epoch: int) -> int:
     """The committed offset, or the code of an error below zero."""
     topics = [OffsetFetchRequestTopic(name="orders", partition_indexes=[0])]
-    wanted = OffsetFetchRequestGroup(group_id="g", member_id=member_id, member_epoch=epoch, topics=topics)
-    (found,) = client.call(OFFSET_FETCH, OffsetFetchRequest(groups=[wanted]), 9).groups
-    offset: int = -found.error_code if found.error_code else found.topics[0].partitions[0].committed_offset
+    request_group = OffsetFetchRequestGroup(group_id="g", member_id=member_id, member_epoch=epoch, topics=topics)
+    (group,) = client.call(OFFSET_FETCH, OffsetFetchRequest(groups=[request_group]), 9).groups
+    offset: int = -group.error_code if group.error_code else group.topics[0].partitions[0].committed_offset
     return offset
 
 
@@ -116,12 +116,16 @@ def test_administrators_see_clients_and_embedded_members(client: WireClient, sto
         (kept,) = answer.assignment.topic_partitions[0].partitions
         beat(client, "one", 1, topic_partitions=[TopicPartitions(topic_id=topic_id, partitions=[kept])])
         request = ConsumerGroupDescribeRequest(group_ids=["g", "missing", ""])
-        found, missing, invalid = client.call(CONSUMER_GROUP_DESCRIBE, request).groups
+        described, missing, invalid = client.call(CONSUMER_GROUP_DESCRIBE, request).groups
         assert (missing.error_code, invalid.error_code) == (69, 24)
-        assert (found.group_state, found.group_epoch, found.assignment_epoch) == ("Stable", 2, 2)
+        assert (described.group_state, described.group_epoch, described.assignment_epoch) == ("Stable", 2, 2)
         shown = {
-            one.member_id: (one.client_host, one.instance_id, [*one.assignment.topic_partitions[0].partitions])
-            for one in found.members
+            member.member_id: (
+                member.client_host,
+                member.instance_id,
+                [*member.assignment.topic_partitions[0].partitions],
+            )
+            for member in described.members
         }
         assert shown == {"one": ("/127.0.0.1", None, [kept]), group.member_id: ("/local", "desk", [1 - kept])}
         (listed,) = client.call(LIST_GROUPS, ListGroupsRequest(types_filter=["consumer"])).groups
@@ -141,7 +145,7 @@ def test_a_pattern_matches_only_topics_that_the_client_may_describe(client: Wire
 
     def assigned(answer: Any) -> set[bytes]:
         assert answer.error_code == 0
-        return {one.topic_id for one in answer.assignment.topic_partitions}
+        return {topic_partitions.topic_id for topic_partitions in answer.assignment.topic_partitions}
 
     assert assigned(beat(client, "one", 0, **wishes)) == {ids["open-1"]}
     assert described().members[0].subscribed_topic_names == ("open-1",)
@@ -184,5 +188,5 @@ def test_a_group_whose_members_are_not_consumers_changes_its_type_only_when_empt
 
 def test_clients_learn_that_there_are_consumer_groups(client: WireClient) -> None:
     request = ApiVersionsRequest(client_software_name="test", client_software_version="1")
-    found = client.call(API_VERSIONS, request)
-    assert {one.name: one.max_version_level for one in found.finalized_features}["group.version"] == 1
+    response = client.call(API_VERSIONS, request)
+    assert {feature.name: feature.max_version_level for feature in response.finalized_features}["group.version"] == 1

@@ -1,4 +1,4 @@
-"""Fetch: embedded and wire batches, long polls, and what cannot be fetched."""
+"""Fetch: record batches from embedded producers and from Kafka clients, long polls, and errors."""
 
 import pytest
 
@@ -15,9 +15,9 @@ def test_a_client_reads_what_clients_and_embedded_producers_append(client: WireC
     store.topic("orders").append(b"embedded", key=b"k")
     wire = sent(b"one", b"two")
     produce(client, "orders", wire)
-    found = fetch(client, "orders", 0)
-    assert (found.high_watermark, found.last_stable_offset, found.log_start_offset) == (3, 3, 0)
-    raw = b"".join(found.records or ())
+    fetched = fetch(client, "orders", 0)
+    assert (fetched.high_watermark, fetched.last_stable_offset, fetched.log_start_offset) == (3, 3, 0)
+    raw = b"".join(fetched.records or ())
     assert raw.endswith(wire[21:])  # stored and sent as it came, but for its place
     first = len(raw) - len(wire)
     assert batch.decode(raw[:first])[1].values == [b"embedded"]
@@ -28,8 +28,8 @@ def test_a_fetch_waits_for_an_append(client: WireClient, server: kafkalite.Serve
     client.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000), BY_NAME)
     until_a_fetch_waits(server)
     topic.append(b"late")
-    found = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
-    assert batch.decode(b"".join(found.records))[1].values == [b"late"]
+    fetched = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
+    assert batch.decode(b"".join(fetched.records))[1].values == [b"late"]
 
 
 def test_a_fetch_waits_for_min_bytes(client: WireClient, server: kafkalite.Server, store: kafkalite.Store) -> None:
@@ -38,14 +38,14 @@ def test_a_fetch_waits_for_min_bytes(client: WireClient, server: kafkalite.Serve
     client.send(FETCH, fetch_request("orders", 0, max_wait_ms=60_000, min_bytes=5000), BY_NAME)
     until_a_fetch_waits(server)
     topic.append(b"x" * 5000)
-    found = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
-    assert found.high_watermark == 2
+    fetched = client.receive(FETCH, BY_NAME).responses[0].partitions[0]
+    assert fetched.high_watermark == 2
 
 
 def test_a_fetch_returns_after_max_wait_ms(client: WireClient, store: kafkalite.Store) -> None:
     store.topic("orders")
-    found = fetch(client, "orders", 0, max_wait_ms=10)
-    assert (found.error_code, b"".join(found.records or ())) == (0, b"")
+    fetched = fetch(client, "orders", 0, max_wait_ms=10)
+    assert (fetched.error_code, b"".join(fetched.records or ())) == (0, b"")
 
 
 def test_a_fetch_ends_when_its_topic_is_deleted(
@@ -70,8 +70,8 @@ def test_an_error_ends_the_wait(
     client: WireClient, store: kafkalite.Store, topic: str, offset: int, epoch: int, code: int
 ) -> None:
     store.topic("orders")
-    wanted = FetchPartition(partition=0, fetch_offset=offset, current_leader_epoch=epoch, partition_max_bytes=1)
-    topics = [FetchTopic(topic=topic, partitions=[wanted])]
+    partition = FetchPartition(partition=0, fetch_offset=offset, current_leader_epoch=epoch, partition_max_bytes=1)
+    topics = [FetchTopic(topic=topic, partitions=[partition])]
     assert fetch(client, topic, offset, max_wait_ms=60_000, topics=topics).error_code == code
 
 
@@ -85,11 +85,11 @@ def test_sessions_are_declined(client: WireClient, store: kafkalite.Store) -> No
 def test_a_topic_can_be_named_by_its_id(client: WireClient, store: kafkalite.Store) -> None:
     store.topic("orders").append(b"one")
     (described,) = client.call(METADATA, MetadataRequest(topics=None)).topics
-    wanted = [FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1)]
+    partitions = [FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1)]
     topics = [
-        FetchTopic(topic_id=described.topic_id, partitions=wanted),
-        FetchTopic(topic_id=b"x" * 16, partitions=wanted),
+        FetchTopic(topic_id=described.topic_id, partitions=partitions),
+        FetchTopic(topic_id=b"x" * 16, partitions=partitions),
     ]
-    found = client.call(FETCH, fetch_request("", 0, topics=topics)).responses
-    assert [one.topic_id for one in found] == [described.topic_id, b"x" * 16]
-    assert [one.partitions[0].error_code for one in found] == [0, 100]
+    responses = client.call(FETCH, fetch_request("", 0, topics=topics)).responses
+    assert [response.topic_id for response in responses] == [described.topic_id, b"x" * 16]
+    assert [response.partitions[0].error_code for response in responses] == [0, 100]

@@ -1,4 +1,4 @@
-"""The APIs of groups: a member's life, offsets that embedded members share, and what administrators see."""
+"""The group APIs: a member's lifecycle, offsets shared with embedded members, and what administrators see."""
 
 import importlib
 from typing import Any
@@ -56,8 +56,8 @@ def commit(
     request = OffsetCommitRequest(
         group_id=group_id, topics=[OffsetCommitRequestTopic(name=topic, partitions=partitions)], **who
     )
-    (found,) = client.call(OFFSET_COMMIT, request, 9).topics
-    return [one.error_code for one in found.partitions]
+    (topic_result,) = client.call(OFFSET_COMMIT, request, 9).topics
+    return [partition.error_code for partition in topic_result.partitions]
 
 
 def committed(
@@ -67,10 +67,12 @@ def committed(
     request = OffsetFetchRequest(
         group_id=group_id, topics=topics, groups=[OffsetFetchRequestGroup(group_id=group_id, topics=topics)]
     )
-    found = client.call(OFFSET_FETCH, request, version)
-    found = found.groups[0] if version >= 8 else found
-    assert found.error_code == 0
-    return [(one.committed_offset, one.metadata) for topic in found.topics for one in topic.partitions]
+    response = client.call(OFFSET_FETCH, request, version)
+    response = response.groups[0] if version >= 8 else response
+    assert response.error_code == 0
+    return [
+        (partition.committed_offset, partition.metadata) for topic in response.topics for partition in topic.partitions
+    ]
 
 
 @pytest.mark.parametrize("newest", [False, True], ids=["oldest", "newest"])
@@ -81,7 +83,7 @@ def test_a_member_joins_works_and_leaves(client: WireClient, store: kafkalite.St
         return api.last if newest else api.first
 
     joined = join(client, version(JOIN_GROUP))
-    assert [(one.member_id, one.metadata) for one in joined.members] == [(joined.member_id, b"meta")]
+    assert [(member.member_id, member.metadata) for member in joined.members] == [(joined.member_id, b"meta")]
     assert sync(client, joined, b"all", version(SYNC_GROUP)).assignment == b"all"
     beat = HeartbeatRequest(group_id="g", generation_id=joined.generation_id, member_id=joined.member_id)
     assert client.call(HEARTBEAT, beat, version(HEARTBEAT)).error_code == 0
@@ -91,7 +93,7 @@ def test_a_member_joins_works_and_leaves(client: WireClient, store: kafkalite.St
         group_id="g", member_id=joined.member_id, members=[MemberIdentity(member_id=joined.member_id)]
     )
     left = client.call(LEAVE_GROUP, leaving, version(LEAVE_GROUP))
-    assert (left.error_code, [one.error_code for one in left.members]) == (0, [0] if newest else [])
+    assert (left.error_code, [member.error_code for member in left.members]) == (0, [0] if newest else [])
     assert client.call(HEARTBEAT, beat, version(HEARTBEAT)).error_code == 25
 
 
@@ -138,7 +140,7 @@ def test_offsets_of_the_empty_group_id_break_no_listing(client: WireClient, stor
     host, port = client.socket.getpeername()[:2]
     with kafkalite.connect(f"kafka://{host}:{port}") as remote:
         for opened in (store, remote):
-            assert [(one.group_id, one.partitions[0].committed) for one in opened.admin.groups()] == [("", 1)]
+            assert [(group.group_id, group.partitions[0].committed) for group in opened.admin.groups()] == [("", 1)]
         assert GroupOffsetSync(store, remote, {}, Omissions()).committed() == {}
 
 
@@ -149,7 +151,7 @@ def test_administrators_see_all_groups(client: WireClient, store: kafkalite.Stor
     with store.consumer_group("embedded", ["orders"]) as group:
         group.poll()
         listed = client.call(LIST_GROUPS, ListGroupsRequest()).groups
-        assert [(one.group_id, one.group_state, one.group_type) for one in listed] == [
+        assert [(listing.group_id, listing.group_state, listing.group_type) for listing in listed] == [
             ("embedded", "Stable", "consumer"), ("g", "Stable", "classic"),
         ]  # fmt: skip
         assert len(client.call(LIST_GROUPS, ListGroupsRequest(types_filter=["classic"])).groups) == 1
@@ -168,15 +170,15 @@ def test_groups_and_their_offsets_are_deleted_when_they_are_empty(client: WireCl
     sync(client, join(client), b"all")
 
     def forget(group_id: str, *partitions: int) -> Any:
-        wanted = [OffsetDeleteRequestPartition(partition_index=number) for number in partitions]
-        topics = [OffsetDeleteRequestTopic(name="orders", partitions=wanted)]
+        request_partitions = [OffsetDeleteRequestPartition(partition_index=number) for number in partitions]
+        topics = [OffsetDeleteRequestTopic(name="orders", partitions=request_partitions)]
         return client.call(OFFSET_DELETE, OffsetDeleteRequest(group_id=group_id, topics=topics))
 
-    assert [one.error_code for one in forget("empty", 0, 7).topics[0].partitions] == [0, 3]
+    assert [partition.error_code for partition in forget("empty", 0, 7).topics[0].partitions] == [0, 3]
     assert committed(client, 0, 1, group_id="empty") == [(-1, ""), (2, "m")]
     assert [forget(group_id, 0).error_code for group_id in ("g", "missing")] == [68, 69]
     deleted = client.call(DELETE_GROUPS, DeleteGroupsRequest(groups_names=["empty", "g", "missing"])).results
-    assert [one.error_code for one in deleted] == [0, 68, 69]
+    assert [result.error_code for result in deleted] == [0, 68, 69]
     assert [group.group_id for group in store.admin.groups()] == ["g"]
 
 
@@ -188,9 +190,9 @@ def test_offsets_of_a_topic_that_is_deleted_meanwhile_are_left_out(
         assert commit(client, 3, topic=name) == [0]
 
     def read_offsets(*arguments: Any) -> Any:
-        found = admin.read_offsets(*arguments)
+        offsets = admin.read_offsets(*arguments)
         store.delete_topic("gone")
-        return found
+        return offsets
 
     module = importlib.import_module("kafkalite.network.server.apis.offset_fetch")
     monkeypatch.setattr(module, "read_offsets", read_offsets)
@@ -204,7 +206,7 @@ def test_any_committed_offset_can_be_listed(client: WireClient, store: kafkalite
     topic.append(b"a")
     assert commit(client, offset) == [0]
     assert committed(client, 0) == [(offset, "m")]
-    ((partition,),) = [one.partitions for one in store.admin.groups()]
+    ((partition,),) = [info.partitions for info in store.admin.groups()]
     assert (partition.committed, partition.lag) == ((None, None) if offset < 0 else (offset, 0))
     with store.consumer_group("g", topic) as group:
         assert [record.value for record in group.poll(timeout=60)] == [b"a"]

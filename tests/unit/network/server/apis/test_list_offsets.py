@@ -1,4 +1,4 @@
-"""ListOffsets: what each of its special times means, and a time of a record."""
+"""ListOffsets: the special timestamps, and lookups by record timestamp."""
 
 import pytest
 
@@ -32,7 +32,9 @@ def test_offsets(
     for timestamp_ms in (1000, 2000, 3000):
         topic.append(b"one", timestamp_ms=timestamp_ms)
     topic.delete_records({0: 1})
-    wanted = ListOffsetsPartition(partition_index=partition, timestamp=timestamp)
-    request = ListOffsetsRequest(replica_id=-1, topics=[ListOffsetsTopic(name="orders", partitions=[wanted])])
-    (found,) = client.call(LIST_OFFSETS, request).topics[0].partitions
-    assert (found.error_code, found.offset, found.timestamp) == expected
+    request_partition = ListOffsetsPartition(partition_index=partition, timestamp=timestamp)
+    request = ListOffsetsRequest(
+        replica_id=-1, topics=[ListOffsetsTopic(name="orders", partitions=[request_partition])]
+    )
+    (result,) = client.call(LIST_OFFSETS, request).topics[0].partitions
+    assert (result.error_code, result.offset, result.timestamp) == expected

@@ -20,14 +20,16 @@ def ask(client: WireClient, *names: str, version: int = METADATA.last, **fields:
 def test_a_client_learns_where_the_partitions_are(client: WireClient, server: Server, store: kafkalite.Store) -> None:
     store.topic("orders", partitions=2)
     store.topic("bills")
-    found = client.call(METADATA, MetadataRequest(topics=None))
-    (broker,) = found.brokers
+    metadata = client.call(METADATA, MetadataRequest(topics=None))
+    (broker,) = metadata.brokers
     assert f"{broker.host}:{broker.port}" == server.bootstrap
-    assert [(topic.name, len(topic.partitions)) for topic in found.topics] == [("bills", 1), ("orders", 2)]
-    assert {one.leader_id for topic in found.topics for one in topic.partitions} == {broker.node_id}
-    by_id = [MetadataRequestTopic(name=None, topic_id=one) for one in (found.topics[1].topic_id, b"x" * 16)]
-    found = client.call(METADATA, MetadataRequest(topics=by_id)).topics
-    assert [(topic.error_code, topic.name) for topic in found] == [(0, "orders"), (100, None)]
+    assert [(topic.name, len(topic.partitions)) for topic in metadata.topics] == [("bills", 1), ("orders", 2)]
+    assert {partition.leader_id for topic in metadata.topics for partition in topic.partitions} == {broker.node_id}
+    by_id = [
+        MetadataRequestTopic(name=None, topic_id=topic_id) for topic_id in (metadata.topics[1].topic_id, b"x" * 16)
+    ]
+    metadata = client.call(METADATA, MetadataRequest(topics=by_id)).topics
+    assert [(topic.error_code, topic.name) for topic in metadata] == [(0, "orders"), (100, None)]
 
 
 @pytest.mark.parametrize("version", [0, 1])
@@ -38,9 +40,9 @@ def test_no_names_mean_all_topics_in_version_0_only(client: WireClient, store: k
 
 def test_a_topic_is_created_when_both_sides_allow_it(store: kafkalite.Store) -> None:
     with serve(store, port=0, num_partitions=3) as server, WireClient(server.host, server.port) as client:
-        found = ask(client, "refused", allow_auto_topic_creation=False).topics
-        found += ask(client, "created", "../bad", "__consumer_offsets").topics
-        assert [(one.error_code, len(one.partitions)) for one in found] == [(3, 0), (0, 3), (17, 0), (17, 0)]
+        topics = ask(client, "refused", allow_auto_topic_creation=False).topics
+        topics += ask(client, "created", "../bad", "__consumer_offsets").topics
+        assert [(topic.error_code, len(topic.partitions)) for topic in topics] == [(3, 0), (0, 3), (17, 0), (17, 0)]
     with (
         serve(store, port=0, auto_create_topics_enable=False) as server,
         WireClient(server.host, server.port) as client,
@@ -52,9 +54,9 @@ def test_a_topic_is_created_when_both_sides_allow_it(store: kafkalite.Store) -> 
 @pytest.mark.parametrize("version", [0, FIND_COORDINATOR.last])
 def test_the_server_coordinates_every_group(client: WireClient, server: Server, version: int) -> None:
     request = FindCoordinatorRequest(key="billing", coordinator_keys=["billing", "mail"])
-    found = client.call(FIND_COORDINATOR, request, version)
-    for one in found.coordinators if version else [found]:
-        assert (one.error_code, one.host, one.port) == (0, server.host, server.port)
+    response = client.call(FIND_COORDINATOR, request, version)
+    for coordinator in response.coordinators if version else [response]:
+        assert (coordinator.error_code, coordinator.host, coordinator.port) == (0, server.host, server.port)
     if version:
         of_share_group = FindCoordinatorRequest(key_type=2, coordinator_keys=["g"])
         assert client.call(FIND_COORDINATOR, of_share_group).coordinators[0].error_code == 42

@@ -1,4 +1,4 @@
-"""Produce: what a client appends is there for everybody, and what is refused says why."""
+"""Produce: appended records are visible to all readers, and a rejected batch gets an error that says why."""
 
 import pytest
 
@@ -19,9 +19,9 @@ def test_embedded_readers_see_what_clients_append(client: WireClient, store: kaf
 
 def test_a_topic_can_be_named_by_its_id(client: WireClient, store: kafkalite.Store) -> None:
     store.topic("orders")
-    (found,) = client.call(METADATA, MetadataRequest(topics=None)).topics
+    (described,) = client.call(METADATA, MetadataRequest(topics=None)).topics
     data = [PartitionProduceData(index=0, records=sent(b"one"))]
-    for topic_id, code in ((found.topic_id, 0), (b"x" * 16, 100)):
+    for topic_id, code in ((described.topic_id, 0), (b"x" * 16, 100)):
         request = ProduceRequest(
             acks=1, timeout_ms=1000, topic_data=[TopicProduceData(topic_id=topic_id, partition_data=data)]
         )
@@ -35,7 +35,7 @@ def test_each_partition_has_its_own_outcome(client: WireClient, store: kafkalite
     damaged = sent(b"one")[:-1] + b"!"
     request = produce_request("orders", damaged, sent(b"two"), sent(b"three"))
     (topic,) = client.call(PRODUCE, request, BY_NAME).responses
-    assert [one.error_code for one in topic.partition_responses] == [2, 0, 3]
+    assert [partition.error_code for partition in topic.partition_responses] == [2, 0, 3]
     assert "checksum" in topic.partition_responses[0].error_message
     assert store.topic("orders").end_offsets() == {0: 0, 1: 1}
 
@@ -71,5 +71,5 @@ def test_what_was_sent_before_the_connection_ended_is_appended(client: WireClien
     for value in (b"one", b"two", b"three"):
         client.send(PRODUCE, produce_request("orders", sent(value), acks=0), BY_NAME)
     client.socket.close()
-    found = topic.read(until=None)
-    assert [next(found).value for _ in range(3)] == [b"one", b"two", b"three"]
+    reader = topic.read(until=None)
+    assert [next(reader).value for _ in range(3)] == [b"one", b"two", b"three"]

@@ -41,8 +41,8 @@ def script_of() -> Iterator[Callable[[Server], Script]]:
         return Script(clients[-1])
 
     yield connect
-    for one in clients:
-        one.socket.close()
+    for connection in clients:
+        connection.socket.close()
 
 
 @pytest.mark.parametrize("part", PARTS)
@@ -51,7 +51,7 @@ def test_the_responses_are_those_of_apache_kafka(script: Script, part: str) -> N
     kafka = {label: outcome for name, label, outcome in KAFKA if name == part}
     if part == "defaults":
         assert {label: ours.pop(label)[0] for label in OTHER_DEFAULTS} == OTHER_DEFAULTS
-        kafka = {label: one for label, one in kafka.items() if label not in OTHER_DEFAULTS}
+        kafka = {label: outcome for label, outcome in kafka.items() if label not in OTHER_DEFAULTS}
     elif part == "broker_types":  # only the settings that are true of a store are described
         assert ours.keys() - kafka.keys() == {"super.users"}
         kafka = {label: kafka.get(label, 2) for label in ours}
@@ -60,22 +60,24 @@ def test_the_responses_are_those_of_apache_kafka(script: Script, part: str) -> N
         kafka = json.loads(json.dumps(kafka).replace(default("latest"), default("earliest")))
     elif part == "effects":  # Kafka 4 lowers the minimum to the replication factor, and so breaks its promise
         assert (kafka.pop("min.insync.replicas"), ours.pop("min.insync.replicas")) == ([0, 0], [19, 0])
-    assert {label: one for label, one in ours.items() if one != kafka[label]} == {}
+    assert {label: outcome for label, outcome in ours.items() if outcome != kafka[label]} == {}
     assert ours.keys() == kafka.keys()
 
 
 def test_settings_survive_a_restart_and_a_backup(tmp_path: Path, script_of: Callable[[Server], Script]) -> None:
-    wanted = {"cleanup.policy": "delete,compact", "compression.type": "uncompressed", "retention.ms": "-1"}
+    settings = {"cleanup.policy": "delete,compact", "compression.type": "uncompressed", "retention.ms": "-1"}
     with kafkalite.connect(tmp_path / "a", durability="none") as store, serve(store, port=0) as server:
         script = script_of(server)
-        name = script.topic(*wanted.items())
+        name = script.topic(*settings.items())
         assert script.alter(GROUP, "g" * 1000, ("share.delivery.count.limit", SET, "3")) == 0
         store.topic(name, cleanup_policy="compact,delete", compression_type="none").alter(config={"segment.ms": 5})
         store.backup(tmp_path / "backup")
     for path in ("a", "backup"):
         with serve(tmp_path / path, port=0) as server:
             script = script_of(server)
-            assert {key: one[0] for key, one in script.overrides(TOPIC, name).items()} == wanted | {"segment.ms": "5"}
+            assert {key: override[0] for key, override in script.overrides(TOPIC, name).items()} == settings | {
+                "segment.ms": "5"
+            }
             assert script.overrides(GROUP, "g" * 1000)["share.delivery.count.limit"][0] == "3"
 
 
@@ -126,8 +128,8 @@ def test_a_client_s_batches_are_stored_with_the_topic_s_codec(
     engine = engine_of(store)
     [fetched] = PartitionLogs(engine).fetch([FetchRange(engine.topic("t"), 0, 0, 1 << 20, end=4)], 1 << 20)
     assert isinstance(fetched, FetchedPartition)
-    assert [envelope.parse(one).codec for one in fetched.batches] == [compression.CODECS[codec]] * 2
-    assert [one.value for one in topic.read()] == [b"abc" * 99] * 5
+    assert [envelope.parse(fetched_batch).codec for fetched_batch in fetched.batches] == [compression.CODECS[codec]] * 2
+    assert [record.value for record in topic.read()] == [b"abc" * 99] * 5
 
 
 @pytest.mark.parametrize(
@@ -147,7 +149,7 @@ def test_a_share_group_starts_where_its_setting_says(
     empty.append(b"first", timestamp_ms=0)
     for source, values in ((topic, expected), (empty, [b"first"])):
         with store.share_group("g", source) as member:
-            assert [one.value for one in member.poll(timeout=0)] == values
+            assert [record.value for record in member.poll(timeout=0)] == values
 
 
 def test_a_local_share_member_obeys_the_group_s_limits(store: kafkalite.Store, script: Script) -> None:
@@ -187,10 +189,10 @@ def test_the_server_s_limits_can_be_set_and_are_described(
         assert [described[name][0] for name in ("message.max.bytes", "default.replication.factor")] == ["1048576", "1"]
         assert described["advertised.listeners"][0] == f"PLAINTEXT://{server.bootstrap}"
         timeouts = [script.call(22, transactional_id="t", transaction_timeout_ms=ms) for ms in (HOUR, HOUR + 1)]
-        assert [one.error_code for one in timeouts] == [0, 50]
+        assert [response.error_code for response in timeouts] == [0, 50]
         join = {"member_id": "", "protocol_type": "x", "protocols": [{"name": "x", "metadata": b""}]}
         joins = [script.call(11, group_id="g", session_timeout_ms=ms, **join) for ms in (9, 10, 20_000, 20_001)]
-        assert [one.error_code for one in joins] == [26, 79, 79, 26]
+        assert [response.error_code for response in joins] == [26, 79, 79, 26]
         assert [script.alter(GROUP, "g", ("consumer.session.timeout.ms", SET, ms)) for ms in ("1999", "2000")] == [
             40,
             0,

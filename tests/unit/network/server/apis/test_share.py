@@ -41,13 +41,15 @@ def test_a_lost_connection_frees_its_records_and_the_member_joins_again(local: S
     with remote.share_group("g", "jobs", acquire_timeout_ms=3_600_000) as group:
         [record], first_id = group.poll(max_records=1), member_of(group).member_id
         with local.share_group("g", "jobs") as other:
-            assert [one.value for one in other.records(until="end", timeout=0)] == [b"b", b"c"]
+            assert [delivered.value for delivered in other.records(until="end", timeout=0)] == [b"b", b"c"]
             member_of(group)._link.interrupt()
-            assert [(one.value, one.delivery_count) for one in other.poll(timeout=PATIENCE)] == [(b"a", 2)]
+            assert [(delivered.value, delivered.delivery_count) for delivered in other.poll(timeout=PATIENCE)] == [
+                (b"a", 2)
+            ]
         group.accept(record)
         with pytest.raises(InvalidRecordStateError, match=r"accept offsets 0 to 0 .* connection was lost"):
             group.commit()
-        assert [(one.value, one.delivery_count) for one in group.records(until="end")] == [(b"a", 3)]
+        assert [(delivered.value, delivered.delivery_count) for delivered in group.records(until="end")] == [(b"a", 3)]
         assert member_of(group).member_id != first_id
 
 
@@ -65,13 +67,13 @@ def test_permissions_are_checked_in_every_request(local: Store, remote: Store) -
                 with pytest.raises(StorePermissionError):
                     call()
             local.admin.add_acls(acl)
-        assert [one.delivery_count for one in group.poll()] == [1, 1, 1]
+        assert [record.delivery_count for record in group.poll()] == [1, 1, 1]
 
 
 def test_a_response_is_limited_in_bytes(remote: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(share, "MAX_BYTES", 2)
     with remote.share_group("g", "jobs") as group:
-        polls = [[(one.value, one.delivery_count) for one in group.poll()] for _ in range(2)]
+        polls = [[(record.value, record.delivery_count) for record in group.poll()] for _ in range(2)]
     assert polls == [[(b"a", 1), (b"b", 1)], [(b"c", 1)]]
 
 
@@ -105,7 +107,7 @@ def test_a_client_without_priorities_is_still_served(remote: Store, monkeypatch:
     assert 0 in member_of(remote.share_group("g", "jobs"))._connection.versions()[SHARE.key]
     monkeypatch.setattr(BrokerLink, "call", in_version_0)
     with remote.share_group("g", "jobs") as group:
-        assert [one.value for one in group.poll()] == [b"a", b"b", b"c"]
+        assert [record.value for record in group.poll()] == [b"a", b"b", b"c"]
 
 
 @pytest.mark.full

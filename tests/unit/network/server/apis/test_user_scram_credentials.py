@@ -36,10 +36,10 @@ def test_users_are_added_described_and_deleted(store: kafkalite.Store) -> None:
         assert store.admin.users() == ["alice", "root"]
         assert users.credentials(engine_of(store), "alice")["SCRAM-SHA-512"].matches(b"secret", "SCRAM-SHA-512")
         assert connected(server, "alice", "secret").list_topics(timeout=60).brokers
-        found = client.describe_user_scram_credentials().result(60)
+        descriptions = client.describe_user_scram_credentials().result(60)
         assert {
             name: {(info.mechanism, info.iterations) for info in user.scram_credential_infos}
-            for name, user in found.items()
+            for name, user in descriptions.items()
         } == {"alice": {(SHA_512, 8192)}, "root": {(SHA_256, 16384), (SHA_512, 16384)}}
         deletions = [admin.UserScramCredentialDeletion(name, SHA_512) for name in ("alice", "root")]
         for done in client.alter_user_scram_credentials(deletions).values():
@@ -81,8 +81,8 @@ def test_a_user_with_a_short_salt_logs_in(server: kafkalite.Server) -> None:
 
 
 def upsertion(**fields: Any) -> ScramCredentialUpsertion:
-    given = {"name": "bob", "mechanism": 1, "iterations": 4096, "salt": bytes(12), "salted_password": bytes(32)}
-    return ScramCredentialUpsertion(**given | fields)
+    defaults = {"name": "bob", "mechanism": 1, "iterations": 4096, "salt": bytes(12), "salted_password": bytes(32)}
+    return ScramCredentialUpsertion(**defaults | fields)
 
 
 @pytest.mark.slow
@@ -104,8 +104,8 @@ def test_an_invalid_request_changes_nothing(
     server: kafkalite.Server, store: kafkalite.Store, error_code: int, changes: list[Any]
 ) -> None:
     request = AlterUserScramCredentialsRequest(
-        deletions=[one for one in changes if isinstance(one, ScramCredentialDeletion)],
-        upsertions=[one for one in changes if isinstance(one, ScramCredentialUpsertion)],
+        deletions=[change for change in changes if isinstance(change, ScramCredentialDeletion)],
+        upsertions=[change for change in changes if isinstance(change, ScramCredentialUpsertion)],
     )
     with WireClient(server.host, server.port) as client:
         assert log_in(client, "PLAIN", "root", "x") == 0

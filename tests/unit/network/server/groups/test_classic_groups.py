@@ -1,4 +1,7 @@
-"""Classic groups of a served store: recorded, shown, and kept apart from other groups. See also `test_migration`."""
+"""Classic groups of a served store: persistence, descriptions, and separation from other groups.
+
+See also `test_migration`.
+"""
 
 import itertools
 from collections.abc import Callable, Iterator
@@ -43,9 +46,9 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def store(open_store: Open, path: Path) -> kafkalite.Store:
-    found = open_store(path)
-    found.topic("t", partitions=2).append_many([b"0", b"1", b"2"], partition=0)
-    return found
+    opened = open_store(path)
+    opened.topic("t", partitions=2).append_many([b"0", b"1", b"2"], partition=0)
+    return opened
 
 
 @pytest.fixture
@@ -56,7 +59,7 @@ def served(store: kafkalite.Store) -> Iterator[ClassicGroups]:
 
 def ask(groups: ClassicGroups, event: Any, group_id: str = "g") -> Any:
     """The answer to the event; None while it waits."""
-    return {one.request: one for one in groups.step(group_id, event)}.get(event.request)
+    return {answer.request: answer for answer in groups.step(group_id, event)}.get(event.request)
 
 
 def join(groups: ClassicGroups, member_id: str = "", group_id: str = "g") -> Any:
@@ -83,7 +86,10 @@ def test_a_classic_group_is_shown_with_its_lag(store: kafkalite.Store, served: C
     assert (info.group_id, info.type, info.state, info.epoch, info.lag) == ("g", "Classic", "Stable", 1, 2)
     (shown,) = info.members
     assert (shown.member_id, shown.partitions) == (member_id, (T0, TopicPartition("t", 1)))
-    assert [(one.committed, one.end, one.owner) for one in info.partitions] == [(1, 3, member_id), (None, 0, member_id)]
+    assert [(partition.committed, partition.end, partition.owner) for partition in info.partitions] == [
+        (1, 3, member_id),
+        (None, 0, member_id),
+    ]
     assert admin.read_offsets(engine_of(store), "g") == {T0: Committed(1, "said")}
 
 
@@ -159,7 +165,7 @@ def test_members_come_back_after_a_power_cut(path: Path, monkeypatch: pytest.Mon
         assert ask(groups, ClassicHeartbeat(1, members[0], 1)).code is ErrorCode.NONE
         now[0] += 1_000
         assert groups.tick() == []
-        assert [len(one.members) for one in store.admin.groups()] == [1, 0]
+        assert [len(group.members) for group in store.admin.groups()] == [1, 0]
         assert store.check().ok
 
 
@@ -178,12 +184,12 @@ def test_a_group_that_cannot_be_recorded_joins_again(store: kafkalite.Store, ser
     first = join(served)
     assert join(served) is None
     join(served, first.member_id)
-    follower = next(one for one in served.get("g").members if one != first.member_id)
+    follower = next(member_id for member_id in served.get("g").members if member_id != first.member_id)
     assert ask(served, ClassicSync("follower", follower, 2)) is None
     answers: list[ClassicResponse] = []
     with Fault(1, lambda: OSError(5, "the disk is broken")):
         answers += served.step("g", ClassicSync("leader", first.member_id, 2, {first.member_id: ALL}))
-    assert {one.request: one.code for one in answers if not isinstance(one, JoinResult)} == {  # type: ignore[union-attr]
+    assert {answer.request: answer.code for answer in answers if not isinstance(answer, JoinResult)} == {  # type: ignore[union-attr]
         "leader": ErrorCode.COORDINATOR_NOT_AVAILABLE,
         "follower": ErrorCode.COORDINATOR_NOT_AVAILABLE,
     }

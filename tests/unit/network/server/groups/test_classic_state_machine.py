@@ -36,9 +36,15 @@ def violations(group: ClassicGroup) -> list[str]:
         problems.append(f"{group.state} without members")
     if group.members and (group.state is ClassicGroupState.EMPTY or group.leader not in group.members):
         problems.append(f"{group.state} with {len(group.members)} members, the leader is {group.leader}")
-    if any(one.join is not None for one in group.members.values()) and group.state is not ClassicGroupState.PREPARING:
+    if (
+        any(member.join is not None for member in group.members.values())
+        and group.state is not ClassicGroupState.PREPARING
+    ):
         problems.append(f"{group.state}, and a member waits for others to join")
-    if any(one.sync is not None for one in group.members.values()) and group.state is not ClassicGroupState.COMPLETING:
+    if (
+        any(member.sync is not None for member in group.members.values())
+        and group.state is not ClassicGroupState.COMPLETING
+    ):
         problems.append(f"{group.state}, and a member waits for its assignment")
     if group.members and not group._common():
         problems.append("the members have no protocol in common")
@@ -119,11 +125,15 @@ def test_two_members_join_and_sync(script: Script) -> None:
     assert script.beat("a-1") is ErrorCode.REBALANCE_IN_PROGRESS
     leader = script.join("a", "a-1")
     follower = script.last("b")
-    assert (leader.generation, leader.leader, [one.member_id for one in leader.members]) == (2, "a-1", ["a-1", "b-2"])
+    assert (leader.generation, leader.leader, [member.member_id for member in leader.members]) == (
+        2,
+        "a-1",
+        ["a-1", "b-2"],
+    )
     assert (follower.generation, follower.leader, follower.members) == (2, "a-1", ())
     assert script.sync("b-2") is None, "the leader has not assigned yet"
     assert script.sync("a-1", {"a-1": b"0", "b-2": b"1"}).assignment == b"0"
-    assert [one.assignment for one in script.answers.values() if isinstance(one, SyncResult)] == [b"0", b"1"]
+    assert [answer.assignment for answer in script.answers.values() if isinstance(answer, SyncResult)] == [b"0", b"1"]
     assert script.group.state is ClassicGroupState.STABLE
     assert script.sync("b-2").assignment == b"1", "it may ask again"
 
@@ -178,7 +188,7 @@ def test_the_protocol_with_the_most_votes_is_selected(script: Script) -> None:
     script.join("b", protocols=likes("sticky", "range"))
     script.join("c", protocols=likes("sticky", "range"))
     assert script.join("a", a, protocols=likes("range", "sticky", "own")).protocol == "sticky"
-    assert {one.metadata for one in script.last("a").members} == {b"sticky"}
+    assert {member.metadata for member in script.last("a").members} == {b"sticky"}
 
 
 def test_a_change_during_assignment_restarts_the_rebalance(script: Script) -> None:
@@ -188,7 +198,7 @@ def test_a_change_during_assignment_restarts_the_rebalance(script: Script) -> No
     waiting = script.sync(b)
     assert waiting is None
     script.join("c")
-    assert [one.code for one in script.answers.values() if isinstance(one, SyncResult)][
+    assert [answer.code for answer in script.answers.values() if isinstance(answer, SyncResult)][
         -1
     ] is ErrorCode.REBALANCE_IN_PROGRESS
     assert script.sync(a, {a: b"late"}).code is ErrorCode.REBALANCE_IN_PROGRESS
@@ -213,7 +223,7 @@ def test_a_member_that_sends_no_heartbeat_is_lost(script: Script) -> None:
     assert list(script.group.members) == [a]
     assert script.beat(a) is ErrorCode.REBALANCE_IN_PROGRESS
     assert script.beat(b) is ErrorCode.UNKNOWN_MEMBER_ID
-    assert [one.member_id for one in script.join("a", a).members] == [a]
+    assert [member.member_id for member in script.join("a", a).members] == [a]
 
 
 def test_a_member_that_does_not_rejoin_in_time_is_removed(script: Script) -> None:
@@ -317,7 +327,7 @@ def test_a_second_process_with_the_same_instance_id_fences_the_first(script: Scr
     script.join("c")
     assert script.join("a", a, instance_id="one") is None
     assert script.join("a", instance_id="one") is None
-    fenced = next(one for one in script.answers.values() if isinstance(one, JoinResult) and one.code)
+    fenced = next(answer for answer in script.answers.values() if isinstance(answer, JoinResult) and answer.code)
     assert fenced.code is ErrorCode.FENCED_INSTANCE_ID
 
 
@@ -389,7 +399,7 @@ def test_every_request_is_answered_once_under_random_events(seed: int, delay_ms:
             )
             sent.update([number] if not isinstance(event, ClassicTick) else [])
             script.send(event)
-            ids += [one for one in [*script.group.members, *script.group.pending] if one not in ids]
+            ids += [member_id for member_id in [*script.group.members, *script.group.pending] if member_id not in ids]
             script.now += chance.choice([0, 1, 50, 400])
         for answer in script.group.abandon(ErrorCode.UNKNOWN_MEMBER_ID):
             assert answer.request not in script.answers

@@ -35,16 +35,16 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def store(open_store: Open, path: Path) -> kafkalite.Store:
-    found = open_store(path)
-    filled(found, 3, partitions=2)
-    return found
+    opened = open_store(path)
+    filled(opened, 3, partitions=2)
+    return opened
 
 
 @pytest.fixture
 def groups(store: kafkalite.Store) -> Iterator[ConsumerGroups]:
-    found = ConsumerGroups(engine_of(store), SESSION_MS)
-    yield found
-    found.close()
+    coordinator = ConsumerGroups(engine_of(store), SESSION_MS)
+    yield coordinator
+    coordinator.close()
 
 
 class Client:
@@ -59,9 +59,9 @@ class Client:
         self.join(**fields)
 
     def join(self, **fields: Any) -> None:
-        given: dict[str, Any] = {"rebalance_timeout_ms": 300_000, "subscribed_topic_names": ["t"]}
+        defaults: dict[str, Any] = {"rebalance_timeout_ms": 300_000, "subscribed_topic_names": ["t"]}
         self.epoch = 0
-        self.beat(topic_partitions=[], **given | fields)
+        self.beat(topic_partitions=[], **defaults | fields)
 
     def beat(self, **fields: Any) -> HeartbeatOutcome:
         request = ConsumerGroupHeartbeatRequest(
@@ -84,7 +84,9 @@ class Client:
 
 
 def owners(store: kafkalite.Store) -> dict[int, str | None]:
-    return {one.partition: one.owner for one in admin.describe_group(engine_of(store), "g").partitions}
+    return {
+        partition.partition: partition.owner for partition in admin.describe_group(engine_of(store), "g").partitions
+    }
 
 
 def refused(call: Callable[[], object]) -> int:
@@ -130,21 +132,21 @@ def test_a_partition_never_sent_to_a_client_moves_with_its_next_heartbeat(
 
 
 def test_a_partition_just_sent_to_a_client_is_not_reassigned(store: kafkalite.Store, groups: ConsumerGroups) -> None:
-    one, two = (Client(groups, name, server_assignor="range") for name in ("one", "two"))
-    one.beat()
-    one.has(0)
-    two.beat(member_epoch=-1)
-    one.beat()
-    assert one.partitions == {0, 1}
-    two = Client(groups, "two", server_assignor="range")
-    one.has(0)  # a late list: it has been told of 1 since, and begins that
-    assert one.partitions == {0}
-    two.beat()
-    assert two.partitions == set()
-    one.has(0, 1)
-    one.has(0)
-    two.beat()
-    assert two.partitions == {1}
+    first, second = (Client(groups, name, server_assignor="range") for name in ("one", "two"))
+    first.beat()
+    first.has(0)
+    second.beat(member_epoch=-1)
+    first.beat()
+    assert first.partitions == {0, 1}
+    second = Client(groups, "two", server_assignor="range")
+    first.has(0)  # a late list: it has been told of 1 since, and begins that
+    assert first.partitions == {0}
+    second.beat()
+    assert second.partitions == set()
+    first.has(0, 1)
+    first.has(0)
+    second.beat()
+    assert second.partitions == {1}
 
 
 def test_an_answer_that_was_lost_is_repeated(store: kafkalite.Store, groups: ConsumerGroups) -> None:
@@ -155,7 +157,8 @@ def test_an_answer_that_was_lost_is_repeated(store: kafkalite.Store, groups: Con
         client.beat()
         client.has(*client.partitions)
         assert client.epoch > before
-        kept, client.epoch = client.partitions, before
+        kept = client.partitions
+        client.epoch = before
         fields = {"subscribed_topic_names": ["t"], "rebalance_timeout_ms": 300_000}
         client.partitions = set()
         client.beat(topic_partitions=[], **fields)
@@ -163,22 +166,22 @@ def test_an_answer_that_was_lost_is_repeated(store: kafkalite.Store, groups: Con
 
 
 def test_a_revocation_is_repeated_until_it_is_confirmed(groups: ConsumerGroups) -> None:
-    one = Client(groups)
-    one.has(0, 1)
+    client = Client(groups)
+    client.has(0, 1)
     Client(groups, "two")
-    lost = one.beat()
-    assert len(one.partitions) == 1
-    assert one.beat() == lost._replace(topics=()), "a repetition records nothing"
-    one.has(*one.partitions)
-    assert one.beat().assignment is None
+    lost = client.beat()
+    assert len(client.partitions) == 1
+    assert client.beat() == lost._replace(topics=()), "a repetition records nothing"
+    client.has(*client.partitions)
+    assert client.beat().assignment is None
 
 
 def test_a_partition_gained_in_the_same_epoch_is_repeated_until_it_is_confirmed(groups: ConsumerGroups) -> None:
-    one = Client(groups)
-    one.has(0, 1)
+    client = Client(groups)
+    client.has(0, 1)
     two = Client(groups, "two")
-    one.beat()
-    one.has(*one.partitions)
+    client.beat()
+    client.has(*client.partitions)
     epoch, lost = two.epoch, two.beat()
     assert (lost.epoch, len(two.partitions)) == (epoch, 1)
     assert two.beat().assignment == lost.assignment
@@ -197,20 +200,20 @@ def test_a_client_that_misses_new_epochs_keeps_its_partitions(store: kafkalite.S
 
 
 def test_a_partition_that_a_client_never_heard_of_is_offered_before_it_is_revoked(groups: ConsumerGroups) -> None:
-    one, two = (Client(groups, name, server_assignor="range") for name in ("one", "two"))
-    one.beat()
-    one.has(0)
-    two.beat(member_epoch=-1)
-    one.beat()  # it misses partition 1
-    two = Client(groups, "two", server_assignor="range")
-    one.beat()
-    assert one.partitions == {0}, "which it has listed already"
-    one.beat()
-    assert one.partitions == {0, 1}
-    one.has(0, 1)
-    one.has(*one.partitions)
-    two.beat()
-    assert (one.partitions, two.partitions) == ({0}, {1})
+    first, second = (Client(groups, name, server_assignor="range") for name in ("one", "two"))
+    first.beat()
+    first.has(0)
+    second.beat(member_epoch=-1)
+    first.beat()  # it misses partition 1
+    second = Client(groups, "two", server_assignor="range")
+    first.beat()
+    assert first.partitions == {0}, "which it has listed already"
+    first.beat()
+    assert first.partitions == {0, 1}
+    first.has(0, 1)
+    first.has(*first.partitions)
+    second.beat()
+    assert (first.partitions, second.partitions) == ({0}, {1})
 
 
 def test_epochs_and_members_that_are_unknown_are_refused(store: kafkalite.Store, groups: ConsumerGroups) -> None:
@@ -226,7 +229,7 @@ def test_epochs_and_members_that_are_unknown_are_refused(store: kafkalite.Store,
     assert refused(lambda: Client(groups, "new", server_assignor="mine")) == ErrorCode.UNSUPPORTED_ASSIGNOR
     assert refused(lambda: Client(groups, "new", subscribed_topic_regex="(")) == 128
     assert client.beat().epoch == 1
-    assert [one.member_id for one in admin.describe_group(engine_of(store), "g").members] == ["one"]
+    assert [member.member_id for member in admin.describe_group(engine_of(store), "g").members] == ["one"]
 
 
 def test_the_longest_ids_fit_a_key(groups: ConsumerGroups) -> None:
@@ -237,12 +240,12 @@ def test_the_longest_ids_fit_a_key(groups: ConsumerGroups) -> None:
 
 
 def test_a_client_that_joins_again_has_lost_its_partitions(store: kafkalite.Store, groups: ConsumerGroups) -> None:
-    one, other = Client(groups), Client(groups, "other")
-    one.beat()
+    client, other = Client(groups), Client(groups, "other")
+    client.beat()
     assert other.partitions == set()
-    one.join()
+    client.join()
     other.beat()
-    assert (len(one.partitions), one.partitions | other.partitions) == (1, {0, 1})
+    assert (len(client.partitions), client.partitions | other.partitions) == (1, {0, 1})
 
 
 def test_a_silent_client_is_removed(store: kafkalite.Store) -> None:
@@ -273,18 +276,18 @@ def test_a_group_s_own_session_timeout_applies(store: kafkalite.Store, groups: C
 
 
 def test_a_static_client_finds_its_partitions_again(store: kafkalite.Store, groups: ConsumerGroups) -> None:
-    one, other = Client(groups, instance_id="desk-1"), Client(groups, "other", instance_id="desk-2")
-    one.beat()
-    one.has(*one.partitions)
+    client, other = Client(groups, instance_id="desk-1"), Client(groups, "other", instance_id="desk-2")
+    client.beat()
+    client.has(*client.partitions)
     other.beat()
-    had = one.partitions
+    had = client.partitions
     assert refused(lambda: Client(groups, "new", instance_id="desk-1")) == ErrorCode.UNRELEASED_INSTANCE_ID
-    assert one.beat(member_epoch=-2) == HeartbeatOutcome("one", -2)
+    assert client.beat(member_epoch=-2) == HeartbeatOutcome("one", -2)
     other.beat()
     assert other.partitions == {0, 1} - had
     assert Client(groups, "new", instance_id="desk-1").partitions == had
     other.beat(member_epoch=-1)
-    assert [one.member_id for one in admin.describe_group(engine_of(store), "g").members] == ["new"]
+    assert [member.member_id for member in admin.describe_group(engine_of(store), "g").members] == ["new"]
 
 
 def test_a_static_client_may_repeat_its_join_until_it_has_used_its_epoch(groups: ConsumerGroups) -> None:
@@ -348,15 +351,15 @@ def test_members_continue_at_each_others_offsets(store: kafkalite.Store, groups:
 def test_a_member_whose_new_subscription_is_refused_stays_and_can_leave(
     store: kafkalite.Store, groups: ConsumerGroups
 ) -> None:
-    one, two = Client(groups), Client(groups, "two")
-    one.beat()
-    one.has(*one.partitions)
-    two.beat()
-    assert len(two.partitions) == 1
-    assert refused(lambda: one.join(server_assignor="mine")) == ErrorCode.UNSUPPORTED_ASSIGNOR
-    one.beat(member_epoch=-1)
-    two.beat()
-    assert two.partitions == {0, 1}
+    first, second = Client(groups), Client(groups, "two")
+    first.beat()
+    first.has(*first.partitions)
+    second.beat()
+    assert len(second.partitions) == 1
+    assert refused(lambda: first.join(server_assignor="mine")) == ErrorCode.UNSUPPORTED_ASSIGNOR
+    first.beat(member_epoch=-1)
+    second.beat()
+    assert second.partitions == {0, 1}
 
 
 def test_an_id_names_one_member_in_all_groups(store: kafkalite.Store, groups: ConsumerGroups) -> None:
@@ -364,7 +367,7 @@ def test_an_id_names_one_member_in_all_groups(store: kafkalite.Store, groups: Co
     assert refused(lambda: client.beat(group_id="h", member_epoch=0, rebalance_timeout_ms=1)) == 42
     with store.consumer_group("g", ["t"]):
         assert client.beat(member_epoch=client.epoch)
-    assert [one.member_id for one in admin.describe_group(engine_of(store), "g").members] == ["one"]
+    assert [member.member_id for member in admin.describe_group(engine_of(store), "g").members] == ["one"]
 
 
 def test_a_silent_client_is_removed_when_the_store_is_free_again(
@@ -391,7 +394,9 @@ class Reader:
     """A client that takes its time to apply an assignment, and may miss answers. It reads the partitions `has`."""
 
     def __init__(self, groups: ConsumerGroups, chance: random.Random, member_id: str) -> None:
-        self._groups, self._chance, self._id = groups, chance, member_id
+        self._groups = groups
+        self._chance = chance
+        self._id = member_id
         self._forget()
 
     def _forget(self) -> None:
@@ -411,7 +416,9 @@ class Reader:
         if self._applies is None:
             self._applies = set(self._target)
         else:
-            self.has, self._applies, self._owes_list = self._applies, None, True
+            self.has = self._applies
+            self._applies = None
+            self._owes_list = True
 
     def restart(self) -> None:
         if self._chance.random() < 0.5 and self._epoch:
@@ -421,7 +428,10 @@ class Reader:
     def beat(self, loss: float = 0.1) -> None:
         if self._says_all:
             self._applies = None
-        topics = {topic_id: [number for one, number in self.has if one == topic_id] for topic_id, _ in self.has}
+        topics = {
+            topic_id: [number for owned_topic_id, number in self.has if owned_topic_id == topic_id]
+            for topic_id, _ in self.has
+        }
         listed = [TopicPartitions(topic_id=topic_id, partitions=numbers) for topic_id, numbers in topics.items()]
         wishes = {"rebalance_timeout_ms": 300_000, "subscribed_topic_names": ["t"]} if self._says_all else {}
         try:
@@ -436,8 +446,8 @@ class Reader:
                 self._target = {(topic_id, number) for topic_id, all_ in answer.assignment.items() for number in all_}
 
     def _send(self, **fields: Any) -> HeartbeatOutcome:
-        given = {"group_id": "g", "member_id": self._id, "member_epoch": self._epoch} | fields
-        return self._groups.heartbeat(ConsumerGroupHeartbeatRequest(**given), "client", "/127.0.0.1")
+        request_fields = {"group_id": "g", "member_id": self._id, "member_epoch": self._epoch} | fields
+        return self._groups.heartbeat(ConsumerGroupHeartbeatRequest(**request_fields), "client", "/127.0.0.1")
 
 
 class QuietReader(Reader):

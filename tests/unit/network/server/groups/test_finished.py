@@ -1,4 +1,4 @@
-"""`delete_finished` with a group that only the server has."""
+"""`delete_finished` with a group that is known only to the server."""
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -47,7 +47,9 @@ def probe(store: kafkalite.Store) -> Iterator[Probe]:
     """A client that may do anything but read the topic, which has three jobs."""
     store.topic("jobs", partitions=1, delete_finished=True).append_many([b"job"] * 3)
     store.admin.add_acls(*(Acl("User:ANONYMOUS", "ALL", kind, "*") for kind in ("GROUP", "TRANSACTIONAL_ID")))
-    store.admin.add_acls(*(Acl("User:ANONYMOUS", one, "TOPIC", "*") for one in ("DESCRIBE", "ALTER_CONFIGS")))
+    store.admin.add_acls(
+        *(Acl("User:ANONYMOUS", operation, "TOPIC", "*") for operation in ("DESCRIBE", "ALTER_CONFIGS"))
+    )
     with (
         kafkalite.serve(store, port=0, group_initial_rebalance_delay_ms=0) as server,
         closing(Probe((server.host, server.port), "", pytest.fail)) as probe,
@@ -156,5 +158,5 @@ def test_kafka_clients_set_append_and_subtract_group_ids(store: kafkalite.Store,
     ]:
         change = {"name": "delete.finished", "config_operation": operation, "value": value}
         probe.call("IncrementalAlterConfigs", resources=[resource | {"configs": [change]}])
-        found = probe.call("DescribeConfigs", resources=[resource | {"configuration_keys": None}]).results[0].configs
-        assert {one.name: one.value for one in found}.get("delete.finished") == expected
+        configs = probe.call("DescribeConfigs", resources=[resource | {"configuration_keys": None}]).results[0].configs
+        assert {config.name: config.value for config in configs}.get("delete.finished") == expected

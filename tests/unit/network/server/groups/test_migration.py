@@ -36,7 +36,7 @@ numbers = itertools.count(1)
 
 
 def listed(partitions: set[int]) -> bytes:
-    return TOPIC + b"".join(one.to_bytes(4) for one in (len(partitions), *sorted(partitions)))
+    return TOPIC + b"".join(number.to_bytes(4) for number in (len(partitions), *sorted(partitions)))
 
 
 class Server:
@@ -56,14 +56,15 @@ class Server:
         self.start()
 
     def ask(self, event: Any) -> Any:
-        return {one.request: one for one in self.migration.step("g", event)}.get(event.request)
+        return {answer.request: answer for answer in self.migration.step("g", event)}.get(event.request)
 
 
 class Member:
     """A cooperative member with the classic protocol. As the leader, it assigns itself `leads_with`."""
 
     def __init__(self, server: Server, user_data: bytes = NULL) -> None:
-        self._server, self._user_data = server, user_data
+        self._server = server
+        self._user_data = user_data
         self.member_id, self.generation = "", -1
         self.partitions: set[int] = set()
         self.leads_with = {0, 1}
@@ -103,21 +104,21 @@ def clock() -> Iterator[ManualClock]:
 
 @pytest.fixture
 def store(clock: ManualClock, open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> kafkalite.Store:
-    found = open_store(tmp_path / "s.klite")
-    filled(found, 3, partitions=2)
-    return found
+    opened = open_store(tmp_path / "s.klite")
+    filled(opened, 3, partitions=2)
+    return opened
 
 
 @pytest.fixture
 def server(store: kafkalite.Store) -> Iterator[Server]:
     with serving(store):
-        found = Server(store)
-        yield found
-        found.groups.consumer.close()
+        new_server = Server(store)
+        yield new_server
+        new_server.groups.consumer.close()
 
 
 def read(group: kafkalite.ConsumerGroup[Any, Any]) -> list[tuple[int, int]]:
-    return sorted((one.partition, one.offset) for one in group.records(until="end"))
+    return sorted((record.partition, record.offset) for record in group.records(until="end"))
 
 
 def test_an_embedded_member_gets_only_what_a_classic_member_has_released(

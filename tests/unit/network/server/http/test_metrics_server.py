@@ -1,4 +1,4 @@
-"""The port of `kafkalite metrics`."""
+"""The HTTP server of `kafkalite metrics`."""
 
 import base64
 import contextlib

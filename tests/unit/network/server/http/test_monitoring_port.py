@@ -55,8 +55,8 @@ def served(store: kafkalite.Store, probe: Probe) -> Iterator[kafkalite.Server]:
 
 @pytest.fixture
 def port(served: kafkalite.Server, probe: Probe) -> Iterator[int]:
-    with monitored(probe.state) as found:
-        yield found
+    with monitored(probe.state) as monitoring_port:
+        yield monitoring_port
 
 
 def test_probes_need_no_login_and_metrics_do(store: kafkalite.Store, probe: Probe, port: int) -> None:
@@ -119,15 +119,15 @@ def test_requests_and_their_errors_are_counted_by_api(served: kafkalite.Server, 
     with WireClient(served.host, served.port) as client:
         for _ in range(3):
             client.call(METADATA, MetadataRequest(topics=topics))
-        found = scrape(port)
-    assert found["kafka_network_requestmetrics_requests_total Metadata"] == 3
-    errors = {name: value for name, value in found.items() if "errors_total" in name}
+        samples = scrape(port)
+    assert samples["kafka_network_requestmetrics_requests_total Metadata"] == 3
+    errors = {name: value for name, value in samples.items() if "errors_total" in name}
     assert errors == {"kafka_network_requestmetrics_errors_total UNKNOWN_TOPIC_OR_PARTITION Metadata": 6}
-    assert found["kafka_network_requestmetrics_totaltimems 0.99 Metadata"] > 0
-    assert found["kafkalite_connections"] == found["kafka_brokers"] == 1
-    assert found["kafka_server_replicamanager_leadercount"] == 3
-    assert found["kafka_server_replicamanager_underreplicatedpartitions"] == 0
-    assert 0 < found["kafkalite_disk_free_bytes"] <= found["kafkalite_disk_size_bytes"]
+    assert samples["kafka_network_requestmetrics_totaltimems 0.99 Metadata"] > 0
+    assert samples["kafkalite_connections"] == samples["kafka_brokers"] == 1
+    assert samples["kafka_server_replicamanager_leadercount"] == 3
+    assert samples["kafka_server_replicamanager_underreplicatedpartitions"] == 0
+    assert 0 < samples["kafkalite_disk_free_bytes"] <= samples["kafkalite_disk_size_bytes"]
 
 
 def test_quantiles_are_those_of_the_recent_requests(
@@ -136,17 +136,17 @@ def test_quantiles_are_those_of_the_recent_requests(
     def quantiles(now: float) -> dict[float, float]:
         with monkeypatch.context() as patch:
             patch.setattr(clock, "monotonic", lambda: now)
-            samples = [one for family in metrics.collect(state, {}) for one in family.samples]
-        return {float(one.labels["quantile"]): one.value for one in samples if "quantile" in one.labels}
+            samples = [sample for family in metrics.collect(state, {}) for sample in family.samples]
+        return {float(sample.labels["quantile"]): sample.value for sample in samples if "quantile" in sample.labels}
 
     rng, metrics, state = random.Random(seed), broker_metrics.BrokerMetrics(), BrokerState(Counters(), store)
     for now, scale in ((0, 1.0), (60, 0.001)):
         durations = sorted(scale * rng.lognormvariate(0, 1) for _ in range(2000))
         for seconds in durations:
             state.counters.apis[METADATA.key].record(seconds, None, 0)
-        found = quantiles(now)
-        assert len(found) == 6
-        for quantile, value_ms in found.items():
+        by_quantile = quantiles(now)
+        assert len(by_quantile) == 6
+        for quantile, value_ms in by_quantile.items():
             assert 1 <= value_ms / 1000 / durations[math.ceil(quantile * 2000) - 1] <= 1.091
     assert all(map(math.isnan, quantiles(120).values()))
 

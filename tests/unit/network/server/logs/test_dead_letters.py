@@ -1,4 +1,4 @@
-"""The dead letters of remote clients. Only a true one is exempt from its topic's limits."""
+"""Dead letters from remote clients. Only a genuine dead letter is exempt from its topic's limits."""
 
 from typing import Any
 
@@ -66,7 +66,7 @@ def test_a_worker_with_minimal_permissions_knows_the_current_retention(
     served = open_store(":memory:")
     jobs, dead = served.topic("jobs"), served.topic("dead", cleanup_policy="compact")
     rights: list[Any] = [("READ", "TOPIC", "jobs"), ("READ", "GROUP", "g"), ("WRITE", "TOPIC", "dead")]
-    served.admin.add_acls(*(kafkalite.Acl("User:ANONYMOUS", *one) for one in rights))
+    served.admin.add_acls(*(kafkalite.Acl("User:ANONYMOUS", *right) for right in rights))
     with kafkalite.serve(served, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as store:
         with pytest.raises(ConfigError, match="is compacted"):
             store.share_group("g", "jobs", dead_letter="dead")

@@ -29,7 +29,9 @@ def test_an_append_that_would_wait_continues_in_the_thread(open_store: OpenStore
                 count = server.request_count
                 (client if value == b"1" else other).send(PRODUCE, produce_request("t", sent(value)), BY_NAME)
                 until(lambda count=count: server.request_count > count)
-        responses = [one.receive(PRODUCE, BY_NAME).responses[0].partition_responses[0] for one in (client, other)]
-        assert [(one.error_code, one.base_offset) for one in responses] == [(0, 1), (0, 2)]
+        responses = [
+            connection.receive(PRODUCE, BY_NAME).responses[0].partition_responses[0] for connection in (client, other)
+        ]
+        assert [(response.error_code, response.base_offset) for response in responses] == [(0, 1), (0, 2)]
         assert fetch(client, "t", 0).high_watermark == 3
     assert [record.value for record in topic.read()] == [b"0", b"1", b"2"]

@@ -25,10 +25,10 @@ from tests.unit.storage.kit import abandon, reboot
 
 
 def end_of(client: WireClient, epoch: int, current: int = -1, topic: str = "t") -> tuple[int, int, int]:
-    wanted = OffsetForLeaderPartition(partition=0, current_leader_epoch=current, leader_epoch=epoch)
-    request = OffsetForLeaderEpochRequest(topics=[OffsetForLeaderTopic(topic=topic, partitions=[wanted])])
-    (found,) = client.call(OFFSET_FOR_LEADER_EPOCH, request).topics[0].partitions
-    return found.error_code, found.leader_epoch, found.end_offset
+    request_partition = OffsetForLeaderPartition(partition=0, current_leader_epoch=current, leader_epoch=epoch)
+    request = OffsetForLeaderEpochRequest(topics=[OffsetForLeaderTopic(topic=topic, partitions=[request_partition])])
+    (result,) = client.call(OFFSET_FOR_LEADER_EPOCH, request).topics[0].partitions
+    return result.error_code, result.leader_epoch, result.end_offset
 
 
 def test_an_epoch_ends_where_the_store_was_recovered(
@@ -51,6 +51,6 @@ def test_an_epoch_ends_where_the_store_was_recovered(
         assert end_of(client, 0, current=0) == (74, -1, -1)
         assert end_of(client, now + 1) == (0, -1, -1)
         assert end_of(client, 0, topic="missing") == (3, -1, -1)
-        wanted = ListOffsetsPartition(partition_index=0, current_leader_epoch=0, timestamp=-1)
-        request = ListOffsetsRequest(replica_id=-1, topics=[ListOffsetsTopic(name="t", partitions=[wanted])])
+        request_partition = ListOffsetsPartition(partition_index=0, current_leader_epoch=0, timestamp=-1)
+        request = ListOffsetsRequest(replica_id=-1, topics=[ListOffsetsTopic(name="t", partitions=[request_partition])])
         assert client.call(LIST_OFFSETS, request).topics[0].partitions[0].error_code == 74

@@ -1,4 +1,4 @@
-"""A leader that cannot verify that it still leads answers nothing from its own state, except fetches."""
+"""A leader that cannot verify its leadership serves no request from its own state, except fetches."""
 
 from collections.abc import Iterator
 from unittest.mock import Mock

@@ -1,4 +1,4 @@
-"""Partitions as Kafka's clients see them, beside embedded readers and writers of the same store."""
+"""Partitions as Kafka clients see them, alongside embedded readers and writers of the same store."""
 
 import gzip
 import tracemalloc
@@ -57,9 +57,9 @@ MOST = 1 << 20
 
 @pytest.fixture
 def store(open_store: Open, tmp_path: Path) -> kafkalite.Store:
-    found = open_store(tmp_path / "s.klite")
-    found.topic("t", partitions=2)
-    return found
+    opened = open_store(tmp_path / "s.klite")
+    opened.topic("t", partitions=2)
+    return opened
 
 
 @pytest.fixture
@@ -82,29 +82,29 @@ def undecodable() -> memoryview:
 
 
 def append(logs: PartitionLogs, store: kafkalite.Store, *batches: memoryview, partition: int = 0) -> list[Any]:
-    return logs.append([ProducedBatch(state(store), partition, one) for one in batches])
+    return logs.append([ProducedBatch(state(store), partition, data) for data in batches])
 
 
 def fetch(logs: PartitionLogs, store: kafkalite.Store, offset: int, max_bytes: int = MOST) -> FetchedPartition:
-    (found,) = logs.fetch([FetchRange(state(store), 0, offset, max_bytes)], MOST)
-    assert isinstance(found, FetchedPartition), found
-    return found
+    (fetched,) = logs.fetch([FetchRange(state(store), 0, offset, max_bytes)], MOST)
+    assert isinstance(fetched, FetchedPartition), fetched
+    return fetched
 
 
 def offsets(found: FetchedPartition) -> list[tuple[int, int]]:
-    envelopes = [verify(one) for one in found.batches]
-    assert {one.magic for one in envelopes} <= {MAGIC_V2}
-    return [(one.base_offset, one.last_offset) for one in envelopes]
+    envelopes = [verify(data) for data in found.batches]
+    assert {header.magic for header in envelopes} <= {MAGIC_V2}
+    return [(header.base_offset, header.last_offset) for header in envelopes]
 
 
 def test_a_batch_is_stored_and_fetched_unchanged(store: kafkalite.Store, logs: PartitionLogs) -> None:
-    one = sent(b"a", None, codec=compression.ZSTD, headers=[(("h", b"1"),), None])
-    assert append(logs, store, one, one) == [Appended(0), Appended(2)]
-    found = fetch(logs, store, 0)
-    assert (found.log_start_offset, found.high_watermark) == (0, 4)
-    assert offsets(found) == [(0, 1), (2, 3)]
-    for fetched in found.batches:
-        assert fetched[17:] == one[17:]  # all but the offset, the length, the leader epoch and the magic
+    wire_batch = sent(b"a", None, codec=compression.ZSTD, headers=[(("h", b"1"),), None])
+    assert append(logs, store, wire_batch, wire_batch) == [Appended(0), Appended(2)]
+    partition_data = fetch(logs, store, 0)
+    assert (partition_data.log_start_offset, partition_data.high_watermark) == (0, 4)
+    assert offsets(partition_data) == [(0, 1), (2, 3)]
+    for fetched in partition_data.batches:
+        assert fetched[17:] == wire_batch[17:]  # all but the offset, the length, the leader epoch and the magic
     assert offsets(fetch(logs, store, 3)) == [(2, 3)]
     assert offsets(fetch(logs, store, 4)) == []
 
@@ -115,11 +115,11 @@ def test_embedded_and_served_records_are_one_log(store: kafkalite.Store, logs: P
     append(logs, store, sent(b"served"))
     topic.append(b"again", partition=0)
     assert [record.value for record in topic.read(0)] == [b"embedded", b"served", b"again"]
-    found = fetch(logs, store, 0)
-    assert offsets(found) == [(0, 0), (1, 1), (2, 2)]
-    columns = batch.decode(found.batches[0])[1]
+    fetched = fetch(logs, store, 0)
+    assert offsets(fetched) == [(0, 0), (1, 1), (2, 2)]
+    columns = batch.decode(fetched.batches[0])[1]
     assert (columns.keys, columns.values, list(columns.timestamps_ms)) == ([b"k"], [b"embedded"], [5])
-    assert fetch(logs, store, 0).batches[0] is found.batches[0], "it was converted once more"
+    assert fetch(logs, store, 0).batches[0] is fetched.batches[0], "it was converted once more"
 
 
 @pytest.mark.parametrize(("codec", "pack"), [(compression.GZIP, "gzip"), (compression.SNAPPY, "snappy")])
@@ -172,7 +172,9 @@ def test_each_batch_has_its_own_outcome(store: kafkalite.Store, logs: PartitionL
             ProducedBatch(state(store), 1, sent(b"f")),
         ]
     )
-    assert [one if isinstance(one, Appended) else (type(one), code_of(one)) for one in outcomes] == [
+    assert [
+        outcome if isinstance(outcome, Appended) else (type(outcome), code_of(outcome)) for outcome in outcomes
+    ] == [
         Appended(0),
         (errors.UnknownPartitionError, 3),
         (errors.CorruptRecordError, 2),
@@ -212,17 +214,22 @@ def test_a_producer_may_retry_after_a_power_cut(tmp_path: Path, monkeypatch: pyt
     with kafkalite.connect(path) as store:
         logs = PartitionLogs(engine_of(store))
         outcomes = append(logs, store, numbered(5), numbered(1), numbered(0), numbered(7), numbered(6))
-        codes = [one if isinstance(one, Appended) else one.code for one in outcomes]
+        codes = [outcome if isinstance(outcome, Appended) else outcome.code for outcome in outcomes]
         assert codes == [Appended(5), Appended(1), 45, 45, Appended(6)]
         outcomes = append(logs, store, numbered(3, epoch=1), numbered(0, epoch=1), numbered(7))
-        assert [one if isinstance(one, Appended) else one.code for one in outcomes] == [45, Appended(7), 47]
+        assert [outcome if isinstance(outcome, Appended) else outcome.code for outcome in outcomes] == [
+            45,
+            Appended(7),
+            47,
+        ]
         assert [record.value for record in store.topic("t").read(0)] == [b"%d" % n for n in (0, 1, 2, 3, 4, 5, 6, 0)]
         assert store.check().ok
 
 
 def test_the_header_of_a_batch_is_derived_from_its_records(store: kafkalite.Store, logs: PartitionLogs) -> None:
     """Sarama sends no maximum timestamp. Kafka's `LogValidator` computes it, whatever the client claims."""
-    now, day = clock.now_ms(), 86_400_000
+    now = clock.now_ms()
+    day = 86_400_000
     records = kafka_v2.pack([b"a", b"b", None], [b"a", b"b", b"c"], [0, 300, -70_000])
 
     def check(row: tuple[int, int, int]) -> None:
@@ -231,9 +238,9 @@ def test_the_header_of_a_batch_is_derived_from_its_records(store: kafkalite.Stor
         payload = compression.compress(codec, records) if codec else records
         raw = whole(seal(payload, 3, now - 300, claimed, attributes | codec, magic=MAGIC_V2), 0, -1)
         assert logs.append([ProducedBatch(state(store, topic.name), 0, raw)]) == [Appended(0)]
-        (found,) = logs.fetch([FetchRange(state(store, topic.name), 0, 0, MOST)], MOST)
-        assert isinstance(found, FetchedPartition)
-        assert (verify(found.batches[0]).max_timestamp, verify(found.batches[0]).attributes) == (now, codec)
+        (fetched,) = logs.fetch([FetchRange(state(store, topic.name), 0, 0, MOST)], MOST)
+        assert isinstance(fetched, FetchedPartition)
+        assert (verify(fetched.batches[0]).max_timestamp, verify(fetched.batches[0]).attributes) == (now, codec)
         assert logs.list_offset(state(store, topic.name), 0, now) == ListedOffset(1, now)
         store.compact()
         assert [record.key for record in topic.read()] == [b"a", b"b", b"c"]
@@ -281,8 +288,8 @@ def test_a_fetch_respects_max_bytes(store: kafkalite.Store, logs: PartitionLogs)
     assert len(fetch(logs, store, 0, 1).batches) == 1, "a client could not continue"
 
     def counts(most: int, *wanted: tuple[int, int]) -> list[int]:
-        found = logs.fetch([FetchRange(topic, partition, 0, each) for partition, each in wanted], most)
-        return [len(one.batches) for one in found if isinstance(one, FetchedPartition)]
+        outcomes = logs.fetch([FetchRange(topic, partition, 0, max_bytes) for partition, max_bytes in wanted], most)
+        return [len(outcome.batches) for outcome in outcomes if isinstance(outcome, FetchedPartition)]
 
     assert counts(MOST, (0, 2 * size), (1, size)) == [2, 1]
     assert counts(3 * size, (0, 2 * size), (1, MOST)) == [2, 1]
@@ -296,10 +303,13 @@ def test_compressed_batches_count_with_the_bytes_that_a_client_gets(
     topic = store.topic("z", partitions=2, compression_type="zstd")
     for partition in (0, 1, 0, 1, 0, 1):
         topic.append(bytes(10_000), partition=partition)
-    wanted = [FetchRange(state(store, "z"), partition, 0, 25_000) for partition in (0, 1)]
-    found = logs.fetch(wanted, 35_000)
-    assert [offsets(one) for one in found if isinstance(one, FetchedPartition)] == [[(0, 1)], [(0, 0)]]
-    (first, second) = logs.fetch([one._replace(max_bytes=5_000) for one in wanted], MOST)
+    ranges = [FetchRange(state(store, "z"), partition, 0, 25_000) for partition in (0, 1)]
+    fetched = logs.fetch(ranges, 35_000)
+    assert [offsets(partition_data) for partition_data in fetched if isinstance(partition_data, FetchedPartition)] == [
+        [(0, 1)],
+        [(0, 0)],
+    ]
+    (first, second) = logs.fetch([fetch_range._replace(max_bytes=5_000) for fetch_range in ranges], MOST)
     assert isinstance(first, FetchedPartition)
     assert isinstance(second, FetchedPartition)
     assert (offsets(first), offsets(second)) == ([(0, 0)], [])
@@ -309,7 +319,12 @@ def test_offsets_outside_of_a_partition_are_refused(store: kafkalite.Store, logs
     append(logs, store, sent(b"a"), sent(b"b"), sent(b"c"))
     store.topic("t").delete_records(before={0: 2})
     outcomes = logs.fetch([FetchRange(state(store), 0, offset, MOST) for offset in (1, 2, 3, 4)], MOST)
-    assert [offsets(one) if isinstance(one, FetchedPartition) else one.code for one in outcomes] == [1, [(2, 2)], [], 1]
+    assert [offsets(outcome) if isinstance(outcome, FetchedPartition) else outcome.code for outcome in outcomes] == [
+        1,
+        [(2, 2)],
+        [],
+        1,
+    ]
     (unknown,) = logs.fetch([FetchRange(state(store), 9, 0, MOST)], MOST)
     assert isinstance(unknown, errors.UnknownPartitionError)
 
@@ -319,8 +334,8 @@ def test_what_is_not_published_is_not_fetched(store: kafkalite.Store, logs: Part
     topic = state(store)
     later = Append(topic.log_id(0), from_client(sent(b"b")), topic)
     engine_of(store).commit(Operation([later]), waits=False)
-    found = fetch(logs, store, 0)
-    assert (offsets(found), found.high_watermark) == ([(0, 0)], 1)
+    fetched = fetch(logs, store, 0)
+    assert (offsets(fetched), fetched.high_watermark) == ([(0, 0)], 1)
     store.flush()
     assert fetch(logs, store, 0).high_watermark == 2
 
@@ -330,9 +345,9 @@ def test_a_committed_fetch_ends_before_an_open_transaction(store: kafkalite.Stor
     first, second = (Wire(engine, v2_batches.encode, producer) for producer in (7, 8))
 
     def fetched(offset: int = 0) -> tuple[list[tuple[int, int]], int, list[tuple[int, int]]]:
-        (found,) = logs.fetch([FetchRange(topic, 0, offset, MOST)], MOST, reads_committed=True)
-        assert isinstance(found, FetchedPartition)
-        return offsets(found), found.last_stable_offset, list(found.aborted)
+        (partition_data,) = logs.fetch([FetchRange(topic, 0, offset, MOST)], MOST, reads_committed=True)
+        assert isinstance(partition_data, FetchedPartition)
+        return offsets(partition_data), partition_data.last_stable_offset, list(partition_data.aborted)
 
     append(logs, store, sent(b"plain"))
     first.send(b"a", b"b")
@@ -357,7 +372,7 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
     store = open_store(tmp_path / "s.klite")
     topic = store.topic("t", cleanup_policy="compact")
     logs, client = PartitionLogs(engine_of(store)), Wire(engine_of(store), v2_batches.encode, 7)
-    wanted = [FetchRange(state(store), 0, 0, MOST)]
+    ranges = [FetchRange(state(store), 0, 0, MOST)]
     topic.append(b"plain", key=b"a")
     client.send(b"committed")
     client.end(control.COMMIT)
@@ -372,12 +387,12 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
         return is_committed(reader, header)
 
     monkeypatch.setattr(log_reader.LogReader, "is_committed", meanwhile)
-    (found,) = logs.fetch(wanted, MOST, reads_committed=True)
-    assert isinstance(found, FetchedPartition)
-    assert (offsets(found), found.aborted) == ([(0, 0)], [])
-    (found,) = logs.fetch(wanted, MOST, reads_committed=True)
-    assert isinstance(found, FetchedPartition)
-    assert (offsets(found), found.aborted) == ([(0, 0), (1, 1), (2, 3), (4, 4), (5, 5)], [(7, 4)])
+    (fetched,) = logs.fetch(ranges, MOST, reads_committed=True)
+    assert isinstance(fetched, FetchedPartition)
+    assert (offsets(fetched), fetched.aborted) == ([(0, 0)], [])
+    (fetched,) = logs.fetch(ranges, MOST, reads_committed=True)
+    assert isinstance(fetched, FetchedPartition)
+    assert (offsets(fetched), fetched.aborted) == ([(0, 0), (1, 1), (2, 3), (4, 4), (5, 5)], [(7, 4)])
 
 
 def test_damage_ends_a_fetch_and_is_an_error_at_its_place(tmp_path: Path) -> None:
@@ -401,8 +416,8 @@ def test_offsets_by_time(store: kafkalite.Store, logs: PartitionLogs) -> None:
     store.topic("t").append(b"d", partition=0, timestamp_ms=2_000)
     store.topic("t").append(b"e", partition=0, timestamp_ms=1_500)
     asked = (EARLIEST, LATEST, MAX_TIMESTAMP, 0, 1_001, 1_050, 1_051, 2_001)
-    found = [logs.list_offset(topic, 0, stamp) for stamp in asked]
-    assert found == [(0, -1), (5, -1), (3, 2_000), (0, 1_000), (1, 1_050), (1, 1_050), (3, 2_000), (-1, -1)]
+    listed = [logs.list_offset(topic, 0, stamp) for stamp in asked]
+    assert listed == [(0, -1), (5, -1), (3, 2_000), (0, 1_000), (1, 1_050), (1, 1_050), (3, 2_000), (-1, -1)]
 
 
 @pytest.mark.usefixtures("regular_first_segment")

@@ -34,8 +34,8 @@ def stored(store: kafkalite.Store, name: str = "t") -> list[int]:
 
 
 def codes(store: kafkalite.Store, logs: PartitionLogs, *batches: bytes, name: str = "t") -> list[int | None]:
-    outcomes = logs.append([ProducedBatch(engine_of(store).topic(name), 0, one) for one in batches])
-    return [0 if isinstance(one, Appended) else code_of(one) for one in outcomes]
+    outcomes = logs.append([ProducedBatch(engine_of(store).topic(name), 0, data) for data in batches])
+    return [0 if isinstance(outcome, Appended) else code_of(outcome) for outcome in outcomes]
 
 
 @contextlib.contextmanager
@@ -52,8 +52,10 @@ def test_a_first_batch_that_is_split_keeps_its_place(store: kafkalite.Store, cli
     """What Java's producer does with a batch that is too large, while the next one is in flight."""
     store.topic("t", max_message_bytes=10_000)
     batches = [(0, 16), (16, 4), (0, 8), (8, 8), (16, 4)]
-    found = [produce(client, "t", numbered(*one, size=1000)).error_code for one in batches]
-    assert found == [10, OUT_OF_ORDER, 0, 0, 0]
+    error_codes = [
+        produce(client, "t", numbered(*sequence_and_count, size=1000)).error_code for sequence_and_count in batches
+    ]
+    assert error_codes == [10, OUT_OF_ORDER, 0, 0, 0]
     assert stored(store) == list(range(20))
 
 
@@ -78,8 +80,8 @@ def test_no_batch_overtakes_one_that_the_request_handler_refused(
     def check(refuse: Callable[[str], None]) -> None:
         name = refuse.__name__
         refuse(name)
-        found = [produce(client, name, numbered(sequence)).error_code for sequence in (1, 0, 1)]
-        assert found == [3 if refuse is unknown_topic else OUT_OF_ORDER, 0, 0]
+        error_codes = [produce(client, name, numbered(sequence)).error_code for sequence in (1, 0, 1)]
+        assert error_codes == [3 if refuse is unknown_topic else OUT_OF_ORDER, 0, 0]
         assert stored(store, name) == [0, 1]
 
     check_each([unknown_topic, invalid_acks, forbidden], check)
@@ -101,10 +103,10 @@ def test_no_batch_overtakes_an_invalid_one(store: kafkalite.Store) -> None:
         store.topic(name, cleanup_policy="compact", max_message_bytes=4 << 20)
         first, second = numbered(0, keys=[b"a"]), numbered(1, keys=[b"b"])
         if is_one_commit:
-            found = codes(store, logs, refused[kind], second, name=name)
+            error_codes = codes(store, logs, refused[kind], second, name=name)
         else:
-            found = codes(store, logs, refused[kind], name=name) + codes(store, logs, second, name=name)
-        assert (bool(found[0]), found[1]) == (True, OUT_OF_ORDER)
+            error_codes = codes(store, logs, refused[kind], name=name) + codes(store, logs, second, name=name)
+        assert (bool(error_codes[0]), error_codes[1]) == (True, OUT_OF_ORDER)
         assert codes(store, logs, first, second, name=name) == [0, 0]
         assert stored(store, name) == [0, 1]
 

@@ -1,4 +1,4 @@
-"""Who may use the reserve of a full store, on a file and through a server."""
+"""Which writes may use the reserved space of a full store, locally and through a server."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -61,7 +61,7 @@ def test_the_server_verifies_the_mark_of_a_dead_letter(store: kafkalite.Store, m
         begin: Callable[[], Any], offset: int, value: bytes = VALUE, count: int = 1, is_marked: bool = True
     ) -> None:
         monkeypatch.setattr(commit, "CommitData", lambda **all_: CommitData(**all_ | {"is_dead_letter": is_marked}))
-        assert [one.offset for one in group.poll(max_records=1, timeout=60)] == [1]
+        assert [record.offset for record in group.poll(max_records=1, timeout=60)] == [1]
         try:
             with begin() as transaction:
                 for _ in range(count):

@@ -1,4 +1,4 @@
-"""Transactions of Kafka clients, in both versions of the protocol, beside embedded readers and producers."""
+"""Transactions of Kafka clients, in both protocol versions, alongside embedded readers and producers."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -46,8 +46,8 @@ INVALID_REGULAR_EXPRESSION = 128
 
 @pytest.fixture(params=[1, 2], ids=["first", "second"])
 def version(request: pytest.FixtureRequest) -> int:
-    found: int = request.param
-    return found
+    protocol_version: int = request.param
+    return protocol_version
 
 
 @pytest.fixture
@@ -61,8 +61,8 @@ def embedded(topic: Any) -> list[bytes]:
 
 
 def committed_end(client: WireClient) -> int:
-    wanted = ListOffsetsPartition(partition_index=0, timestamp=LATEST)
-    topics = [ListOffsetsTopic(name="out", partitions=[wanted])]
+    request_partition = ListOffsetsPartition(partition_index=0, timestamp=LATEST)
+    topics = [ListOffsetsTopic(name="out", partitions=[request_partition])]
     request = ListOffsetsRequest(replica_id=-1, isolation_level=READ_COMMITTED, topics=topics)
     return int(client.call(LIST_OFFSETS, request).topics[0].partitions[0].offset)
 
@@ -71,9 +71,9 @@ def committed_offset(client: WireClient, group: str = "g") -> tuple[int, int]:
     """The offset and the code that a consumer gets which waits for open transactions."""
     topics = [OffsetFetchRequestTopic(name="in", partition_indexes=[0])]
     groups = [OffsetFetchRequestGroup(group_id=group, topics=topics)]
-    found = client.call(OFFSET_FETCH, OffsetFetchRequest(groups=groups, require_stable=True), 9)
-    one = found.groups[0].topics[0].partitions[0]
-    return one.committed_offset, one.error_code
+    response = client.call(OFFSET_FETCH, OffsetFetchRequest(groups=groups, require_stable=True), 9)
+    partition = response.groups[0].topics[0].partitions[0]
+    return partition.committed_offset, partition.error_code
 
 
 def test_readers_see_a_transaction_when_it_commits(client: WireClient, topic: Any, version: int) -> None:
@@ -81,14 +81,14 @@ def test_readers_see_a_transaction_when_it_commits(client: WireClient, topic: An
     assert producer.send(b"a", b"b") == 0
     topic.append(b"plain")
     assert embedded(topic) == []
-    found = fetch(client, "out", 0, isolation_level=READ_COMMITTED)
-    assert (list(found.records or ()), found.last_stable_offset, found.high_watermark) == ([b""], 0, 3)
+    fetched = fetch(client, "out", 0, isolation_level=READ_COMMITTED)
+    assert (list(fetched.records or ()), fetched.last_stable_offset, fetched.high_watermark) == ([b""], 0, 3)
     assert any(fetch(client, "out", 0).records or ()), "uncommitted records are read as they come"
     assert committed_end(client) == 0
     assert producer.end(commit=True) == 0
     assert embedded(topic) == [b"a", b"b", b"plain"]
-    found = fetch(client, "out", 0, isolation_level=READ_COMMITTED)
-    assert (found.last_stable_offset, found.aborted_transactions) == (4, ())
+    fetched = fetch(client, "out", 0, isolation_level=READ_COMMITTED)
+    assert (fetched.last_stable_offset, fetched.aborted_transactions) == (4, ())
     assert committed_end(client) == 4
 
 
@@ -113,8 +113,8 @@ def test_nobody_reads_an_aborted_transaction(client: WireClient, topic: Any, ver
         assert producer.send(value) == 0
         assert producer.end(commit=commit) == 0
     assert embedded(topic) == [b"b"]
-    found = fetch(client, "out", 0, isolation_level=READ_COMMITTED)
-    assert [(one.producer_id, one.first_offset) for one in found.aborted_transactions or ()] == [
+    fetched = fetch(client, "out", 0, isolation_level=READ_COMMITTED)
+    assert [(aborted.producer_id, aborted.first_offset) for aborted in fetched.aborted_transactions or ()] == [
         (producer.id, 0),
         (producer.id, 4),
     ]
@@ -282,9 +282,9 @@ def test_no_pattern_of_ids_stops_the_server(client: WireClient) -> None:
     exponential = ["(a+)+b", "(a|a)" * 40 + "b", "(?:a*)*b", "x" * 1001]
     refused = ["[", "a{1001}", "(?#[)((.*)*)*!(?#])", "(?=a)a*", r"\pL" * 101, "(.{100}){100}", ".{1000}" * 100]
     for pattern in exponential + refused:
-        found = client.call(LIST_TRANSACTIONS, ListTransactionsRequest(transactional_id_pattern=pattern))
+        response = client.call(LIST_TRANSACTIONS, ListTransactionsRequest(transactional_id_pattern=pattern))
         code = INVALID_REGULAR_EXPRESSION if pattern in refused else 0
-        assert (found.error_code, found.transaction_states) == (code, ()), pattern
+        assert (response.error_code, response.transaction_states) == (code, ()), pattern
 
 
 def test_tools_see_open_transactions(client: WireClient, topic: Any) -> None:
@@ -294,18 +294,18 @@ def test_tools_see_open_transactions(client: WireClient, topic: Any) -> None:
     Producer(client, 2, "other")
 
     def names(**filters: Any) -> list[str]:
-        found = client.call(LIST_TRANSACTIONS, ListTransactionsRequest(**filters))
-        return sorted(one.transactional_id for one in found.transaction_states)
+        response = client.call(LIST_TRANSACTIONS, ListTransactionsRequest(**filters))
+        return sorted(transaction.transactional_id for transaction in response.transaction_states)
 
     assert names() == ["other", "t"]
     assert names(state_filters=["Ongoing"]) == names(producer_id_filters=[producer.id]) == ["t"]
     assert names(transactional_id_pattern="o.*") == names(transactional_id_pattern=r"[(+]|.*th.*|\(+") == ["other"]
     assert names(duration_filter=TIMEOUT_MS) == ["other"], "as in Kafka, an id without a transaction started at -1"
-    found, missing = client.call(
+    described, missing = client.call(
         DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest(transactional_ids=["t", "missing"])
     ).transaction_states
-    assert (found.transaction_state, found.producer_id, missing.error_code) == ("Ongoing", producer.id, 105)
-    assert [(one.topic, one.partitions) for one in found.topics] == [("out", (0,))]
+    assert (described.transaction_state, described.producer_id, missing.error_code) == ("Ongoing", producer.id, 105)
+    assert [(entry.topic, entry.partitions) for entry in described.topics] == [("out", (0,))]
     request = DescribeProducersRequest(topics=[TopicRequest(name="out", partition_indexes=[0])])
     (active,) = client.call(DESCRIBE_PRODUCERS, request).topics[0].partitions[0].active_producers
     assert (active.producer_id, active.current_txn_start_offset) == (producer.id, 1)
@@ -321,7 +321,7 @@ def test_a_rebuilt_index_has_the_producers_state_from_its_markers(path: Path, ve
         store.topic("out")
         with serve(store, port=0) as server, WireClient(server.host, server.port) as client:
             ended, fenced, ongoing = (Producer(client, version, name) for name in "abc")
-            assert [one.send(b"x") for one in (ended, fenced, ongoing)] == [0, 0, 0]
+            assert [producer.send(b"x") for producer in (ended, fenced, ongoing)] == [0, 0, 0]
             assert (ended.end(commit=True), fenced.claim()) == (0, 0)
         if is_cleaned:
             for _ in range(15):
@@ -329,8 +329,8 @@ def test_a_rebuilt_index_has_the_producers_state_from_its_markers(path: Path, ve
             store.delete_topic("gone")
             store.compact()
         before, index_path = producers(store), engine_of(store).place.index
-    states = [before[one.id] for one in (ended, fenced, ongoing)]
-    assert [(one.epoch, one.is_in_transaction) for one in states] == [(version - 1, False), (1, False), (0, True)]
+    states = [before[producer.id] for producer in (ended, fenced, ongoing)]
+    assert [(state.epoch, state.is_in_transaction) for state in states] == [(version - 1, False), (1, False), (0, True)]
     index_path.unlink()
     with kafkalite.connect(path) as store:
         assert producers(store) == before
@@ -349,8 +349,8 @@ def test_an_embedded_reader_waits_from_the_first_record_of_a_transaction(client:
 def test_the_last_stable_offset_is_not_before_the_log_start(client: WireClient, topic: Any) -> None:
     assert Producer(client, 1).send(b"a", b"b", b"c") == 0
     topic.delete_records({0: 2})
-    found = fetch(client, "out", 2, isolation_level=READ_COMMITTED)
-    assert (found.last_stable_offset, committed_end(client)) == (2, 2)
+    fetched = fetch(client, "out", 2, isolation_level=READ_COMMITTED)
+    assert (fetched.last_stable_offset, committed_end(client)) == (2, 2)
 
 
 def test_a_transaction_that_begins_after_unpublished_records_does_not_show_them(
@@ -372,7 +372,7 @@ def test_an_id_is_forgotten_after_a_week_unless_its_transaction_is_open(
     now[0] += 8 * 86_400_000
     assert busy.send(b"0") == 0
     store.compact()
-    assert engine_of(store).read(lambda snapshot: [one.name for one in transactional_ids(snapshot)]) == ["busy"]
+    assert engine_of(store).read(lambda snapshot: [entry.name for entry in transactional_ids(snapshot)]) == ["busy"]
     assert idle.send(b"1") == UNKNOWN_ID
     assert idle.claim() == 0
     assert idle.send(b"2") == 0

@@ -42,9 +42,9 @@ class Producer:
 
     def claim(self, timeout_ms: int = TIMEOUT_MS, **claimed: int) -> int:
         request = InitProducerIdRequest(transactional_id=self.name, transaction_timeout_ms=timeout_ms, **claimed)
-        found = self._client.call(INIT_PRODUCER_ID, request)
-        self.id, self.epoch = found.producer_id, found.producer_epoch
-        return int(found.error_code)
+        response = self._client.call(INIT_PRODUCER_ID, request)
+        self.id, self.epoch = response.producer_id, response.producer_epoch
+        return int(response.error_code)
 
     def add(self, topic: str = "out") -> int:
         """AddPartitionsToTxn, which only the first version needs."""
@@ -78,8 +78,8 @@ class Producer:
         return int(self._call(TXN_OFFSET_COMMIT, request, 4).topics[0].partitions[0].error_code)
 
     def end(self, *, commit: bool) -> int:
-        found = self._call(END_TXN, EndTxnRequest(committed=commit, **self._ids), 4)
-        if self._is_new and not found.error_code:
-            self.id, self.epoch = found.producer_id, found.producer_epoch
+        response = self._call(END_TXN, EndTxnRequest(committed=commit, **self._ids), 4)
+        if self._is_new and not response.error_code:
+            self.id, self.epoch = response.producer_id, response.producer_epoch
             self._sequences.clear()
-        return int(found.error_code)
+        return int(response.error_code)

@@ -21,8 +21,8 @@ FAILED = 58
 
 
 def authenticate(client: WireClient, message: bytes) -> SaslAuthenticateResponse:
-    found: SaslAuthenticateResponse = client.call(SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message))
-    return found
+    response: SaslAuthenticateResponse = client.call(SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message))
+    return response
 
 
 def log_in(client: WireClient, mechanism: str, name: str, password: str) -> int:
@@ -55,8 +55,8 @@ def issue(tmp_path: Path) -> Callable[..., Path]:
     """Writes a certificate and its key into one file."""
 
     def issue(name: str, **settings: Any) -> Path:
-        found = CA.issue_cert("localhost", **settings)
-        found.private_key_and_cert_chain_pem.write_to_path(str(tmp_path / name))
+        issued = CA.issue_cert("localhost", **settings)
+        issued.private_key_and_cert_chain_pem.write_to_path(str(tmp_path / name))
         return tmp_path / name
 
     return issue

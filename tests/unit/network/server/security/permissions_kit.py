@@ -25,7 +25,11 @@ LISTS: Final = ("coordinator_keys", "subscribed_topic_names", "resource_types")
 def request_of(kind: type[Struct], version: int, topic_id: bytes) -> Struct:
     """A request about the topic `t`, the group `g` and the transactional id `x`."""
     return kind(
-        **{one.name: value_of(one, one.type, version, topic_id) for one in fields_of(kind) if version in one.versions}
+        **{
+            field.name: value_of(field, field.type, version, topic_id)
+            for field in fields_of(kind)
+            if version in field.versions
+        }
     )
 
 
@@ -49,10 +53,10 @@ def value_of(field: FieldSpec, kind: Any, version: int, topic_id: bytes) -> Any:
 def codes(message: Any) -> set[int]:
     """All error codes in a response."""
     if isinstance(message, (list, tuple)):
-        return {code for one in message for code in codes(one)}
+        return {code for element in message for code in codes(element)}
     if not isinstance(message, Struct):
         return set()
-    fields = {one.name: getattr(message, one.name) for one in fields_of(type(message))}
+    fields = {field.name: getattr(message, field.name) for field in fields_of(type(message))}
     own = {
         value for name, value in fields.items() if name.endswith("error_code") and not name.startswith("topic_config")
     }

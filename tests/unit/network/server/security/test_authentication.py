@@ -94,8 +94,8 @@ def test_after_the_first_version_of_the_handshake_messages_have_no_header(
 def test_only_api_versions_is_allowed_before_authentication(client: WireClient) -> None:
     asked = ApiVersionsRequest(client_software_name="test", client_software_version="1")
     assert client.call(API_VERSIONS, asked).error_code == 0
-    found = client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="GSSAPI"))
-    assert (found.error_code, found.mechanisms) == (33, ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"))
+    response = client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="GSSAPI"))
+    assert (response.error_code, response.mechanisms) == (33, ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"))
     client.send(METADATA, MetadataRequest(topics=None))
     assert is_closed(client)
 
@@ -170,18 +170,20 @@ def test_scram_shows_an_unknown_name_as_it_shows_a_user(store: kafkalite.Store) 
     """Java's tools make salts of base 36, and 4096 iterations. Each mechanism has its own salt."""
     salts = {"SCRAM-SHA-256": b"abc123" * 4 + b"z", "SCRAM-SHA-512": b"xyz789" * 4 + b"a"}
     users.change_user(
-        engine_of(store), "alice", {one: users.derive_credential(b"x", one, salts[one], 4096) for one in salts}
+        engine_of(store),
+        "alice",
+        {mechanism: users.derive_credential(b"x", mechanism, salts[mechanism], 4096) for mechanism in salts},
     )
 
     def shown(name: str) -> list[tuple[bytes, bytes]]:
-        found = []
+        challenges = []
         with kafkalite.serve(store, port=0) as server:
             for mechanism in salts:
                 with WireClient(server.host, server.port) as client:
                     client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism))
                     _, salt, iterations = authenticate(client, f"n,,n={name},r=abc".encode()).auth_bytes.split(b",")
-                    found.append((base64.b64decode(salt[2:]), iterations))
-        return found
+                    challenges.append((base64.b64decode(salt[2:]), iterations))
+        return challenges
 
     unknown = shown("bob")
     assert shown("alice") == [(salt, b"i=4096") for salt in salts.values()]
@@ -195,8 +197,8 @@ def test_a_login_does_not_stop_the_server_while_the_index_is_copied(
 ) -> None:
     ask = ApiVersionsRequest(client_software_name="test", client_software_version="1")
     with WireClient(guarded.host, guarded.port) as client, WireClient(guarded.host, guarded.port) as other:
-        for one in (client, other):
-            one.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="PLAIN"))
+        for wire_client in (client, other):
+            wire_client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="PLAIN"))
         with engine_of(store).index.reading, WireClient(guarded.host, guarded.port):  # as during a backup
             client.send(SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=f"\0alice\0{PASSWORD}".encode()))
             for _ in range(3):
@@ -240,8 +242,8 @@ def test_plain_needs_tls_or_loopback(
         with WireClient(server.host, server.port) as client:
             if has_tls:
                 client.socket = trusting().wrap_socket(client.socket, server_hostname="localhost")
-            found = client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="PLAIN"))
-        assert (found.error_code, "PLAIN" in found.mechanisms) == ((0, True) if has_tls else (33, False))
+            response = client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="PLAIN"))
+        assert (response.error_code, "PLAIN" in response.mechanisms) == ((0, True) if has_tls else (33, False))
 
 
 def trusting() -> ssl.SSLContext:

@@ -47,8 +47,10 @@ def test_without_rules_all_is_allowed_and_with_rules_nothing_else() -> None:
 )
 def test_some_operations_imply_others_when_they_are_allowed_not_when_denied(operation: str, implied: set[str]) -> None:
     every = {"READ", "WRITE", "CREATE", "DELETE", "ALTER", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER_CONFIGS"}
-    assert {one for one in every if allows([acl(operation)], one)} == implied
-    denied = {one for one in every if not allows([acl("ALL"), acl(operation, permission="DENY")], one)}
+    assert {requested for requested in every if allows([acl(operation)], requested)} == implied
+    denied = {
+        requested for requested in every if not allows([acl("ALL"), acl(operation, permission="DENY")], requested)
+    }
     assert denied == (every if operation == "ALL" else {operation})
 
 
@@ -65,7 +67,9 @@ def test_some_operations_imply_others_when_they_are_allowed_not_when_denied(oper
     ],
 )
 def test_names_patterns_principals_and_hosts(name: str, fields: dict[str, Any], expected: set[str]) -> None:
-    assert {one for one in ("orders", "orders-eu", "users") if allows([acl(name=name, **fields)], name=one)} == expected
+    assert {
+        topic for topic in ("orders", "orders-eu", "users") if allows([acl(name=name, **fields)], name=topic)
+    } == expected
 
 
 def test_deny_takes_precedence_in_any_order() -> None:
@@ -124,12 +128,12 @@ def test_only_a_change_of_acls_makes_the_server_read_them_again(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.admin.add_acls(acl())
-    found = Authorizer(engine_of(store), "")
+    store_authorizer = Authorizer(engine_of(store), "")
     monkeypatch.setattr(authorizer, "read_acls", lambda _: pytest.fail("the ACLs are read again"))
     store.topic("orders")
     alter_quotas(engine_of(store), (("user", "bob"),), {"producer_byte_rate": 1.0})
-    assert found.rules().quotas
-    assert found.rules().allows(BOB, "READ", "TOPIC", "orders")
+    assert store_authorizer.rules().quotas
+    assert store_authorizer.rules().allows(BOB, "READ", "TOPIC", "orders")
     monkeypatch.undo()
     for change, expected in (
         (lambda: store.admin.delete_acls(acl()), False),
@@ -138,4 +142,4 @@ def test_only_a_change_of_acls_makes_the_server_read_them_again(
         (lambda: store.admin.add_acls(acl()), True),
     ):
         change()
-        assert found.rules().allows(BOB, "READ", "TOPIC", "orders") == expected
+        assert store_authorizer.rules().allows(BOB, "READ", "TOPIC", "orders") == expected

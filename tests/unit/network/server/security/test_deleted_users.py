@@ -1,4 +1,4 @@
-"""A deleted user's connections end at once, as after Redis's ACL DELUSER. Apache Kafka keeps them."""
+"""A deleted user's connections are closed immediately, as after Redis's ACL DELUSER. Apache Kafka keeps them open."""
 
 from collections.abc import Iterator
 from typing import Any

@@ -1,4 +1,4 @@
-"""Every API that is served checks its permissions. Each request is made from its table, so a new API is tested too."""
+"""Every supported API checks permissions. Requests are generated from the protocol tables, so new APIs are covered."""
 
 import re
 from collections.abc import Iterator
@@ -71,9 +71,9 @@ def test_a_request_is_refused_exactly_when_it_lacks_its_permissions(
     version = api.last
     request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
     store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
-    found = codes(client.call(api, request, version))
-    assert found & refusals or key in LEAVES_OUT
-    assert found <= refusals | {0}
+    error_codes = codes(client.call(api, request, version))
+    assert error_codes & refusals or key in LEAVES_OUT
+    assert error_codes <= refusals | {0}
     store.admin.add_acls(*(granted(operation, kind) for kind, operation in ENDPOINTS[key].permissions.items()))
     if api is COMMIT:  # for its expectation and its offset
         store.admin.add_acls(granted("READ", "TOPIC"))
@@ -111,7 +111,7 @@ def test_a_request_about_several_resources_needs_all_its_permissions(
     request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
     rights = [granted(operation, kind) for kind, operation in ENDPOINTS[api.key].permissions.items()]
     for missing in rights:
-        store.admin.add_acls(*(one for one in rights if one != missing))
+        store.admin.add_acls(*(right for right in rights if right != missing))
         assert AUTHORIZATION_ERRORS[missing.resource_type] in codes(client.call(api, request, version))
         store.admin.delete_acls(*store.admin.acls())
 
@@ -124,12 +124,12 @@ def test_no_response_depends_on_resources_that_the_client_may_not_see(
     store.delete_topic("t")
 
     def responses() -> dict[str, Any]:
-        found = {}
+        by_request = {}
         for api in (APIS[key] for key in sorted(ENDPOINTS) if ENDPOINTS[key].permissions):
             for version in {api.first, min(api.last, api.last)}:
                 request = request_of(api.request, version, NO_UUID)
-                found[f"{api.request.__name__} {version}"] = client.call(api, request, version)
-        return found
+                by_request[f"{api.request.__name__} {version}"] = client.call(api, request, version)
+        return by_request
 
     before = responses()
     store.topic("t").append(b"1")
@@ -149,8 +149,8 @@ def test_a_group_does_not_reveal_its_topics(store: kafkalite.Store, client: Wire
         store.share_group("s", ["secret"]) as worker,
     ):
         store.delete_topic("secret-to-go")
-        for one in (member, worker):
-            one.poll(timeout=0)
+        for consumer in (member, worker):
+            consumer.poll(timeout=0)
         groups = ["g", "waiting", "s"]
         for api, request in [
             (DESCRIBE_GROUPS, DescribeGroupsRequest(groups=groups)),
@@ -169,7 +169,7 @@ def test_a_group_does_not_reveal_its_topics(store: kafkalite.Store, client: Wire
 def test_a_refusal_does_not_reveal_the_name_of_a_topic(store: kafkalite.Store, client: WireClient) -> None:
     topic_id = store.topic("secret")._state.topic_id
     store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
-    wanted = DeleteTopicsRequest(topics=[DeleteTopicState(name=None, topic_id=topic_id)], timeout_ms=1000)
-    (outcome,) = client.call(DELETE_TOPICS, wanted).responses
+    request = DeleteTopicsRequest(topics=[DeleteTopicState(name=None, topic_id=topic_id)], timeout_ms=1000)
+    (outcome,) = client.call(DELETE_TOPICS, request).responses
     assert (outcome.error_code, outcome.name) == (AUTHORIZATION_ERRORS["TOPIC"], None)
     assert "secret" not in outcome.error_message

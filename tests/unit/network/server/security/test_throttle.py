@@ -1,4 +1,4 @@
-"""Quotas: who has which, and how long a client has to wait."""
+"""Client quotas: which quota applies to a client, and how long the client is throttled."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -34,7 +34,8 @@ from kafkalite.system import clock, disk
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import BY_NAME, fetch_request, produce_request, sent
 
-USER, CLIENT = "user", "client-id"
+USER = "user"
+CLIENT = "client-id"
 RATE = 10_000.0
 INVALID_REQUEST = 42
 
@@ -55,9 +56,9 @@ class Simulated:
 
 @pytest.fixture
 def simulated(monkeypatch: pytest.MonkeyPatch) -> Simulated:
-    found = Simulated()
-    monkeypatch.setattr(clock, "boot_ms", lambda: found.seconds * 1000)
-    return found
+    simulation = Simulated()
+    monkeypatch.setattr(clock, "boot_ms", lambda: simulation.seconds * 1000)
+    return simulation
 
 
 def test_a_quota_allows_only_a_short_burst(simulated: Simulated) -> None:
@@ -123,11 +124,11 @@ def test_a_producer_waits_on_its_connection_alone(store: kafkalite.Store, client
     alter_quotas(engine_of(store), ((CLIENT, "test"),), {PRODUCER: RATE})
     batch = sent(b"x" * 105_000)
     started = clock.boot_ms()
-    found = client.call(PRODUCE, produce_request("t", batch), BY_NAME)
-    assert found.responses[0].partition_responses[0].error_code == 0
-    assert 500 <= found.throttle_time_ms < 600
+    response = client.call(PRODUCE, produce_request("t", batch), BY_NAME)
+    assert response.responses[0].partition_responses[0].error_code == 0
+    assert 500 <= response.throttle_time_ms < 600
     client.call(API_VERSIONS, ApiVersionsRequest())
-    assert clock.boot_ms() - started >= found.throttle_time_ms
+    assert clock.boot_ms() - started >= response.throttle_time_ms
 
 
 def test_a_consumer_gets_no_more_at_once_than_its_quota_allows(
@@ -162,8 +163,8 @@ def altered(client: WireClient, entity: dict[str, str | None], **rates: float | 
     parts = [EntityData(entity_type=kind, entity_name=name) for kind, name in entity.items()]
     entry = AlteredEntry(entity=parts, ops=ops)
     request = AlterClientQuotasRequest(entries=[entry], validate_only=False)
-    (found,) = client.call(ALTER_CLIENT_QUOTAS, request).entries
-    return found.error_code, found.error_message
+    (result,) = client.call(ALTER_CLIENT_QUOTAS, request).entries
+    return result.error_code, result.error_message
 
 
 def test_quotas_are_set_found_and_removed(store: kafkalite.Store, client: WireClient) -> None:
@@ -215,8 +216,8 @@ def test_commits_and_lookups_count_against_quotas(store: kafkalite.Store, client
     topic = store.topic("t", key_index=True)
     topic.append(bytes(105_000), key=b"k")
     alter_quotas(engine_of(store), ((CLIENT, "test"),), {PRODUCER: RATE, CONSUMER: RATE})
-    found = client.call(LOOKUP, LookupRequest(name="t", topic_id=NO_UUID, partition=0, record_key=b"k"))
-    assert found.throttle_time_ms >= 500
+    response = client.call(LOOKUP, LookupRequest(name="t", topic_id=NO_UUID, partition=0, record_key=b"k"))
+    assert response.throttle_time_ms >= 500
     records = envelope.to_bytes(native.encode_one(bytes(105_000), b"k", 0, None, 0, 0))
     batch = CommitBatch(name="t", topic_id=NO_UUID, log_id=topic._state.log_id(0), partition_count=1, records=records)
     stored = client.call(COMMIT, CommitRequest(commits=[CommitData(producer_id=1, producer_epoch=0, batches=[batch])]))

@@ -1,4 +1,4 @@
-"""TLS: certificates and keys that the server takes, and why it refuses others."""
+"""TLS: the certificates and keys that the server accepts, and its errors for the others."""
 
 import gc
 import ssl
