@@ -1,4 +1,4 @@
-"""What all commands share: errors as lines, exit statuses, help."""
+"""Behavior that all commands share: one-line errors, exit statuses and help."""
 
 import re
 import shlex
@@ -147,15 +147,19 @@ def test_no_option_is_broken_or_cut_at_80_columns(names: tuple[str, ...]) -> Non
     output = CliRunner().invoke(cli, [*names, "--help"], env={"COLUMNS": "80"}).output
     assert max(map(len, output.splitlines())) == 80
     first_column = " ".join(re.findall(r"(?m)^│ (\S.*?)  ", output))
-    options = [each for each in ALL[names].params if isinstance(each, click.Option) and not each.hidden]
+    options = [
+        parameter for parameter in ALL[names].params if isinstance(parameter, click.Option) and not parameter.hidden
+    ]
     expected = {name for option in options for name in (*option.opts, *option.secondary_opts)}
-    expected |= {name.lower() for one in options if not one.metavar for name in getattr(one.type, "choices", ())}
+    expected |= {
+        name.lower() for option in options if not option.metavar for name in getattr(option.type, "choices", ())
+    }
     assert expected <= set(re.findall(r"[\w-]+", f"{first_column} {first_column.lower()}"))
 
 
 @for_each(ALL)
 def test_every_option_has_help(names: tuple[str, ...]) -> None:
-    options = [each for each in ALL[names].params if isinstance(each, click.Option)]
+    options = [parameter for parameter in ALL[names].params if isinstance(parameter, click.Option)]
     assert [option.name for option in options if not option.help] == []
 
 
@@ -167,10 +171,15 @@ def test_examples_are_commands_that_exist_with_their_options(names: tuple[str, .
             words = shlex.split(part, comments=True)
             if words[:1] != ["kafkalite"]:
                 continue
-            subcommand = max((each for each in ALL if tuple(words[1 : len(each) + 1]) == each), key=len)
+            subcommand = max(
+                (command_path for command_path in ALL if tuple(words[1 : len(command_path) + 1]) == command_path),
+                key=len,
+            )
             known = {flag for option in ALL[subcommand].params for flag in option.opts}
-            given = {word.partition("=")[0] for word in words if re.fullmatch(r"-[a-zA-Z]|--[a-z-]+(=.*)?", word)}
-            assert given <= known
+            used_options = {
+                word.partition("=")[0] for word in words if re.fullmatch(r"-[a-zA-Z]|--[a-z-]+(=.*)?", word)
+            }
+            assert used_options <= known
 
 
 @pytest.mark.parametrize(

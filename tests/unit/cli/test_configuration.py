@@ -23,11 +23,11 @@ SECRET = "hunter2"
 
 
 def command_of(section: str) -> ServiceCommand:
-    found: Any = cli
+    command: Any = cli
     for name in section.split("."):
-        found = found.get_command(click.Context(found), name)
-    assert isinstance(found, ServiceCommand)
-    return found
+        command = command.get_command(click.Context(command), name)
+    assert isinstance(command, ServiceCommand)
+    return command
 
 
 @pytest.fixture
@@ -70,10 +70,10 @@ def test_flags_override_the_environment_which_overrides_the_file(file: Path, mon
     variables |= {"SERVICE_HOST": "10.0.0.1", "PORT_9092_TCP_ADDR": "10.0.0.1"}  # as Kubernetes sets them
     for name, value in variables.items():
         monkeypatch.setenv(f"KAFKALITE_SERVE_{name}", value)
-    found = parsed("serve", "--port", "3", "-c", "num.partitions=3")
+    parameters = parsed("serve", "--port", "3", "-c", "num.partitions=3")
     names = "store_named", "log_level", "host", "http_port", "port", "runs_sql", "insecure"
-    assert [found[name] for name in names] == ["shop.klite", "debug", "file", 2, 3, True, False]
-    assert found["settings"] == {
+    assert [parameters[name] for name in names] == ["shop.klite", "debug", "file", 2, 3, True, False]
+    assert parameters["settings"] == {
         "num.partitions": "3", "max.connections": "2", "connections.max.idle.ms": "1",
         "auto.create.topics.enable": "false",
     }  # fmt: skip
@@ -87,15 +87,19 @@ def test_arguments_and_required_and_repeated_options(file: Path, monkeypatch: py
         cluster.run = {name = "a", peers = "a=x,b=y,c=z", etcd = "http://e:2379"}
         mirror = {source = "from.klite", target = "to.klite"}
     """)
-    found = parsed("work")
-    assert (found["handler"], found["topics"], found["job_timeout"]) == ("shop:bill", ("a", "b"), 2.0)
-    assert found["backoff"].initial == 5
+    parameters = parsed("work")
+    assert (parameters["handler"], parameters["topics"], parameters["job_timeout"]) == ("shop:bill", ("a", "b"), 2.0)
+    assert parameters["backoff"].initial == 5
     monkeypatch.setenv("KAFKALITE_WORK_TOPIC", "c, d")
-    found = parsed("work", "shop:ship")
-    assert (found["store_named"], found["handler"], found["topics"]) == ("data/", "shop:ship", ("c", "d"))
+    parameters = parsed("work", "shop:ship")
+    assert (parameters["store_named"], parameters["handler"], parameters["topics"]) == (
+        "data/",
+        "shop:ship",
+        ("c", "d"),
+    )
     monkeypatch.setenv("KAFKALITE_CLUSTER_RUN_NAME", "b")
-    found = parsed("cluster.run")
-    assert (found["name"], found["peers"], found["etcd"]) == ("b", "a=x,b=y,c=z", ("http://e:2379",))
+    parameters = parsed("cluster.run")
+    assert (parameters["name"], parameters["peers"], parameters["etcd"]) == ("b", "a=x,b=y,c=z", ("http://e:2379",))
     assert parsed("mirror")["target"] == "to.klite"
 
 
@@ -103,8 +107,8 @@ def test_a_new_option_needs_no_other_change(file: Path, monkeypatch: pytest.Monk
     options = [click.Option(["--new-size", "size"], type=int), click.Option(["--new-url"])]
     file.write_text("serve.new-size = 5")
     monkeypatch.setenv("KAFKALITE_SERVE_NEW_URL", "s3://b")
-    found = ServiceCommand("serve", params=options).make_context("serve", []).params
-    assert (found["size"], found["new_url"]) == (5, "s3://b")
+    parameters = ServiceCommand("serve", params=options).make_context("serve", []).params
+    assert (parameters["size"], parameters["new_url"]) == (5, "s3://b")
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])

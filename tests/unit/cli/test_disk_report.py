@@ -1,4 +1,4 @@
-"""What uses the disk: the commands, the console and the metrics agree with each other, and with the file system."""
+"""Disk usage: the commands, the console and the metrics agree with each other and with the file system."""
 
 import dataclasses
 import json

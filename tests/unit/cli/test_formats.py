@@ -1,4 +1,4 @@
-"""The commands print and take keys and values in the formats that a topic records."""
+"""The commands print and parse keys and values in the formats that a topic records."""
 
 import json
 from pathlib import Path

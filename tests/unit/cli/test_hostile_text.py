@@ -64,7 +64,9 @@ def test_messages_previews_and_records_on_a_terminal_are_escaped(capsys: pytest.
 
 def test_nothing_bypasses_the_functions_that_escape() -> None:
     def users(pattern: str) -> set[str]:
-        return {one.name for one in ROOT.rglob("*.py") if re.search(pattern, one.read_text("utf-8"))}
+        return {
+            module_path.name for module_path in ROOT.rglob("*.py") if re.search(pattern, module_path.read_text("utf-8"))
+        }
 
     assert users(r"click\.s?echo|\.print\(|add_row\(") == {"output.py", "app.py", "completion.py"}
     assert users(r'getLogger\((?!"uvicorn)') == {"log.py"}

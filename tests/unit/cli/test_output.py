@@ -1,4 +1,4 @@
-"""Tables, fields, JSON and numbers, in a pipe. What a terminal sees: test_terminal."""
+"""Output of tables, fields, JSON and numbers to a pipe. For output to a terminal, see `test_terminal`."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Formats of records: printed, and read."""
+"""Printing and parsing records in each record format."""
 
 import pytest
 from hypothesis import given

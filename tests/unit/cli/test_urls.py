@@ -1,4 +1,4 @@
-"""Nothing that takes a path makes a local directory out of a URL."""
+"""A URL that is passed in place of a path never creates a local directory."""
 
 from collections.abc import Callable
 from pathlib import Path

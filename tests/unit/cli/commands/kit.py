@@ -21,7 +21,7 @@ def shop(tmp_path: Path) -> Path:
 def journal_file(path: Path, number: int) -> tuple[Path, int]:
     """The file that a segment lies in, and where it begins."""
     with open_journal(str(path)) as opened:
-        (start,) = [each.start for each in opened.journal.segments.extents() if each.number == number]
+        (start,) = [extent.start for extent in opened.journal.segments.extents() if extent.number == number]
     return (path, start) if path.is_file() else (path / f"{number:020d}.segment", start)
 
 
@@ -33,13 +33,13 @@ def flip(path: Path, at: int) -> None:
 
 def positions(path: Path) -> list[int]:
     with open_journal(str(path)) as opened:
-        return [found.position for found in opened.walk() if not isinstance(found, JournalDamage)]
+        return [frame.position for frame in opened.walk() if not isinstance(frame, JournalDamage)]
 
 
 def password_is(path: Path, name: str, password: str) -> bool:
     with kafkalite.connect(path) as store:
-        found = users.credentials(engine_of(store), name)
-    return found["SCRAM-SHA-256"].matches(password.encode(), "SCRAM-SHA-256")
+        credentials = users.credentials(engine_of(store), name)
+    return credentials["SCRAM-SHA-256"].matches(password.encode(), "SCRAM-SHA-256")
 
 
 HANDLERS = """

@@ -78,7 +78,7 @@ def test_an_operation_that_the_resource_does_not_know_is_refused(run: Run, order
     assert run("acl", "list", orders, "--json").stdout == ""
     run("acl", "add", orders, "bob", "--everything", "-o", "read")
     acls = map(json.loads, run("acl", "list", orders, "--json").stdout.splitlines())
-    assert [one["resource_type"] for one in acls] == ["GROUP", "TOPIC"]
+    assert [acl["resource_type"] for acl in acls] == ["GROUP", "TOPIC"]
 
 
 def test_a_store_without_acls_says_whether_users_may_do_everything(

@@ -1,4 +1,4 @@
-"""`kafkalite backup`: what it prints, and how it ends."""
+"""`kafkalite backup`: its output and exit status."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""`kafkalite bench`: what is measured is done, and printed as Kafka's tools print it. Speed is not asserted."""
+"""`kafkalite bench` does the work that it reports, and prints results as Kafka's tools do. Speed is not asserted."""
 
 import json
 import re
@@ -33,9 +33,9 @@ def test_output_matches_kafkas_tool_and_the_temporary_store_is_removed(
         "bench", subcommand, "--num-records", 300, "--durability", "none", env={"KAFKALITE_STORE": "/nowhere/x"}
     )
     assert result.exit_code == 0, result.output
-    found = LINE.fullmatch(result.stdout)
-    assert found
-    assert int(found[1]) == 300
+    summary = LINE.fullmatch(result.stdout)
+    assert summary
+    assert int(summary[1]) == 300
     assert "durability none" in result.stderr
     assert str(temporary) in result.stderr
     assert list(temporary.iterdir()) == []
@@ -49,9 +49,9 @@ def test_a_named_store_keeps_the_records(
     options: tuple[object, ...] = ("--batch", 7) if subcommand == "append" else ("-c", "linger.ms=1")
     options = (*options, "--num-records", 300, "--record-size", 33, "--partitions", partitions)
     result = run("bench", subcommand, "-s", path, "--topic", "measured", "--durability", "interval", "--json", *options)
-    found = json.loads(result.stdout)
-    assert (found["records"], found["durability"], found["store"]) == (300, "interval", str(path))
-    assert 0 < found["p50_latency_ms"] <= found["p99_latency_ms"] <= found["max_latency_ms"]
+    report = json.loads(result.stdout)
+    assert (report["records"], report["durability"], report["store"]) == (300, "interval", str(path))
+    assert 0 < report["p50_latency_ms"] <= report["p99_latency_ms"] <= report["max_latency_ms"]
     with kafkalite.connect(path, create=False) as store:
         topic = store.topic("measured")
         assert topic.partition_count == partitions
@@ -61,10 +61,10 @@ def test_a_named_store_keeps_the_records(
 
 
 def test_consume_reads_what_is_there_and_writes_only_what_is_missing(run: Run, orders: Path) -> None:
-    found = json.loads(run("bench", "consume", "-s", orders, "--topic", "orders", "--num-records", 5, "--json").stdout)
-    assert found["records"] == 5
-    found = json.loads(run("bench", "consume", "-s", orders, "--topic", "orders", "--num-records", 9, "--json").stdout)
-    assert found["records"] == 9
+    report = json.loads(run("bench", "consume", "-s", orders, "--topic", "orders", "--num-records", 5, "--json").stdout)
+    assert report["records"] == 5
+    report = json.loads(run("bench", "consume", "-s", orders, "--topic", "orders", "--num-records", 9, "--json").stdout)
+    assert report["records"] == 9
 
 
 def test_throughput_is_limited(run: Run) -> None:

@@ -24,10 +24,10 @@ def test_the_store_may_come_from_the_option_or_the_environment(run: Run, orders:
 
 def test_json_has_the_full_report(run: Run, orders: Path) -> None:
     result = run("check", orders, "--json")
-    found = json.loads(result.stdout)
-    assert found.pop("bytes") > 100
-    assert found.pop("index_rows") > 5
-    assert found == {
+    report = json.loads(result.stdout)
+    assert report.pop("bytes") > 100
+    assert report.pop("index_rows") > 5
+    assert report == {
         "store": str(orders), "ok": True, "cannot_open": None, "segments": 1, "batches": 3, "records": 7,
         "topics": 1, "logs": 3, "problems": [], "lost": [], "notes": [],
     }  # fmt: skip
@@ -39,8 +39,8 @@ def test_damage_ends_with_status_1_and_is_located(run: Run, orders: Path) -> Non
     result = run("check", orders)
     assert result.exit_code == 1
     assert "unreadable: topic 'orders', partition 0: offsets 0 to 2" in result.stdout
-    found = json.loads(run("check", orders, "--json").stdout)
-    assert (found["ok"], found["cannot_open"]) == (False, None)
+    report = json.loads(run("check", orders, "--json").stdout)
+    assert (report["ok"], report["cannot_open"]) == (False, None)
     flip(orders, at + 105)
 
 

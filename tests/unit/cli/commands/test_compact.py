@@ -1,4 +1,4 @@
-"""`kafkalite compact`: what it prints, and how it ends."""
+"""`kafkalite compact`: its output and exit status."""
 
 import json
 from pathlib import Path

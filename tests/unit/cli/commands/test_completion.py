@@ -1,4 +1,4 @@
-"""Completion: the scripts that shells load, and what the program answers them."""
+"""Shell completion: the scripts that shells load, and the completions that the program returns."""
 
 from kafkalite.cli.options import complete_topic
 from tests.unit.cli.conftest import Run

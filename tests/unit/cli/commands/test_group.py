@@ -24,7 +24,7 @@ def billed(orders: Path) -> Path:
 
 def offsets(run: Run, path: Path, name: str = "billing") -> list[int | None]:
     described = json.loads(run("group", "describe", "-s", path, name, "--json").stdout)
-    return [one["committed"] for one in described["partitions"]]
+    return [partition["committed"] for partition in described["partitions"]]
 
 
 def test_list_shows_state_members_and_lag(run: Run, billed: Path) -> None:
@@ -62,12 +62,12 @@ def test_describe_shows_members_and_assignments(run: Run, billed: Path) -> None:
     ):
         next(group.records(until="end", timeout=0))
         text = run("group", "describe", "-s", billed, "billing").stdout
-        found = json.loads(run("group", "describe", "-s", billed, "billing", "--json").stdout)
-    (member,) = found["members"]
-    assert (found["state"], found["lag"]) == ("Stable", 2)
-    assert (member["client"], member["instance"], member["epoch"]) == ("bill", "desk", found["epoch"])
+        described = json.loads(run("group", "describe", "-s", billed, "billing", "--json").stdout)
+    (member,) = described["members"]
+    assert (described["state"], described["lag"]) == ("Stable", 2)
+    assert (member["client"], member["instance"], member["epoch"]) == ("bill", "desk", described["epoch"])
     assert member["partitions"] == ["orders-0", "orders-1"]
-    assert [(one["committed"], one["end"], one["lag"], one["owner"]) for one in found["partitions"]] == [
+    assert [(row["committed"], row["end"], row["lag"], row["owner"]) for row in described["partitions"]] == [
         (3, 3, 0, member["member"]), (0, 2, 2, member["member"]),
     ]  # fmt: skip
     assert member["member"] in text
@@ -79,9 +79,14 @@ def test_describe_shows_a_share_group_with_start_offsets_and_records_in_flight(r
         group.accept(next(group.records(until="end")))
         group.poll(max_records=1)
         text = run("group", "describe", "-s", orders, "billing").stdout
-        found = json.loads(run("group", "describe", "-s", orders, "billing", "--json").stdout)
-    assert (found["type"], found["state"], found["lag"], len(found["members"])) == ("Share", "Stable", 4, 1)
-    assert sum(one["in_flight"] for one in found["partitions"]) == 1
+        described = json.loads(run("group", "describe", "-s", orders, "billing", "--json").stdout)
+    assert (described["type"], described["state"], described["lag"], len(described["members"])) == (
+        "Share",
+        "Stable",
+        4,
+        1,
+    )
+    assert sum(partition["in_flight"] for partition in described["partitions"]) == 1
     assert "TOPIC PARTITION START END LAG IN-FLIGHT DELAYED" in " ".join(text.split())
 
 
@@ -174,12 +179,14 @@ def test_lag_is_the_same_everywhere(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders) as store:
         store.admin.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 2})
         assert store.admin.groups("billing")[0].lag == 1
-        metrics = {one.name: [sample.value for sample in one.samples] for one in StoreCollector(store).collect()}
+        metrics = {
+            family.name: [sample.value for sample in family.samples] for family in StoreCollector(store).collect()
+        }
         assert (metrics["kafka_consumergroup_lag"], metrics["kafka_consumergroup_lag_sum"]) == ([1, -1], [1])
         with api_of(store) as api:
             assert api("group", group="billing")["lag"] == 1
-            assert [one["lag"] for one in api("offsets", group="billing")["rows"]] == [1, None]
-            assert [one["lag"] for one in api("groups", topic="orders")["rows"]] == [1]
+            assert [row["lag"] for row in api("offsets", group="billing")["rows"]] == [1, None]
+            assert [row["lag"] for row in api("groups", topic="orders")["rows"]] == [1]
     assert json.loads(run("group", "list", orders, "--json").stdout)["lag"] == 1
     lines = [line.split() for line in run("group", "describe", "-s", orders, "billing").stdout.splitlines()]
     assert ["lag", "1"] in lines

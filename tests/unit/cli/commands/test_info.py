@@ -18,18 +18,18 @@ def test_info_describes_both_layouts(run: Run, layout_path: Path) -> None:
         store.topic("b")
         size = sum(partition.size_bytes or 0 for partition in store.admin.partition_stats("a"))
     result = run("info", layout_path, "--json")
-    found = json.loads(result.stdout)
-    assert (found["store"], found["state"]) == (str(layout_path), "sealed")
-    assert found["layout"] == ("single file" if layout_path.suffix else "directory")
-    assert found["settings"]["durability"] == "interval"
-    assert found["topics"] == [
+    info = json.loads(result.stdout)
+    assert (info["store"], info["state"]) == (str(layout_path), "sealed")
+    assert info["layout"] == ("single file" if layout_path.suffix else "directory")
+    assert info["settings"]["durability"] == "interval"
+    assert info["topics"] == [
         {"topic": "a", "partitions": 3, "records": 10, "bytes": size},
         {"topic": "b", "partitions": 1, "records": 0, "bytes": 0},
     ]
-    assert [each["segment"] for each in found["segments"]] == [1]
-    assert found["positions"]["unflushed"] is False
-    assert found["positions"]["tail"] == found["positions"]["durable"]
-    assert found["disk_bytes"]["topics"] == size
+    assert [entry["segment"] for entry in info["segments"]] == [1]
+    assert info["positions"]["unflushed"] is False
+    assert info["positions"]["tail"] == info["positions"]["durable"]
+    assert info["disk_bytes"]["topics"] == size
     shown = run("info", layout_path).stdout
     holders = "no other process" if disk.LISTS_PROCESSES else "unknown on this system"
     for expected in ("2 topics, 4 partitions, 10 records", "closed cleanly", "1 segment, era 0", holders):
@@ -39,8 +39,8 @@ def test_info_describes_both_layouts(run: Run, layout_path: Path) -> None:
 @pytest.mark.needs("processes")
 def test_info_names_who_has_it_open(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders):
-        found = json.loads(run("info", orders, "--json").stdout)
-        assert [each["pid"] for each in found["open_by"]] == [os.getpid()]
+        info = json.loads(run("info", orders, "--json").stdout)
+        assert [process["pid"] for process in info["open_by"]] == [os.getpid()]
         shown = run("info", orders).stdout
     assert "state       in use" in shown
     assert f"open by     {os.getpid()} " in shown

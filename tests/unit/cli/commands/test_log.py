@@ -1,4 +1,4 @@
-"""`kafkalite log`, and the walk along the journal that it rests on: healthy stores, stores in use, and damaged ones."""
+"""`kafkalite log` and the underlying journal scan, on healthy stores, stores in use, and damaged stores."""
 
 import json
 from base64 import b64decode
@@ -34,8 +34,8 @@ def test_dump_names_logs_offsets_and_codecs(run: Run, orders: Path) -> None:
 
 def test_dump_follows_the_chain_frame_by_frame(run: Run, orders: Path) -> None:
     frames = dumped(run, orders)
-    assert [each["previous"] for each in frames[1:]] == [each["chain"] for each in frames[:-1]]
-    assert all(each["kind"] == "batch" and each["commit"] for each in frames)
+    assert [entry["previous"] for entry in frames[1:]] == [entry["chain"] for entry in frames[:-1]]
+    assert all(entry["kind"] == "batch" and entry["commit"] for entry in frames)
     assert frames[-1]["name"] == "orders-1"
 
 
@@ -45,7 +45,7 @@ def test_dump_of_a_topic_with_records(run: Run, orders: Path) -> None:
     assert [record["value"] for record in second["records"]] == ["d", "e"]
     shown = run("log", "dump", orders, "--topic", "orders", "--records").stdout
     assert "  | offset 0  1970-01-01T00:00:01.000Z  key k  value a\n" in shown
-    assert {each["name"] for each in dumped(run, orders, "--topic", "__cluster_metadata")} == {"__cluster_metadata"}
+    assert {entry["name"] for entry in dumped(run, orders, "--topic", "__cluster_metadata")} == {"__cluster_metadata"}
 
 
 def test_dump_hides_credentials(run: Run, orders: Path) -> None:
@@ -73,8 +73,8 @@ def test_dump_of_one_segment(run: Run, layout_path: Path) -> None:
     with_segments(layout_path)
     everything = dumped(run, layout_path)
     second = dumped(run, layout_path, "--segment", 2)
-    assert second == [each | {"name": f"log {each['log']}"} if "log" in each else each
-                      for each in everything if each["segment"] == 2]  # fmt: skip
+    assert second == [entry | {"name": f"log {entry['log']}"} if "log" in entry else entry
+                      for entry in everything if entry["segment"] == 2]  # fmt: skip
     assert second[-1]["kind"] == "end"
     result = run("log", "dump", layout_path, "--segment", 9)
     assert result.exit_code == 1
@@ -84,7 +84,7 @@ def test_dump_of_one_segment(run: Run, layout_path: Path) -> None:
 def test_dump_and_verify_beside_a_store_in_use(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders) as store:
         store.topic("orders").append(b"just now")
-        assert any(each.get("name") == "orders-0" for each in dumped(run, orders))
+        assert any(entry.get("name") == "orders-0" for entry in dumped(run, orders))
         result = run("log", "verify", orders)
         assert (result.exit_code, result.stderr) == (0, "")
 
@@ -92,9 +92,9 @@ def test_dump_and_verify_beside_a_store_in_use(run: Run, orders: Path) -> None:
 @pytest.mark.usefixtures("regular_first_segment")
 def test_verify_prints_a_summary(run: Run, layout_path: Path) -> None:
     with_segments(layout_path)
-    found = json.loads(run("log", "verify", layout_path, "--json").stdout)
-    assert (found["ok"], found["segments"], found["damages"]) == (True, 3, [])
-    assert found["records"] >= 24 + 2
+    report = json.loads(run("log", "verify", layout_path, "--json").stdout)
+    assert (report["ok"], report["segments"], report["damages"]) == (True, 3, [])
+    assert report["records"] >= 24 + 2
     assert run("log", "verify", layout_path).stdout.startswith("ok: 3 segments, ")
 
 
@@ -104,9 +104,9 @@ def test_verify_of_a_store_that_was_recovered_ends_segments_where_recovery_did(r
     path.with_name(path.name + "-index").unlink()
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"after")
-    found = json.loads(run("log", "verify", path, "--json").stdout)
-    assert found["ok"], found["damages"]
-    assert found["segments"] == 4
+    report = json.loads(run("log", "verify", path, "--json").stdout)
+    assert report["ok"], report["damages"]
+    assert report["segments"] == 4
 
 
 @pytest.fixture(params=["file", "directory"])
@@ -124,12 +124,12 @@ def test_flipped_bit_is_located_and_all_other_frames_are_read(run: Run, damaged:
     at = {
         "first": whole[0],
         "middle": whole[len(whole) // 2],
-        "last of a segment": [each for each in whole if segment.number_of(each) == 1][-1],
+        "last of a segment": [position for position in whole if segment.number_of(position) == 1][-1],
         "last": whole[-1],
     }[which]
     file, start = journal_file(damaged, segment.number_of(at))
     flip(file, start + segment.byte_of(at) + frame.HEADER_SIZE - 1)
-    assert positions(damaged) == [each for each in whole if each != at]
+    assert positions(damaged) == [position for position in whole if position != at]
     result = run("log", "verify", damaged)
     assert result.exit_code == 1
     assert f"segment {segment.number_of(at)}, byte {segment.byte_of(at)}: " in result.stderr

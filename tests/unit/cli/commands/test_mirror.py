@@ -1,4 +1,4 @@
-"""`kafkalite mirror`: what it prints, and how it ends."""
+"""`kafkalite mirror`: its output and exit status."""
 
 from pathlib import Path
 

@@ -165,8 +165,8 @@ def test_rows_of_a_table_become_json(run: Run, orders: Path, tmp_path: Path, nam
     assert (result.exit_code, result.stderr[:10]) == (0, "3 rows of ")
     with kafkalite.connect(orders) as store:
         records = list(store.topic("t", value=kafkalite.JSON).read())
-    assert [one.value for one in records] == ROWS
-    assert [(one.key, one.timestamp.hour) for one in records] == [(b"01234", 10), (b"99999", 11), (None, 12)]
+    assert [record.value for record in records] == ROWS
+    assert [(record.key, record.timestamp.hour) for record in records] == [(b"01234", 10), (b"99999", 11), (None, 12)]
 
 
 @pytest.mark.parametrize(

@@ -41,11 +41,11 @@ def test_a_repair_keeps_the_original_and_lists_what_is_lost(run: Run, orders: Pa
     before = damaged(orders).read_bytes()
     result = run("repair", orders, "--json")
     assert (result.exit_code, result.stderr) == (0, "")
-    found = json.loads(result.stdout)
+    report = json.loads(result.stdout)
     kept = orders.with_name("shop.klite.damaged-1")
-    assert (found["outcome"], found["dry_run"], found["kept"]) == ("journal", False, str(kept))
-    assert found["lost"] == [{"topic": "orders", "partition": 0, "log": 16, "first_offset": 0, "last_offset": 2}]
-    assert found["damages"][0]["size"] == found["damaged_bytes"]
+    assert (report["outcome"], report["dry_run"], report["kept"]) == ("journal", False, str(kept))
+    assert report["lost"] == [{"topic": "orders", "partition": 0, "log": 16, "first_offset": 0, "last_offset": 2}]
+    assert report["damages"][0]["size"] == report["damaged_bytes"]
     assert kept.read_bytes() == before
     with kafkalite.connect(orders, create=False) as store:
         assert values(store, "orders") == [b"d", b"e"]

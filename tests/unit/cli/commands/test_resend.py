@@ -1,4 +1,4 @@
-"""`kafkalite resend`: dead letters go back to their topics, each once."""
+"""`kafkalite resend` returns each dead letter to its original topic exactly once."""
 
 import json
 from pathlib import Path
@@ -26,9 +26,12 @@ def failed(orders: Path) -> Path:
 
 def last(path: Path, topic: str = "orders") -> "list[tuple[bytes | None, bytes | None, tuple[str, ...]]]":
     with kafkalite.connect(path) as store:
-        found = [(one.key, one.value, tuple(name for name, _ in one.headers)) for one in store.topic(topic).read()]
+        rows = [
+            (record.key, record.value, tuple(name for name, _ in record.headers))
+            for record in store.topic(topic).read()
+        ]
         assert store.check().ok
-        return found
+        return rows
 
 
 def test_each_dead_letter_is_sent_again_once(run: Run, failed: Path) -> None:
@@ -92,9 +95,9 @@ def test_filters_resend_each_letter_once_and_keep_the_others(
     run: Run, path: Path, monkeypatch: pytest.MonkeyPatch, max_bytes: int
 ) -> None:
     monkeypatch.setattr("kafkalite.api.dead_letters.MAX_BYTES", max_bytes)
-    given = ["a orders g Timeout", "b mails g Timeout", "c orders h Timeout", "d orders g Bug", "e mails h Bug"]
+    letters = ["a orders g Timeout", "b mails g Timeout", "c orders h Timeout", "d orders g Bug", "e mails h Bug"]
     with kafkalite.connect(path) as store:
-        for number, value in enumerate(given):
+        for number, value in enumerate(letters):
             letter(store, value, number % 2)
 
     def resent() -> str:

@@ -24,7 +24,7 @@ def test_upload_twice_and_restore_each(run: Run, orders: Path, tmp_path: Path, m
     assert json.loads(run("restore", url, tmp_path / "new.klite", "--json").stdout)["generation"] == 1
     for name, values in [("old", b"abcde"), ("new.klite", b"abcdef")]:
         with kafkalite.connect(tmp_path / name, create=False) as store:
-            assert b"".join(sorted(one.value for one in store.topic("orders").read())) == values
+            assert b"".join(sorted(record.value for record in store.topic("orders").read())) == values
 
 
 def test_bad_arguments(run: Run, orders: Path, tmp_path: Path) -> None:

@@ -83,12 +83,13 @@ def test_the_keys_of_a_map_may_be_dates(run: Run, shop: Path) -> None:
 
 
 def test_numbers_stay_exact_and_null_differs_from_an_empty_string(run: Run, shop: Path) -> None:
-    large, exact = str(2**100), "12345678901234567890.1234567890"
+    large = str(2**100)
+    exact = "12345678901234567890.1234567890"
     text = f"SELECT {large} AS a, {exact} AS b, 0.0000000001 AS c, '' AS d, NULL AS d"
     assert run("sql", shop, text).stdout.splitlines()[1].split() == [large, exact, "0.0000000001", "-"]
     assert run("sql", shop, text, "--csv").stdout == f'a,b,c,d,d\n{large},{exact},0.0000000001,"",\n'
-    found = json.loads(run("sql", shop, text, "--json").stdout)
-    assert found == {"a": 2**100, "b": exact, "c": "0.0000000001", "d": "", "d_1": None}
+    row = json.loads(run("sql", shop, text, "--json").stdout)
+    assert row == {"a": 2**100, "b": exact, "c": "0.0000000001", "d": "", "d_1": None}
 
 
 def test_control_characters_are_escaped_in_results_and_errors(run: Run, shop: Path) -> None:
@@ -120,8 +121,8 @@ def test_output_and_copy_export_the_result(run: Run, shop: Path, tmp_path: Path)
     assert (tmp_path / "it's.csv").read_text() == 'item,amount\ntea,1500\n"pot, red",\n'
     with duckdb.connect() as database:
         for name in "a.parquet", "all":
-            found = database.read_parquet(str(tmp_path / name)).select("item, amount").fetchall()
-            assert found == [("tea", 1500), ("pot, red", None)]
+            rows = database.read_parquet(str(tmp_path / name)).select("item, amount").fetchall()
+            assert rows == [("tea", 1500), ("pot, red", None)]
 
 
 def test_the_export_of_a_whole_topic_keeps_its_tombstones(run: Run, shop: Path, tmp_path: Path) -> None:

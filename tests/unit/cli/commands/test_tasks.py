@@ -18,14 +18,14 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def ids(path: Path, manual_clock: ManualClock) -> Iterator[dict[str, str]]:
     """Tasks of two applications, an hour apart."""
-    found = {}
+    task_ids = {}
     with contextlib.closing(Tasks(path)) as shop, contextlib.closing(Tasks(path, prefix="django.default")) as site:
         for name, app in {"old": shop, "good": site, "bad": site, "canceled": shop, "ready": shop}.items():
             manual_clock.suspend(3600)
             result = declare(app, lambda it: it == "good" or throw(OSError("\x1b[2J")), f"jobs.{name}").enqueue(name)
-            found[name] = result.id
+            task_ids[name] = result.id
             assert name == "ready" or (result.cancel() if name == "canceled" else app.run_due())
-        yield found
+        yield task_ids
 
 
 def listed(run: Run, path: Path, options: str = "") -> str:

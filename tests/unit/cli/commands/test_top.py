@@ -42,7 +42,7 @@ def test_rates_are_those_of_all_processes(
     monkeypatch.setattr(top, "sleep", append)
     monkeypatch.setattr(top, "monotonic", iter(range(100)).__next__)
     view = json.loads(run("top", orders, "--once", "--json").stdout)
-    assert [(one["topic"], one["records"], one["records_per_s"]) for one in view["topics"]] == [
+    assert [(row["topic"], row["records"], row["records_per_s"]) for row in view["topics"]] == [
         ("orders", 15, 10), ("new", 1, 1),
     ]  # fmt: skip
     assert (view["records_per_s"], view["removed_per_s"], view["cleaning"]) == (11, 0, False)

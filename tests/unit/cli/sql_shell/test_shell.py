@@ -30,7 +30,8 @@ pytest.importorskip("duckdb")
 pytestmark = pytest.mark.real_time
 
 Type = Callable[[str], str]
-CTRL_C, CTRL_D = "\x03", "\x04"
+CTRL_C = "\x03"
+CTRL_D = "\x04"
 
 
 class Terminal(io.StringIO):
@@ -141,7 +142,7 @@ def test_completion(shop: Path) -> None:
         def check(case: tuple[str, list[str]]) -> None:
             text, expected = case
             document = Document(text.replace("|", ""), text.index("|"))
-            assert [found.text for found in completer.get_completions(document, CompleteEvent())] == expected
+            assert [completion.text for completion in completer.get_completions(document, CompleteEvent())] == expected
 
         for_each(cases)(check)()
 
