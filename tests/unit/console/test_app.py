@@ -44,8 +44,8 @@ def shop(open_store: OpenStore, tmp_path: Path) -> kafkalite.Store:
 
 @pytest.fixture
 def api(shop: kafkalite.Store) -> Iterator[Api]:
-    with api_of(shop, write=True) as found:
-        yield found
+    with api_of(shop, write=True) as writable_api:
+        yield writable_api
 
 
 def state_of(store: kafkalite.Store) -> object:
@@ -135,7 +135,7 @@ def test_a_list_is_searched_sorted_and_paged(shop: kafkalite.Store) -> None:
     with api_of(shop, write=True) as api:
 
         def names(**listing: object) -> list[str]:
-            return [one["topic"] for one in api("topics", listing=listing)["rows"]]
+            return [row["topic"] for row in api("topics", listing=listing)["rows"]]
 
         assert names() + names(page=2) == shop.topics()[1:]
         assert names(page=99) == names(page=2)
@@ -152,8 +152,11 @@ def test_a_server_reports_the_same_as_its_store(shop: kafkalite.Store) -> None:
         api_of(remote) as api,
     ):
         (orders,), stats = api("topics")["rows"], api("overview")["stats"]
-        assert [one["address"] for one in api("brokers")] == [server.bootstrap]
-    assert (orders["records"], orders["bytes"]) == (2, sum(one.size_bytes or 0 for one in shop.admin.partition_stats()))
+        assert [broker["address"] for broker in api("brokers")] == [server.bootstrap]
+    assert (orders["records"], orders["bytes"]) == (
+        2,
+        sum(partition.size_bytes or 0 for partition in shop.admin.partition_stats()),
+    )
     assert stats["journal_bytes"] == shop.admin.stats().journal_bytes
 
 
@@ -183,8 +186,8 @@ def test_an_outage_is_reported_and_does_not_slow_later_samples(
 
 def test_records_have_fields_hits_and_all_their_headers(api: Api) -> None:
     result = api("search", topic="orders", selection={"text": "ZÜRICH", "columns": ["to.city", "nothing"]})
-    (found,) = result["records"]
-    assert [found["fields"][0]["text"], found["fields"][1], found["hit"]["part"]] == ['"Zürich"', None, "value"]
+    (record,) = result["records"]
+    assert [record["fields"][0]["text"], record["fields"][1], record["hit"]["part"]] == ['"Zürich"', None, "value"]
     assert result["fields"] == ["item", "to", "to.city"]
     position = {"topic": "orders", "partition": 0, "offset": 0}
     assert [(name, value["text"]) for name, value in api("record", **position, selection={})["headers"]] == [
@@ -197,8 +200,8 @@ def test_records_have_fields_hits_and_all_their_headers(api: Api) -> None:
 def test_a_hit_at_the_end_of_a_large_value_is_shown(api: Api, shop: kafkalite.Store) -> None:
     value = json.dumps([*range(140_000), "needle"], separators=(",", ":")).encode()
     shop.topic("large").append(value)
-    (found,) = api("search", topic="large", selection={"text": "needle"})["records"]
-    assert found["hit"]["text"] == '…,139998,139999,"needle"]'
+    (record,) = api("search", topic="large", selection={"text": "needle"})["records"]
+    assert record["hit"]["text"] == '…,139998,139999,"needle"]'
     position = {"topic": "large", "partition": 0, "offset": 0}
     shown = api("record", **position, selection={"text": "needle"})["value"]
     assert (shown["truncated"], '"needle"' in shown["text"], len(shown["text"]) <= 50_000) == (True, True, True)
@@ -211,7 +214,7 @@ def test_following_finds_records_in_new_partitions(api: Api, shop: kafkalite.Sto
     orders.alter(partitions=2)
     orders.append(b"cake", partition=1)
     second = api("search", topic="orders", selection={}, cursor=first["cursor"], follow=True)
-    assert (first["records"], [one["value"]["text"] for one in second["records"]]) == ([], ["cake"])
+    assert (first["records"], [record["value"]["text"] for record in second["records"]]) == ([], ["cake"])
 
 
 def test_following_says_how_much_it_skips(api: Api, shop: kafkalite.Store) -> None:
@@ -223,7 +226,7 @@ def test_following_says_how_much_it_skips(api: Api, shop: kafkalite.Store) -> No
 def test_bytes_and_tombstones_are_appended(api: Api, shop: kafkalite.Store) -> None:
     api("append", topic="orders", key=["hex", "00 ff"], value=["null", "ignored"], headers=[["a", "1"], ["a", ""]])
     api("append", topic="orders", key=["null", ""], value=["json", " 1.10 "], headers=[])
-    assert [one[4:] for one in shop.topic("orders").tail(2)] == [
+    assert [record[4:] for record in shop.topic("orders").tail(2)] == [
         (b"\0\xff", None, (("a", b"1"), ("a", b""))), (None, b" 1.10 ", ())
     ]  # fmt: skip
 
@@ -234,10 +237,14 @@ def test_only_the_confirmed_dead_letters_are_resent_and_only_once(api: Api, shop
         failed.append(b"%d" % offset, headers=letter_headers(("orders", 0), offset, "billing", 1, error))
     listed = api("dead_letters", topic="failed", listing={"search": "timeout"})
     failed.append(b"later", headers=letter_headers(("orders", 0), 3, "billing", 1, "timeout"))
-    arguments = {"topic": "failed", "topic_id": listed["topic_id"], "letters": [one[:2] for one in listed["matching"]]}
+    arguments = {
+        "topic": "failed",
+        "topic_id": listed["topic_id"],
+        "letters": [letter[:2] for letter in listed["matching"]],
+    }
     assert [api("resend", **arguments)["sent"] for _ in range(2)] == [2, 0]
-    assert [one.value for one in shop.topic("orders").read(start=2)] == [b"0", b"2"]
-    assert [one["offset"] for one in api("dead_letters", topic="failed")["rows"]] == [1, 3]
+    assert [record.value for record in shop.topic("orders").read(start=2)] == [b"0", b"2"]
+    assert [row["offset"] for row in api("dead_letters", topic="failed")["rows"]] == [1, 3]
 
 
 # Offsets
@@ -259,9 +266,9 @@ def test_a_reset_stays_within_the_log(api: Api, shop: kafkalite.Store, to: str, 
     topic.delete_records({0: 2})
     shop.admin.alter_offsets("billing", {TopicPartition("events", 0): 5, TopicPartition("events", 1): 0})
     changes = api("preview_reset", group="billing", to=to, value=value)
-    assert [one.committed for one in shop.admin.groups("billing")[0].partitions] == [5, 0]
+    assert [partition.committed for partition in shop.admin.groups("billing")[0].partitions] == [5, 0]
     api("reset_offsets", group="billing", changes=changes)
-    assert [one.committed for one in shop.admin.groups("billing")[0].partitions] == expected
+    assert [partition.committed for partition in shop.admin.groups("billing")[0].partitions] == expected
 
 
 def test_a_preview_names_the_partition_that_the_group_lacks(api: Api, shop: kafkalite.Store) -> None:

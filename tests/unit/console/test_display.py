@@ -1,4 +1,4 @@
-"""Bytes as text, by a guess and by a chosen type."""
+"""Rendering bytes as text, with a detected type or one that the user chose."""
 
 import json
 
@@ -38,8 +38,8 @@ def test_bytes_are_text_of_their_type(data: bytes | None, kind: str, text: str |
     ],
 )
 def test_what_is_not_of_the_chosen_type_is_shown_and_says_so(data: bytes, kind: str, text: str) -> None:
-    found = render(data, kind, 100, pretty=True)
-    assert (found["text"], found["error"][:8]) == (text, f"not {kind}: "[:8])
+    rendered = render(data, kind, 100, pretty=True)
+    assert (rendered["text"], rendered["error"][:8]) == (text, f"not {kind}: "[:8])
 
 
 def test_broken_json_is_text_unless_json_was_chosen() -> None:
@@ -50,15 +50,15 @@ def test_broken_json_is_text_unless_json_was_chosen() -> None:
 
 
 def test_a_huge_value_is_cut() -> None:
-    found = render(b'{"a": "' + b"x" * (MAX_DECODED_BYTES + 1), "auto", 50, pretty=True)
-    assert (len(found["text"]), found["truncated"], found["type"]) == (50, True, "json")
+    rendered = render(b'{"a": "' + b"x" * (MAX_DECODED_BYTES + 1), "auto", 50, pretty=True)
+    assert (len(rendered["text"]), rendered["truncated"], rendered["type"]) == (50, True, "json")
     assert render("ü".encode() * 1000, "auto", 10)["text"] == "ü" * 10
     assert render(b"\xff" * MAX_DECODED_BYTES * 2, "auto", 50)["truncated"]
 
 
 def test_json_is_laid_out_without_changing_large_numbers() -> None:
-    found = render(b'{"id":12345678901234567890,"id":1.10,"e":1e999}', "auto", 100, pretty=True)
-    assert found["text"] == '{\n  "id": 12345678901234567890,\n  "id": 1.10,\n  "e": 1e999\n}'
+    rendered = render(b'{"id":12345678901234567890,"id":1.10,"e":1e999}', "auto", 100, pretty=True)
+    assert rendered["text"] == '{\n  "id": 12345678901234567890,\n  "id": 1.10,\n  "e": 1e999\n}'
 
 
 @pytest.mark.parametrize("text", ["ü😀", "\\u00fc", '"\n', "\ud800", "\u202e", "ü\0"])
@@ -71,7 +71,7 @@ def test_fields_are_found_by_their_paths() -> None:
     value = {"a": {"b": {"c": 1.5}}, "a.b": {"d": None}, "list": [{"x": 1}]}
     for data in json.dumps(value).encode(), kafkalite.MSGPACK.serialize(value):
         assert list(field_paths(data)) == ["a", "a.b", "a.b.c", "a.b", "a.b.d", "list"]
-        found = field_texts(data, ["a.b.c", "a.b.d", "list.x"])
-        assert [one and one["text"] for one in found] == ["1.5", "null", None]
+        fields = field_texts(data, ["a.b.c", "a.b.d", "list.x"])
+        assert [field and field["text"] for field in fields] == ["1.5", "null", None]
     for data in None, b"", b"[1]", b'{"a":', DEEP, b"\xff\x00":
         assert (list(field_paths(data)), field_texts(data, ["a"])) == ([], [None])

@@ -22,7 +22,7 @@ def test_subjects_versions_and_diffs(open_store: OpenStore, tmp_path: Path) -> N
     with Registry(store, port=0) as registry, SchemaRegistryClient({"url": registry.url}) as client:
 
         def compare() -> None:
-            names = [one["subject"] for one in subjects.subjects()["rows"]]
+            names = [row["subject"] for row in subjects.subjects()["rows"]]
             assert {name: subjects.subject(name)["numbers"] for name in names} == {
                 name: client.get_versions(name) for name in client.get_subjects()
             }

@@ -1,4 +1,4 @@
-"""Searches return every match once, in order of time. The reference is a plain read of the topic."""
+"""Searches return every match once, in timestamp order. Expected values come from a plain read of the topic."""
 
 import itertools
 import json
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.store("file")
 def pages(topic: Raw, cursor: Cursor, wanted: RecordFilter, limit: int, *, backward: bool) -> Iterator[list[RawRecord]]:
     remaining = None
     while remaining != 0:
-        page = search(topic, cursor, wanted.matches, lambda one: {"record": one}, limit, backward=backward)
+        page = search(topic, cursor, wanted.matches, lambda record: {"record": record}, limit, backward=backward)
         assert remaining in (None, page.searched + page.remaining)
         assert page.searched or not page.remaining
         assert len(page.records) <= limit
@@ -29,7 +29,7 @@ def pages(topic: Raw, cursor: Cursor, wanted: RecordFilter, limit: int, *, backw
 
 def found(topic: Raw, position: str, wanted: RecordFilter, at: str = "", limit: int = 10) -> list[RawRecord]:
     cursor = start(topic, position, at)
-    return [one for page in pages(topic, cursor, wanted, limit, backward=position == "newest") for one in page]
+    return [record for page in pages(topic, cursor, wanted, limit, backward=position == "newest") for record in page]
 
 
 @pytest.mark.slow
@@ -47,9 +47,11 @@ def test_uneven_partitions_are_merged_by_time(
         topic.append_many([b"%d" % n for n in times], keys=keys, timestamps_ms=times, partition=draw.randrange(6))
     store.compact()
     topic.delete_records({0: topic.end_offsets()[0] // 2})
-    everything = sorted(topic.read(), key=lambda one: one.timestamp_ms)
+    everything = sorted(topic.read(), key=lambda record: record.timestamp_ms)
     for text, limit in ("", 40), ("77", 1), ("1", 15), ("no such text", 5):
-        expected = [one for one in everything if text.encode() in (one.value or b"") + b" " + (one.key or b"")]
+        expected = [
+            record for record in everything if text.encode() in (record.value or b"") + b" " + (record.key or b"")
+        ]
         assert found(topic, "oldest", RecordFilter(text=text), limit=limit) == expected
         assert found(topic, "newest", RecordFilter(text=text), limit=limit) == expected[::-1]
 
@@ -69,22 +71,26 @@ def test_timestamps_out_of_order_keep_the_order_of_offsets(store: kafkalite.Stor
         topic.append_many([b""] * 50, partition=number, timestamps_ms=[draw.randrange(9) for _ in range(50)])
     for position, offsets in ("oldest", range(50)), ("newest", range(49, -1, -1)):
         records = found(topic, position, RecordFilter())
-        assert [[one.offset for one in records if one.partition == number] for number in range(3)] == [[*offsets]] * 3
+        assert [[record.offset for record in records if record.partition == number] for number in range(3)] == [
+            [*offsets]
+        ] * 3
 
 
 def test_a_search_starts_at_a_time_or_an_offset(store: kafkalite.Store) -> None:
     topic = store.topic("orders", partitions=2)
     for number in 0, 1:
         topic.append_many([b""] * 5, partition=number, timestamps_ms=range(number * 1000, 10_000, 2000))
-    assert [one.timestamp_ms for one in found(topic, "time", RecordFilter(), "1970-01-01T00:00:07")] == [
+    assert [record.timestamp_ms for record in found(topic, "time", RecordFilter(), "1970-01-01T00:00:07")] == [
         7000,
         8000,
         9000,
     ]
-    assert [one.timestamp_ms for one in found(topic, "offset", RecordFilter(), "4")] == [8000, 9000]
+    assert [record.timestamp_ms for record in found(topic, "offset", RecordFilter(), "4")] == [8000, 9000]
     cursor = start(topic, "offset", "2", 1)
     topic.delete_records({1: 4})
-    assert [[one.offset for one in page] for page in pages(topic, cursor, RecordFilter(), 9, backward=False)] == [[4]]
+    assert [[record.offset for record in page] for page in pages(topic, cursor, RecordFilter(), 9, backward=False)] == [
+        [4]
+    ]
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The operations of the page of tasks."""
+"""The operations of the console's tasks page."""
 
 from contextlib import closing
 from pathlib import Path
