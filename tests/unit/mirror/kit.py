@@ -20,21 +20,21 @@ Rows = dict[tuple[str, int], list[tuple[Any, ...]]]
 
 def rows(store: kafkalite.Store) -> Rows:
     """All records by partition, without their offsets."""
-    found: Rows = {}
+    by_partition: Rows = {}
     for name in store.topics():
         if name != "kafkalite-mirror":
             topic = store.topic(name)
             for number in range(topic.partition_count):
-                found[name, number] = [
-                    (one.timestamp_ms, one.key, one.value, one.headers) for one in topic.read(number)
+                by_partition[name, number] = [
+                    (record.timestamp_ms, record.key, record.value, record.headers) for record in topic.read(number)
                 ]
-    return found
+    return by_partition
 
 
 def offsets(store: kafkalite.Store, group_id: str) -> dict[int, int | None]:
     """A group's committed offsets in its only topic."""
     (group,) = [group for group in store.admin.groups() if group.group_id == group_id]
-    return {one.partition: one.committed for one in group.partitions}
+    return {partition.partition: partition.committed for partition in group.partitions}
 
 
 def follow(mirroring: Mirror) -> "Iterator[Thread]":

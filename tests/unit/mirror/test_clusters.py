@@ -1,4 +1,4 @@
-"""Between a store and a cluster: a served store, and Apache Kafka."""
+"""Mirroring between a store and a cluster, which is either a served store or Apache Kafka."""
 
 from pathlib import Path
 

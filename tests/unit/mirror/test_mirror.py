@@ -1,4 +1,4 @@
-"""Mirror: every record once and in order, whatever happens in between."""
+"""A mirror copies every record exactly once and in order, even if it is interrupted."""
 
 import logging
 import time
@@ -63,12 +63,12 @@ def test_it_follows_until_it_is_stopped(
     mirroring = Mirror(shop.path, copy.path, exclude=["order*"])
     with following(mirroring):
         shop.topic("late").append(b"1")
-        found = copy.topic("late").read(until=None)
-        assert next(found).value == b"1"
+        reader = copy.topic("late").read(until=None)
+        assert next(reader).value == b"1"
         shop.topic("later").append(b"2")
         shop.topic("late").append(b"3")
-        assert next(found).value == b"3"
-    assert [one.value for one in copied()] == [b"1", b"3"]
+        assert next(reader).value == b"3"
+    assert [record.value for record in copied()] == [b"1", b"3"]
     assert copy.topics() == ["kafkalite-mirror", "late", "later"]
 
 
@@ -106,7 +106,7 @@ def test_offsets_of_groups_are_translated(open_store: OpenStore, tmp_path: Path)
         Mirror(shop.path, copy.path).run(until="end")
         place = offsets(copy, "billing")[0]
         assert place is not None
-        rest = [one.value for one in copy.topic("orders").read(start=place) if one.value != b"other"]
+        rest = [record.value for record in copy.topic("orders").read(start=place) if record.value != b"other"]
         assert rest[-(80 - offset) :] == [b"%d" % n for n in range(offset, 80)]
         assert len(rest) <= 80 - offset + 3  # some records again, where others were counted with them
 
@@ -122,7 +122,7 @@ def test_removed_records_are_reported_and_skipped(
     with caplog.at_level(logging.WARNING):
         assert Mirror(shop.path, copy.path).run(until="end") == (1, 0)
     assert f"partition 1: offsets {end} to {end + 1} were removed from the source" in caplog.text
-    assert [one.value for one in copy.topic("orders").read(1)][-1] == b"3"
+    assert [record.value for record in copy.topic("orders").read(1)][-1] == b"3"
 
 
 def run(source: kafkalite.Store, target: kafkalite.Store, *topics: str) -> None:
@@ -192,8 +192,8 @@ def test_a_second_mirror_takes_over(shop: kafkalite.Store, copy: kafkalite.Store
 
     thread = Thread(target=first)
     thread.start()
-    found = copy.topic("orders", partitions=3).read(until=None)
-    next(found)
+    reader = copy.topic("orders", partitions=3).read(until=None)
+    next(reader)
     run(shop, copy)
     shop.topic("orders").append(b"1")
     thread.join(60)
@@ -231,7 +231,7 @@ def test_a_full_target_is_waited_for(
     mirroring = Mirror(shop.path, copy.path, progress=end)
     with caplog.at_level(logging.WARNING):
         assert mirroring.run().records == 101
-    begin, end_ = (one for one in caplog.messages if one.startswith("mirroring"))
+    begin, end_ = (message for message in caplog.messages if message.startswith("mirroring"))
     assert (begin.endswith("the disk is full"), end_.startswith("mirroring works again")) == (True, True)
     assert rows(copy) == rows(shop)
 
@@ -246,10 +246,10 @@ def test_an_open_transaction_of_a_kafka_client_is_copied_when_it_ends(
     client.send(b"1")
     orders.append(b"2")
     run(shop, copy)
-    assert [one.value for one in copy.topic("orders").read()] == [b"0"]
+    assert [record.value for record in copy.topic("orders").read()] == [b"0"]
     client.end(control.COMMIT)
     assert Mirror(shop.path, copy.path).run(until="end") == (2, 0)
-    assert [one.value for one in copy.topic("orders").read()] == [b"0", b"1", b"2"]
+    assert [record.value for record in copy.topic("orders").read()] == [b"0", b"1", b"2"]
 
 
 def test_a_mirror_that_is_fenced_after_a_stall_continues(

@@ -1,4 +1,4 @@
-"""A mirror notices that its positions are stale, copies unusual records, and is right beside open transactions."""
+"""A mirror detects stale positions, copies unusual records, and handles open transactions."""
 
 import shutil
 from collections.abc import Callable
@@ -88,7 +88,7 @@ def test_a_running_and_a_restarted_mirror_stop(
         Mirror(shop.path, copy.path, progress=when_idle).run()
     with pytest.raises(OffsetConflictError):
         run(shop, copy)
-    assert sorted(int(one.value or b"") for one in copy.topic("t").read()) == list(range(30))
+    assert sorted(int(record.value or b"") for record in copy.topic("t").read()) == list(range(30))
     copy.delete_topic("t")
     assert run(shop, copy).lag == 0
 
@@ -106,7 +106,7 @@ def test_a_mirror_does_not_continue_after_a_repartition(
         run(shop, copy)
     copy.delete_topic("t")
     run(shop, copy)
-    assert sorted(int(one.value or b"") for one in copy.topic("t").read()) == list(range(20))
+    assert sorted(int(record.value or b"") for record in copy.topic("t").read()) == list(range(20))
 
 
 def test_a_copy_that_was_created_again_with_other_records_is_refused(shop: Store, copy: Store) -> None:
@@ -145,7 +145,7 @@ def test_an_open_transaction_in_the_copy_hides_neither_records_nor_offsets(shop:
     shop.admin.alter_offsets("g", {TopicPartition("u", 0): 2})
     assert [run(shop, copy), run(shop, copy)] == [(3, 0), (0, 0)]
     transaction.end(is_commit=False)
-    assert [one.value for one in copy.topic("u").read(start=offsets(copy, "g")[0] or 0)] == [b"3"]
+    assert [record.value for record in copy.topic("u").read(start=offsets(copy, "g")[0] or 0)] == [b"3"]
 
 
 def test_progress_that_an_open_transaction_hides_is_waited_for(
@@ -190,4 +190,4 @@ def test_a_mirror_continues_after_a_deletion_under_temporary_settings(
     shop.compact()
     topic.alter(key_index=False, cleanup_policy="delete")
     run(shop, copy)
-    assert [int(one.value or b"") for one in copy.topic("t").read()] == [*range(20), *numbers]
+    assert [int(record.value or b"") for record in copy.topic("t").read()] == [*range(20), *numbers]

@@ -1,4 +1,4 @@
-"""OffsetTranslator: exact in its runs, and never past the requested offset."""
+"""`OffsetTranslator` is exact within the ranges that it keeps, and never translates past the requested offset."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -29,6 +29,6 @@ def test_find_returns_a_mapped_offset_at_or_before_the_requested_one(steps: list
         source, target = source + records + gap, target + records + other_gap
     assert len(offsets.runs) <= MAX_RUNS
     for offset in range(source):
-        known, found = offsets.find(offset)
+        known, translated = offsets.find(offset)
         assert known <= offset
-        assert all((copy < found) == (one < known) for one, copy in copies.items())
+        assert all((copy < translated) == (original < known) for original, copy in copies.items())

@@ -1,4 +1,4 @@
-"""A migration moves the start offsets of share groups, and reports what it leaves behind."""
+"""A migration copies the start offsets of share groups, and reports what it does not copy."""
 
 import contextlib
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Gateways that forward to a center: its settings, renamed topics, and several sources in one topic."""
+"""Gateways that forward to a central store: its settings, renamed topics, and several sources in one topic."""
 
 import json
 import shutil
@@ -50,17 +50,17 @@ def add(store: Store, count: int = 3, topic: str = "t") -> None:
     """Append records such as `a 0 7`, for the site, the partition and the offset."""
     for number, end in store.topic(topic).end_offsets().items():
         values = [f"{store.path.parent.name} {number} {offset}" for offset in range(end, end + count)]
-        store.topic(topic, value=str).append_many(values, keys=[one.encode() for one in values], partition=number)
+        store.topic(topic, value=str).append_many(values, keys=[value.encode() for value in values], partition=number)
 
 
 def assert_has_all(center: Store, *gateways: Store, copy: str = "t") -> None:
     """The center has each record once, and each partition of a source in one partition and in order."""
-    found: dict[tuple[str, int], list[tuple[int, int]]] = {}
+    by_source: dict[tuple[str, int], list[tuple[int, int]]] = {}
     for record in center.topic(copy, value=str).read():
         site, number, offset = record.value.split()
-        found.setdefault((site, int(number)), []).append((record.partition, int(offset)))
-    assert found == {
-        (key := (store.path.parent.name, number)): [(found[key][0][0], offset) for offset in range(end)]
+        by_source.setdefault((site, int(number)), []).append((record.partition, int(offset)))
+    assert by_source == {
+        (key := (store.path.parent.name, number)): [(by_source[key][0][0], offset) for offset in range(end)]
         for store in gateways
         for number, end in store.topic("t").end_offsets().items()
     }
@@ -186,7 +186,7 @@ def test_each_name_of_a_copy_has_its_own_progress(
         assert_has_all(center, a, copy=copy)
     assert "topic 't' was copied to 'x.t' before: 'u' gets those records too" in caplog.text
     (group,) = center.admin.groups()
-    assert {one.topic: one.committed for one in group.partitions} == {"x.t": 2, "u": 2, "t": 2}
+    assert {partition.topic: partition.committed for partition in group.partitions} == {"x.t": 2, "u": 2, "t": 2}
 
 
 def test_two_topics_of_one_source_are_merged(gateway: Gateway, center: Store) -> None:
@@ -265,7 +265,7 @@ def test_progress_of_an_earlier_version_is_resumed(gateway: Gateway, center: Sto
     a = gateway("a")
     add(a)
     run(a, center)
-    value = json.loads([one.value for one in center.topic(progress.TOPIC).read()][-1] or b"")
+    value = json.loads([record.value for record in center.topic(progress.TOPIC).read()][-1] or b"")
     del value["to"]
     center.delete_topic(progress.TOPIC)
     center.topic(progress.TOPIC, cleanup_policy="compact").append(json.dumps(value).encode(), key=b"t/0")
@@ -311,7 +311,7 @@ def test_a_gateway_needs_only_the_documented_permissions(gateway: Gateway, cente
     center.topic("t")
     operations: Any = ("READ", "WRITE", "DESCRIBE_CONFIGS")
     center.admin.add_acls(
-        *(Acl("User:*", one, "TOPIC", topic) for one in operations for topic in ("t", progress.TOPIC)),
+        *(Acl("User:*", operation, "TOPIC", topic) for operation in operations for topic in ("t", progress.TOPIC)),
         Acl("User:*", "CREATE", "TOPIC", progress.TOPIC),
         Acl("User:*", "WRITE", "TRANSACTIONAL_ID", "kafkalite-mirror-", "PREFIXED"),
     )
@@ -327,4 +327,4 @@ def test_the_loss_of_each_partition_is_reported(
     add(a)
     a.topic("t").delete_records(dict.fromkeys(range(15), 2))
     run(a, center)
-    assert sum(one.levelname == "WARNING" and "were removed" in one.message for one in caplog.records) == 15
+    assert sum(record.levelname == "WARNING" and "were removed" in record.message for record in caplog.records) == 15
