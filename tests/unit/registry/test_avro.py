@@ -1,4 +1,4 @@
-"""Avro's rules of schema resolution, each as a pair of schemas; and what the Avro project's own checker says."""
+"""Avro's schema resolution rules, each as a pair of schemas, compared with the Avro project's own checker."""
 
 import json
 from typing import Any
@@ -86,16 +86,16 @@ NOT_IN_THE_CHECKER = [
 
 @pytest.mark.parametrize(("reader", "writer", "can_read"), [*RULES, *NOT_IN_THE_CHECKER])
 def test_a_reader_resolves_what_the_specification_says(reader: Any, writer: Any, can_read: bool) -> None:
-    found = avro.difference(avro.parse(reader, ()), avro.parse(writer, ()))
-    assert (found is None) is can_read, found
+    difference = avro.difference(avro.parse(reader, ()), avro.parse(writer, ()))
+    assert (difference is None) is can_read, difference
 
 
 @pytest.mark.parametrize(("reader", "writer", "can_read"), RULES)
 def test_the_avro_projects_checker_agrees(reader: Any, writer: Any, can_read: bool) -> None:
     checker: Any = ReaderWriterCompatibilityChecker
     schemas = [parse_with_avro(json.dumps(schema)) for schema in (reader, writer)]
-    found = checker().get_compatibility(*schemas).compatibility
-    assert (found is SchemaCompatibilityType.compatible) is can_read
+    compatibility = checker().get_compatibility(*schemas).compatibility
+    assert (compatibility is SchemaCompatibilityType.compatible) is can_read
 
 
 def test_a_difference_in_a_recursive_schema_is_found_from_every_root() -> None:

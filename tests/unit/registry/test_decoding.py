@@ -102,14 +102,16 @@ def test_a_value_out_of_range_nulls_only_its_column(
     store: kafkalite.Store, append: Append, base: str, name: str, stored: Any
 ) -> None:
     kind = {"type": base, "logicalType": name}
-    schema, plain = (record(f=["null", each], nested=array(each), n="int") for each in (kind, base))
+    schema, plain = (
+        record(f=["null", element_type], nested=array(element_type), n="int") for element_type in (kind, base)
+    )
     for offset, (column, part) in enumerate({"f": stored, "nested": [stored]}.items()):
         row = {"f": None, "nested": [], "n": 7, column: part}
         assert printed(store, append(schema, encoded(plain, row))) == row
-        ((found, number, whole, error),) = store.sql(
+        ((field_value, number, whole, error),) = store.sql(
             f"SELECT {column}, n, _value, _error FROM t WHERE _offset = {offset}"
         )
-        assert (found, number, json.loads(whole)) == (None, 7, row)
+        assert (field_value, number, json.loads(whole)) == (None, 7, row)
         assert f"{column!r} cannot be decoded: {stored!r} is out of range for {name}" in error
 
 
@@ -121,8 +123,8 @@ def test_a_protobuf_time_out_of_range_nulls_only_its_column(
     value = ProtobufSerializer(kind, client)(kind(f={"seconds": 1_700_000_000_000}, n=7), VALUE)
     store.topic("t").append(value)
     assert printed(store, value) == {"f": {"seconds": 1_700_000_000_000, "nanos": 0}, "n": 7}
-    ((found, number, error),) = store.sql("SELECT f, n, _error FROM t")
-    assert (found, number) == (None, 7)
+    ((field_value, number, error),) = store.sql("SELECT f, n, _error FROM t")
+    assert (field_value, number) == (None, 7)
     assert "'f' cannot be decoded" in error
 
 

@@ -1,4 +1,4 @@
-"""Which changes of a JSON Schema are accepted, each as what is read, what was written, and whether all of it passes."""
+"""JSON Schema compatibility. A case is a reader schema, a writer schema, and whether the reader accepts all data."""
 
 import random
 from typing import Any
@@ -111,8 +111,8 @@ def node(leaf: Any, **more: Any) -> dict[str, Any]:
     ],
 )
 def test_a_change_is_accepted_if_all_old_documents_still_pass(reader: Any, writer: Any, accepts_all: bool) -> None:
-    found = json_schema.difference(parse(reader), parse(writer))
-    assert (found is None) is accepts_all, found
+    difference = json_schema.difference(parse(reader), parse(writer))
+    assert (difference is None) is accepts_all, difference
 
 
 def test_a_referenced_schema_is_compared_and_the_reason_has_a_path() -> None:
@@ -130,7 +130,8 @@ def test_a_large_union_is_compared_in_few_steps(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_validator_confirms_compatibility_results(seed: int, request: pytest.FixtureRequest) -> None:
-    generator, confirmed = random.Random(seed), 0
+    generator = random.Random(seed)
+    confirmed = 0
     count = 20_000 if request.config.getoption("--full") else 150
     for _ in range(count):
         writer = json_schemas.schema(generator)

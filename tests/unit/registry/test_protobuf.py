@@ -1,4 +1,7 @@
-"""Protobuf as Confluent's Python client sends it, in descriptors. Text needs a process: see `tests/integration`."""
+"""Protobuf schemas as descriptors, which is how Confluent's Python client sends them.
+
+Parsing a schema as text needs a subprocess, so it is tested in `tests/integration`.
+"""
 
 import base64
 import datetime as dt
@@ -79,10 +82,10 @@ def test_a_missing_import_and_an_incompatible_change_are_refused(shop: Any, clie
     ],
 )
 def test_compatibility(old: str, new: str, problem: str | None) -> None:
-    found = protobuf.difference(
+    difference = protobuf.difference(
         *(LoadedSchema(None, compiled(f"{PROTO3} message M {{ {body} }}")) for body in (new, old))
     )
-    assert found is None if problem is None else problem in (found or "")
+    assert difference is None if problem is None else problem in (difference or "")
 
 
 def test_required_fields_and_the_types_of_imports_are_compared() -> None:
@@ -142,8 +145,8 @@ def test_the_console_decodes_and_searches_keys_and_values(
     key = serialized(client, shop, "shop.Key", KEY, id=3)
     store.topic("orders").append_many([serialized(client, shop, "shop.Order", size=n) for n in (0, 1)], keys=[key] * 2)
     with api_of(store) as api:
-        (found,) = api("search", topic="orders", selection={"text": "large"})["records"]
-    assert (found["offset"], found["key"]["text"], found["value"]["type"]) == (1, '{"id":3}', "json")
+        (record,) = api("search", topic="orders", selection={"text": "large"})["records"]
+    assert (record["offset"], record["key"]["text"], record["value"]["type"]) == (1, '{"id":3}', "json")
 
 
 def test_consume_decodes_avro_and_protobuf(shop: Any, tmp_path: Path) -> None:

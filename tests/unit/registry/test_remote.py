@@ -43,9 +43,14 @@ def status(registry: Registry, user_info: str | None, schema: str = '"string"') 
 
 def test_the_users_and_acls_of_the_server_apply(store: kafkalite.Store, url: str) -> None:
     with kafkalite.connect(url, config=login("admin")) as remote, Registry(remote, port=0) as registry:
-        assert [status(registry, one) for one in (None, "bob:wrong", "eve:x", "bob:bob-secret")] == [401, 401, 401, 200]
+        assert [status(registry, credentials) for credentials in (None, "bob:wrong", "eve:x", "bob:bob-secret")] == [
+            401,
+            401,
+            401,
+            200,
+        ]
         store.admin.add_acls(Acl("User:bob", "READ", "TOPIC", "_schemas"))
-        assert [status(registry, "bob:bob-secret", one) for one in ('"string"', '"int"')] == [200, 403]
+        assert [status(registry, "bob:bob-secret", schema) for schema in ('"string"', '"int"')] == [200, 403]
         store.admin.add_acls(Acl("User:bob", "READ", "TOPIC", "_schemas", host="127.0.0.1", permission="DENY"))
         assert status(registry, "bob:bob-secret") == 403
         store.admin.delete_user("bob")

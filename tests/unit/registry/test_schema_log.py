@@ -1,4 +1,4 @@
-"""Several processes that change `_schemas`, and records that somebody removes from it."""
+"""The `_schemas` topic when several processes write to it, or when records are deleted from it."""
 
 import kafkalite
 from kafkalite.registry.schema_log import SchemaLog

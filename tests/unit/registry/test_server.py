@@ -1,4 +1,4 @@
-"""A registry as its users meet it: Confluent's client, malformed HTTP, several registries on one store."""
+"""The registry's HTTP API: Confluent's client, malformed requests, and several registries on one store."""
 
 import base64
 import contextlib
@@ -71,7 +71,7 @@ def test_equal_schemas_have_one_id_and_others_a_new_one(client: SchemaRegistryCl
     assert client.lookup_schema("b", avro("x")).version == 1
     assert client.get_latest_version("b").version == 2
     assert client.get_subjects_by_schema_id(first) == ["a", "b"]
-    assert [(each.subject, each.version) for each in client.get_schema_versions(first)] == [("a", 1), ("b", 1)]
+    assert [(usage.subject, usage.version) for usage in client.get_schema_versions(first)] == [("a", 1), ("b", 1)]
     assert client.get_schema_types() == ["AVRO", "JSON", "PROTOBUF"]
 
 
@@ -118,8 +118,8 @@ def test_lists_are_filtered_and_paged(client: SchemaRegistryClient, registry: Re
     assert client.get_subjects(deleted_only=True) == ["d"]
     assert client.get_subjects(offset=1, limit=1) == ["b"]
     assert client.get_subjects_by_schema_id(schema_id, offset=1) == ["b", "c"]
-    assert [each.subject for each in client.get_schema_versions(schema_id, limit=2)] == ["a", "b"]
-    assert [each["subject"] for each in call(registry, "GET", "/schemas?offset=2")[1]] == ["c"]
+    assert [usage.subject for usage in client.get_schema_versions(schema_id, limit=2)] == ["a", "b"]
+    assert [entry["subject"] for entry in call(registry, "GET", "/schemas?offset=2")[1]] == ["c"]
     assert call(registry, "GET", f"/schemas/ids/{schema_id}?fetchMaxId=false&subject=")[0] == 200  # as Java asks
 
 
@@ -433,12 +433,12 @@ def test_a_large_invalid_json_schema_is_refused(registry: Registry) -> None:
 
 def test_registries_on_one_store_give_out_the_same_ids(store: kafkalite.Store) -> None:
     bodies = [{"schema": avro(f"f{number}").schema_str} for number in range(8)]
-    with Registry(store, port=0) as one, Registry(store, port=0) as other, ThreadPoolExecutor(4) as threads:
+    with Registry(store, port=0) as first, Registry(store, port=0) as other, ThreadPoolExecutor(4) as threads:
 
         def register(place: int) -> dict[int, int]:
             """All schemas, each under a subject of its own; half of the threads begin with the last one."""
             order = range(8) if place < 2 else range(7, -1, -1)
-            registry = (one, other)[place % 2]
+            registry = (first, other)[place % 2]
             return {n: call(registry, "POST", f"/subjects/s{n}/versions", bodies[n])[1]["id"] for n in order}
 
         ids, *others = threads.map(register, range(4))

@@ -66,8 +66,8 @@ def test_values_in_avro_have_columns(store: kafkalite.Store, client: SchemaRegis
 def test_schemas_may_refer_to_others_and_be_json(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
     orders = store.topic("orders")
     client.register_schema("city", Schema(json.dumps(CITY), "AVRO"))
-    wanted = Schema(order(("item", "string"), ("to", "City")), "AVRO", [SchemaReference("City", "city", 1)])
-    orders.append(AvroSerializer(client, wanted)({"item": "tea", "to": {"name": "Oslo"}}, VALUE))
+    order_schema = Schema(order(("item", "string"), ("to", "City")), "AVRO", [SchemaReference("City", "city", 1)])
+    orders.append(AvroSerializer(client, order_schema)({"item": "tea", "to": {"name": "Oslo"}}, VALUE))
     text = "SELECT item, \"to\"->>'name' AS city FROM orders"
     assert list(store.sql(text)) == [("tea", "Oslo")]
     following = store.sql(f"{text} EMIT CHANGES")
