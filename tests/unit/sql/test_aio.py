@@ -1,4 +1,4 @@
-"""SQL in a loop: rows and tables, queries that wait, cancelled tasks, a store that is closed."""
+"""The async SQL API: rows and tables, queries that wait, canceled tasks, and a closed store."""
 
 import asyncio
 from pathlib import Path
@@ -27,10 +27,10 @@ async def test_a_result_is_rows_or_a_table(path: Path) -> None:
     async with aio.connect(path) as store:
         orders = await store.topic("orders", value=kafkalite.MSGPACK)
         await orders.append_many([{"n": number} for number in range(1500)])
-        found = await store.sql("SELECT n FROM orders WHERE n >= ? ORDER BY n", [100], topics=[orders])
-        assert (found.columns, found.is_endless) == (("n",), False)
-        assert (await found.arrow()).num_rows == 1400
-        assert [row["n"] async for row in found] == list(range(100, 1500))
+        result = await store.sql("SELECT n FROM orders WHERE n >= ? ORDER BY n", [100], topics=[orders])
+        assert (result.columns, result.is_endless) == (("n",), False)
+        assert (await result.arrow()).num_rows == 1400
+        assert [row["n"] async for row in result] == list(range(100, 1500))
         with pytest.raises(QueryError, match="ordrs"):
             await store.sql("SELECT n FROM ordrs")
 
@@ -40,24 +40,24 @@ async def test_a_task_that_waits_can_be_canceled(path: Path) -> None:
     async with aio.connect(path) as store:
         orders = await store.topic("orders", value=kafkalite.JSON)
         await orders.append({"n": 1})
-        found = await store.sql("SELECT n FROM orders EMIT CHANGES")
-        assert await anext(found) == (1,)
-        waiting = asyncio.create_task(anext(found))
+        changes = await store.sql("SELECT n FROM orders EMIT CHANGES")
+        assert await anext(changes) == (1,)
+        waiting = asyncio.create_task(anext(changes))
         await soon(lambda: bool(sockets(store)))
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
             await waiting
         await orders.append_many([{"n": 2}, {"n": 3}])
-        assert [await anext(found), await anext(found)] == [(2,), (3,)]
+        assert [await anext(changes), await anext(changes)] == [(2,), (3,)]
 
 
 @in_loop
 async def test_closing_the_store_ends_a_query_that_waits(path: Path) -> None:
     async with aio.connect(path) as store:
         await (await store.topic("orders", value=kafkalite.JSON)).append({"n": 1})
-        found = await store.sql("SELECT n FROM orders EMIT CHANGES")
-        assert await anext(found) == (1,)
-        waiting = asyncio.create_task(anext(found))
+        changes = await store.sql("SELECT n FROM orders EMIT CHANGES")
+        assert await anext(changes) == (1,)
+        waiting = asyncio.create_task(anext(changes))
         await soon(lambda: bool(sockets(store)))
     with pytest.raises(ClosedError):
         await waiting

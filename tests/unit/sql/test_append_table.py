@@ -96,11 +96,11 @@ def test_rows_go_through_the_serdes_of_the_handle(store: kafkalite.Store) -> Non
     table = pa.table({"number": [7], "at": [NOON]})
     typed = store.topic("typed", key=int, value=Flight)
     typed.append_table(table, key="number")
-    assert [(one.key, one.value) for one in typed.read()] == [(7, Flight(7, NOON))]
+    assert [(record.key, record.value) for record in typed.read()] == [(7, Flight(7, NOON))]
     with pytest.raises(SerializationError, match="`at`"):
         typed.append_table(table.drop_columns("at"))
     store.topic("t", value=dict).append_table(table, key="number")
-    assert [one.key for one in store.topic("t").read()] == [b"7"]
+    assert [record.key for record in store.topic("t").read()] == [b"7"]
     packed = store.topic("packed", value=kafkalite.MSGPACK)
     packed.append_table(pa.table({"x": [math.inf], "y": [math.nan]}))
     assert str(next(packed.read()).value) == "{'x': inf, 'y': nan}"
@@ -212,6 +212,11 @@ def test_data_frames(store: kafkalite.Store, library: str) -> None:
 
 def test_a_pandas_index_is_stored_unless_it_numbers_the_rows(store: kafkalite.Store) -> None:
     frame = pytest.importorskip("pandas").DataFrame({"a": [1, 2, 3], "at": [NOON] * 3}).iloc[[2, 0, 1]][:1]
-    for one in frame, frame.set_index("a"), frame.set_index("a", drop=False), frame.set_index("at").rename_axis(None):
-        store.topic("t").append_table(one)
+    for variant in (
+        frame,
+        frame.set_index("a"),
+        frame.set_index("a", drop=False),
+        frame.set_index("at").rename_axis(None),
+    ):
+        store.topic("t").append_table(variant)
     assert list(map(list, values(store))) == [["a", "at"]] * 3 + [["index", "a"]]

@@ -1,4 +1,4 @@
-"""A query with windows reads the partitions of a backlog in the order of their time."""
+"""A windowed query reads the partitions of a backlog in timestamp order."""
 
 import pytest
 

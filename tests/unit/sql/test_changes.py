@@ -24,27 +24,27 @@ Open = Callable[..., kafkalite.Store]
 def test_each_match_comes_as_it_arrives(store: kafkalite.Store) -> None:
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append_many([{"amount": 5}, {"amount": 2000}])
-    found = store.sql("SELECT amount, _offset FROM orders WHERE amount > 1000 EMIT CHANGES;")
-    assert found.columns == ("amount", "_offset")
-    assert next(found) == (2000, 1)
+    changes = store.sql("SELECT amount, _offset FROM orders WHERE amount > 1000 EMIT CHANGES;")
+    assert changes.columns == ("amount", "_offset")
+    assert next(changes) == (2000, 1)
     with on_wait(lambda: orders.append_many([{"amount": 1}, {"amount": 3000}, {"amount": 4000}])):
-        assert take(found, 2) == [(3000, 3), (4000, 4)]
+        assert take(changes, 2) == [(3000, 3), (4000, 4)]
 
 
 def test_a_topic_may_be_empty_at_first(store: kafkalite.Store) -> None:
     orders = store.topic("orders", value=kafkalite.JSON)
-    found = store.sql("SELECT amount FROM orders EMIT CHANGES LIMIT 2")
+    changes = store.sql("SELECT amount FROM orders EMIT CHANGES LIMIT 2")
     with on_wait(lambda: orders.append_many([{"amount": 1}, {"amount": 2}, {"amount": 3}])):
-        assert list(found) == [(1,), (2,)]
+        assert list(changes) == [(1,), (2,)]
 
 
 def test_now_is_when_the_query_begins(store: kafkalite.Store) -> None:
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"n": 1})
-    found = store.sql("SELECT n FROM orders WHERE _timestamp > now() AND n <> $n EMIT CHANGES", {"n": 3})
+    changes = store.sql("SELECT n FROM orders WHERE _timestamp > now() AND n <> $n EMIT CHANGES", {"n": 3})
     later = int(dt.datetime.now(dt.UTC).timestamp() * 1000) + 5
     orders.append_many([{"n": 2}, {"n": 3}, {"n": 4}], timestamps_ms=[later] * 3)
-    assert take(found, 2) == [(2,), (4,)]
+    assert take(changes, 2) == [(2,), (4,)]
 
 
 def test_groups_are_updated(store: kafkalite.Store) -> None:
@@ -54,12 +54,12 @@ def test_groups_are_updated(store: kafkalite.Store) -> None:
         SELECT item, count(*) AS c, sum(n) AS s, min(n) AS low, max(n) + 1 AS high, avg(n) AS mean
         FROM orders GROUP BY item HAVING count(*) > 1 EMIT CHANGES
     """
-    found = store.sql(text)
-    assert next(found) == ("tea", 3 - 1, 4, 4, 5, 4.0)
+    changes = store.sql(text)
+    assert next(changes) == ("tea", 3 - 1, 4, 4, 5, 4.0)
     orders.append_many([{"item": "tea", "n": 2}, {"item": None, "n": 1}])
-    assert next(found) == ("tea", 3, 6, 2, 5, 3.0)
+    assert next(changes) == ("tea", 3, 6, 2, 5, 3.0)
     orders.append_many([{"item": None, "n": 7}])
-    assert next(found) == (None, 2, 8, 1, 8, 4.0)
+    assert next(changes) == (None, 2, 8, 1, 8, 4.0)
 
 
 def test_windows(store: kafkalite.Store) -> None:
@@ -68,11 +68,11 @@ def test_windows(store: kafkalite.Store) -> None:
     text = (
         "SELECT time_bucket(INTERVAL 1 MINUTE, _timestamp) AS minute, sum(n) FROM groups GROUP BY minute EMIT CHANGES"
     )
-    found = store.sql(text)
+    changes = store.sql(text)
     first = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
-    assert sorted(take(found, 2)) == [(first, 3), (first + dt.timedelta(minutes=1), 3)]
+    assert sorted(take(changes, 2)) == [(first, 3), (first + dt.timedelta(minutes=1), 3)]
     orders.append({"n": 4}, timestamp_ms=30_000)
-    assert next(found) == (first, 7)
+    assert next(changes) == (first, 7)
 
 
 def test_names_may_have_the_topic_in_front(store: kafkalite.Store) -> None:
@@ -96,79 +96,79 @@ def test_records_are_joined_with_the_state_of_now(store: kafkalite.Store, shop: 
 
 def test_joined_records_have_groups(store: kafkalite.Store, shop: Any) -> None:
     orders, customers = shop
-    found = store.sql("""
+    changes = store.sql("""
         SELECT city, count(*) AS many, sum(o.n) AS total, o._partition
         FROM orders o JOIN customers c ON o._key = c._key WHERE o.n <> $n
         GROUP BY c.city, o._partition HAVING sum(n) > 1 EMIT CHANGES
     """, {"n": 7})  # fmt: skip
-    assert next(found) == ("Rome", 1, 2, 0)
+    assert next(changes) == ("Rome", 1, 2, 0)
     customers.append({"city": "Rome"}, key=b"alice")
     orders.append_many([{"n": 7}, {"n": 8}], keys=[b"alice", b"alice"])
-    assert next(found) == ("Rome", 2, 10, 0)
+    assert next(changes) == ("Rome", 2, 10, 0)
 
 
 def test_a_joined_topic_may_be_empty_at_first(store: kafkalite.Store, shop: Any) -> None:
     prices = store.topic("prices", value=kafkalite.JSON, cleanup_policy="compact")
-    found = store.sql("""
+    changes = store.sql("""
         SELECT n, city, price FROM orders JOIN customers USING (_key) LEFT JOIN prices ON n = prices._key::INT
         EMIT CHANGES
     """)
-    assert take(found, 2) == [(1, "Oslo", None), (2, "Rome", None)]
+    assert take(changes, 2) == [(1, "Oslo", None), (2, "Rome", None)]
     prices.append({"price": 30}, key=b"2")
     shop[0].append({"n": 2}, key=b"bob")
-    assert next(found) == (2, "Rome", 30)
+    assert next(changes) == (2, "Rome", 30)
 
 
 def test_a_joined_table_widens(store: kafkalite.Store, shop: Any) -> None:
     orders, customers = shop
     customers.append({"city": "Oslo", "rate": None}, key=b"alice")
-    found = store.sql("SELECT n * rate FROM orders JOIN customers USING (_key) EMIT CHANGES")
-    assert take(found, 2) == [(None,), (None,)]
+    changes = store.sql("SELECT n * rate FROM orders JOIN customers USING (_key) EMIT CHANGES")
+    assert take(changes, 2) == [(None,), (None,)]
     for rate in (2, 0.5):
         customers.append({"rate": rate}, key=b"bob")
         orders.append({"n": 3}, key=b"bob")
-        assert next(found) == (3 * rate,)
+        assert next(changes) == (3 * rate,)
 
 
 def test_a_row_that_leaves_the_result_is_retracted_once(store: kafkalite.Store, shop: Any) -> None:
     _, customers = shop
-    found = store.sql("SELECT _key AS name, city FROM customers WHERE city = 'Oslo' EMIT CHANGES")
-    assert found.may_retract
-    row = next(found)
+    changes = store.sql("SELECT _key AS name, city FROM customers WHERE city = 'Oslo' EMIT CHANGES")
+    assert changes.may_retract
+    row = next(changes)
     assert (row, row.key, row.deleted) == (("alice", "Oslo"), b"alice", False)
     customers.append_many([{"city": "Bergen"}, None], keys=[b"alice", b"bob"])  # bob was never in the result
-    row = pickle.loads(pickle.dumps(next(found)))
+    row = pickle.loads(pickle.dumps(next(changes)))
     assert (row, row.key, row.deleted) == (("alice", None), b"alice", True)
     customers.append_many([None, {"city": "Oslo"}], keys=[b"alice", b"carol"])
-    assert next(found) == ("carol", "Oslo")
+    assert next(changes) == ("carol", "Oslo")
 
 
 def test_a_deleted_row_leaves_no_rounding_error(store: kafkalite.Store) -> None:
     table = store.topic("t", value=kafkalite.optional(kafkalite.JSON), cleanup_policy="compact")
     table.append_many([{"x": 1e300}, {"x": 0.1}], keys=[b"large", b"small"])
-    found = store.sql("SELECT sum(x), avg(x), count(*) FROM t EMIT CHANGES")
-    assert next(found) == (1e300, 5e299, 2)
+    changes = store.sql("SELECT sum(x), avg(x), count(*) FROM t EMIT CHANGES")
+    assert next(changes) == (1e300, 5e299, 2)
     table.append(None, key=b"large")
-    assert next(found) == (0.1, 0.1, 1)
+    assert next(changes) == (0.1, 0.1, 1)
     table.append(None, key=b"small")
-    assert next(found) == (None, None, 0)
+    assert next(changes) == (None, None, 0)
 
 
 def test_a_new_field_adds_a_column_to_a_star(store: kafkalite.Store) -> None:
     orders = store.topic("orders", value=kafkalite.JSON)
-    found = store.sql("SELECT * FROM orders EMIT CHANGES")
-    assert found.columns == ()
+    changes = store.sql("SELECT * FROM orders EMIT CHANGES")
+    assert changes.columns == ()
     for value in ({"n": 1}, {"n": "many", "note": "late"}):
         orders.append(value)
-        assert dict(next(found)).items() >= value.items()
+        assert dict(next(changes)).items() >= value.items()
 
 
 def test_the_rows_before_a_failing_record_come_first(store: kafkalite.Store) -> None:
     store.topic("orders", value=kafkalite.JSON).append_many([{"n": n} for n in ("1", "2", "x", "4")])
-    found = store.sql("SELECT n::INT FROM orders EMIT CHANGES")
-    assert take(found, 2) == [(1,), (2,)]
+    changes = store.sql("SELECT n::INT FROM orders EMIT CHANGES")
+    assert take(changes, 2) == [(1,), (2,)]
     with pytest.raises(QueryError, match="topic 'orders', partition 0, offset 2: Conversion Error"):
-        next(found)
+        next(changes)
 
 
 def test_records_that_the_condition_excludes_are_not_read(store: kafkalite.Store) -> None:
@@ -184,18 +184,18 @@ def test_columns_have_the_names_of_other_queries(store: kafkalite.Store) -> None
         """SELECT N, n + 1, upper(item), _timestamp, _headers['a'], o.item FROM "order-events" o""",
         """SELECT upper(Item), N, count(*), sum(n) + 1 FROM "order-events" GROUP BY n, item""",
     ):
-        row, wanted = next(store.sql(f"{text} EMIT CHANGES")), next(store.sql(text))
-        assert (row.columns, tuple(row)) == (wanted.columns, tuple(wanted))
+        row, expected = next(store.sql(f"{text} EMIT CHANGES")), next(store.sql(text))
+        assert (row.columns, tuple(row)) == (expected.columns, tuple(expected))
 
 
 def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append_many([{"n": 1}, {"n": 2}])
     assert next(store.sql("SELECT count(*) FROM orders GROUP BY 'all' EMIT CHANGES")) == (2,)
-    found = store.sql("SELECT count(*) FILTER (n > ?) AS many, max(n) FROM orders EMIT CHANGES", [1])
-    assert next(found) == (1, 2)
+    changes = store.sql("SELECT count(*) FILTER (n > ?) AS many, max(n) FROM orders EMIT CHANGES", [1])
+    assert next(changes) == (1, 2)
     orders.append({"n": 5})
-    assert next(found) == (2, 5)
+    assert next(changes) == (2, 5)
 
 
 @pytest.mark.parametrize(
@@ -242,9 +242,9 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
 def test_what_is_not_supported_is_named(store: kafkalite.Store, text: str, part: str) -> None:
     store.topic("orders", value=kafkalite.JSON).append({"n": 1})
     store.topic("stock", value=kafkalite.JSON, cleanup_policy="compact").append({"n": 1}, key=b"a")
-    with pytest.raises(UnsupportedError) as found:
+    with pytest.raises(UnsupportedError) as raised:
         store.sql(f"{text} EMIT CHANGES")
-    assert part in str(found.value)
+    assert part in str(raised.value)
 
 
 def test_an_invalid_query_fails_immediately(store: kafkalite.Store) -> None:

@@ -1,4 +1,4 @@
-"""The columns of a topic: a guess must never change a result."""
+"""The columns of a topic. Type inference must never change a result."""
 
 import datetime as dt
 import enum
@@ -278,8 +278,8 @@ def test_type_names_are_those_of_duckdb() -> None:
     with duckdb.connect(config={"threads": 1}) as reference:
         for text in types:
             name = declared_types(f"x {text}")["x"]
-            expected, found = reference.sql(f"SELECT NULL::{text}, NULL::{name}").types
-            assert (found, type_name(str(expected))) == (expected, name)
+            expected, actual = reference.sql(f"SELECT NULL::{text}, NULL::{name}").types
+            assert (actual, type_name(str(expected))) == (expected, name)
     assert type_name("INTERVAL") is None
 
 

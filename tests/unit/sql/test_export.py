@@ -30,10 +30,10 @@ def test_parquet_keeps_values_and_types(store: kafkalite.Store, tmp_path: Path) 
     query = rf"SELECT {SCALARS}, MAP {{'k': '\xFF'::BLOB}} AS m, [1.50] AS l, {{'a': 1}} AS s, 1 AS total FROM range(3)"
     assert store.sql(query).to_parquet(tmp_path / "out.parquet") == 1
     with duckdb.connect() as database:
-        expected, found = database.sql(query), database.read_parquet(str(tmp_path / "out.parquet"))
-        assert found.fetchall() == expected.fetchall()
-        assert found.columns == [*expected.columns[:-1], "total_1"]
-        assert list(map(str, found.types)) == ["DECIMAL(38,0)", *map(str, expected.types[1:])]
+        expected, exported = database.sql(query), database.read_parquet(str(tmp_path / "out.parquet"))
+        assert exported.fetchall() == expected.fetchall()
+        assert exported.columns == [*expected.columns[:-1], "total_1"]
+        assert list(map(str, exported.types)) == ["DECIMAL(38,0)", *map(str, expected.types[1:])]
 
 
 def test_csv_keeps_values(store: kafkalite.Store, tmp_path: Path) -> None:
@@ -42,8 +42,8 @@ def test_csv_keeps_values(store: kafkalite.Store, tmp_path: Path) -> None:
     with duckdb.connect() as database:
         expected = database.sql(query)
         types = dict(zip(expected.columns, map(str, expected.types), strict=True))
-        found = database.read_csv(str(tmp_path / "out.csv"), header=True, dtype=types, allow_quoted_nulls=False)
-        assert found.fetchall() == expected.fetchall()
+        exported = database.read_csv(str(tmp_path / "out.csv"), header=True, dtype=types, allow_quoted_nulls=False)
+        assert exported.fetchall() == expected.fetchall()
 
 
 def test_a_failed_export_leaves_the_existing_file(store: kafkalite.Store, tmp_path: Path) -> None:

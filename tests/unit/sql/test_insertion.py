@@ -1,4 +1,4 @@
-"""INSERT INTO … EMIT CHANGES: each result exactly once, whatever ends the statement."""
+"""INSERT INTO … EMIT CHANGES writes each result exactly once, however the statement is stopped."""
 
 import datetime as dt
 import gc
@@ -294,8 +294,8 @@ def test_later_records_do_not_keep_a_statement_from_restarting(
 ) -> None:
     for values in (first, later):
         store.topic("t", value=kafkalite.JSON).append_many(values)
-        found = catch_up(store, f"INSERT INTO target SELECT {select} EMIT CHANGES")
-    assert found == {"read": len(later), "lag": 0} | progress
+        reported = catch_up(store, f"INSERT INTO target SELECT {select} EMIT CHANGES")
+    assert reported == {"read": len(later), "lag": 0} | progress
 
 
 def test_an_abandoned_statement_in_a_reference_cycle_closes_its_producer(
@@ -318,8 +318,8 @@ def test_an_abandoned_statement_in_a_reference_cycle_closes_its_producer(
         gc.collect()
     finally:
         gc.enable()
-    assert [str(one.message) for one in recwarn if one.category is ResourceWarning] == []
-    assert all(one._closed for one in store._handle.children if isinstance(one, kafkalite.Producer))
+    assert [str(warning.message) for warning in recwarn if warning.category is ResourceWarning] == []
+    assert all(child._closed for child in store._handle.children if isinstance(child, kafkalite.Producer))
 
 
 def test_a_source_that_is_deleted_during_show_queries_has_no_lag(

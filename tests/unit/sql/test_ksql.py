@@ -1,4 +1,4 @@
-"""What a user of ksqlDB writes: it works, or the error names what does."""
+"""ksqlDB syntax either works, or raises an error that names the supported alternative."""
 
 import re
 from typing import Any
@@ -157,8 +157,12 @@ def test_by_offset_across_restarts(store: kafkalite.Store, kind: str | None, fir
         events.append({"x": x}, timestamp_ms=time_ms)
         catch_up(store, f"INSERT INTO out {BY_OFFSET} EMIT CHANGES")
     assert latest(store, "out") == {b"[]": {"a": second, "b": first, "c": None, "d": None, "e": first}}
-    _, one, two, _ = (x for (x,) in store.sql("SELECT x FROM events"))
-    assert next(store.sql(BY_OFFSET)) == next(store.sql(f"{BY_OFFSET} EMIT CHANGES")) == (two, one, None, None, one)
+    _, first_stored, second_stored, _ = (x for (x,) in store.sql("SELECT x FROM events"))
+    assert (
+        next(store.sql(BY_OFFSET))
+        == next(store.sql(f"{BY_OFFSET} EMIT CHANGES"))
+        == (second_stored, first_stored, None, None, first_stored)
+    )
 
 
 def test_timestamps_order_the_records_of_different_partitions(store: kafkalite.Store) -> None:

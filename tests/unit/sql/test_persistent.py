@@ -219,7 +219,7 @@ def test_dead_letters_are_divided_to_fit_max_commit_bytes(store: kafkalite.Store
     store.sql(f"CREATE {CAST.format('dead_letter')}")
     assert [run(store)["out"][count] for count in ("read", "written", "failed")] == [8, 4, 4]
     assert values(store, "out") == [{"n": 1}] * 4
-    assert [dict(one.headers)["_dlq.errors.offset"] for one in store.topic("out.dlq").read()] == [
+    assert [dict(letter.headers)["_dlq.errors.offset"] for letter in store.topic("out.dlq").read()] == [
         b"1",
         b"3",
         b"5",

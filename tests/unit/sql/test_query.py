@@ -1,4 +1,4 @@
-"""Queries over topics: what they see, what they may not do, and how they fail."""
+"""Queries over topics: which records they see, their restrictions, and their errors."""
 
 import gc
 import threading
@@ -220,12 +220,12 @@ def test_an_error_leaves_no_threads(store: kafkalite.Store) -> None:
 
 
 def test_threads_query_at_the_same_time(store: kafkalite.Store) -> None:
-    found: list[Any] = []
+    results: list[Any] = []
     threads = [
-        threading.Thread(target=lambda: found.append(list(store.sql("SELECT sum(id) FROM orders")))) for _ in range(4)
+        threading.Thread(target=lambda: results.append(list(store.sql("SELECT sum(id) FROM orders")))) for _ in range(4)
     ]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    assert found == [[(4950,)]] * 4
+    assert results == [[(4950,)]] * 4

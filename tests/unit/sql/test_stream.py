@@ -1,4 +1,4 @@
-"""Statements whose topics are created again or trimmed while they hold a position."""
+"""Statements whose topics are recreated or trimmed while they hold a position."""
 
 import json
 from typing import Any
@@ -55,7 +55,7 @@ def test_the_commit_for_a_replaced_log_is_refused(store: kafkalite.Store, monkey
         patch.setattr(Run, "_commit", late)
         with pytest.raises(UnknownTopicError):
             next(running)
-    assert {one.metadata for one in read_offsets(engine_of(store), name).values()} <= {before.metadata}
+    assert {committed.metadata for committed in read_offsets(engine_of(store), name).values()} <= {before.metadata}
     assert catch_up(store, COPY)["read"] == 4
     assert copied(store) == list(range(6))
 
