@@ -12,7 +12,8 @@ from kafkalite.backup import Uploader, restore
 from kafkalite.system import clock, disk
 
 SEGMENT = 512 << 10
-HOUR, DAY = 3600, 86_400
+HOUR = 3600
+DAY = 86_400
 
 
 class Site:
@@ -45,7 +46,7 @@ class Site:
             return contents(store)
 
     def names(self, directory: str) -> list[Path]:
-        return sorted(one for one in (self.bucket / directory).rglob("*") if one.is_file())
+        return sorted(entry for entry in (self.bucket / directory).rglob("*") if entry.is_file())
 
     def assert_restores(self) -> None:
         assert self.restored() == contents(self.store)
@@ -53,7 +54,7 @@ class Site:
 
 def contents(store: kafkalite.Store) -> dict[str, Any]:
     return {
-        name: [(one.partition, one.offset, one.key, one.value) for one in store.topic(name).read()]
+        name: [(record.partition, record.offset, record.key, record.value) for record in store.topic(name).read()]
         for name in store.topics()
     }
 

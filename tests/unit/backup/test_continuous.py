@@ -1,4 +1,4 @@
-"""A continuous backup to a directory, under faults. The reference is what the store had when it was uploaded."""
+"""A continuous backup to a directory, under faults. Expected values are the store's contents at upload time."""
 
 import contextlib
 import errno
@@ -62,9 +62,9 @@ def test_a_restored_store_has_records_offsets_and_scheduled_records(site: Site, 
     assert seen[-1][0] == seen[-1][1] > 1_200_000
     with kafkalite.connect(report.path, create=False) as new:
         assert contents(new) == contents(site.store)
-        assert [one.committed for one in new.admin.groups("billing")[0].partitions] == [2]
+        assert [partition.committed for partition in new.admin.groups("billing")[0].partitions] == [2]
         manual_clock.advance(61)
-        assert [one.value for one in new.topic("later").read()] == [b"reminder"]
+        assert [record.value for record in new.topic("later").read()] == [b"reminder"]
         assert new.topic("orders").append(b"more").offset == 15
     assert not list(site.directory.glob("*unfinished"))
 
@@ -93,8 +93,8 @@ def test_objects_end_at_commit_boundaries(site: Site) -> None:
     uploader.sync()
     assert len(site.names("log")) > 3
     for last in reversed(site.names("log")[1:]):
-        found = site.restored()
-        assert len({len(found.get(name, ())) for name in "abc"}) == 1
+        restored = site.restored()
+        assert len({len(restored.get(name, ())) for name in "abc"}) == 1
         last.unlink()
 
 
@@ -258,7 +258,8 @@ def test_a_failure_at_each_request(tmp_path: Path, manual_clock: ManualClock, is
 
 
 def _upload_with_failure(site: Site, manual_clock: ManualClock, failing: int, *, is_killed: bool) -> int:
-    steps, uploaded = 0, None
+    steps = 0
+    uploaded = None
 
     def fail(_: str) -> None:
         nonlocal steps
@@ -287,7 +288,7 @@ def _upload_with_failure(site: Site, manual_clock: ManualClock, failing: int, *,
 def test_lag_is_visible_without_an_uploader(site: Site, manual_clock: ManualClock) -> None:
     def lag() -> list[float]:
         families = StoreCollector(site.store).collect()
-        return [one.value for family in families for one in family.samples if "backup_lag" in one.name]
+        return [sample.value for family in families for sample in family.samples if "backup_lag" in sample.name]
 
     assert lag() == []
     with hooked(unreachable), pytest.raises(BackupError):
@@ -359,7 +360,7 @@ def test_the_cleaner_runs_during_a_snapshot(site: Site, max_retained_bytes: int)
         uploader.sync()
     site.append()
     uploader.sync()
-    assert {one.parent.name for one in site.names("snapshots")} == {site.names("generations")[0].name}
+    assert {snapshot.parent.name for snapshot in site.names("snapshots")} == {site.names("generations")[0].name}
     site.assert_restores()
 
 
@@ -368,7 +369,7 @@ def test_a_snapshot_with_freed_segments_between_live_ones(site: Site) -> None:
     site.append(20, 100_000)
     site.delete_all()
     site.uploader().sync()
-    assert sum(one.stat().st_size for one in site.names("snapshots")) < 1_500_000
+    assert sum(snapshot.stat().st_size for snapshot in site.names("snapshots")) < 1_500_000
     site.assert_restores()
 
 
@@ -381,7 +382,7 @@ def test_a_restored_store_has_none_of_the_segments_that_were_freed_since_the_sna
     uploader.sync()
     assert len(site.names("generations")) == 1
     restore(site.url, restored)
-    assert sum(one.stat().st_size for one in ([restored] if restored.is_file() else restored.glob("*.segment"))) < (
+    assert sum(file.stat().st_size for file in ([restored] if restored.is_file() else restored.glob("*.segment"))) < (
         4 * SEGMENT
     )
     site.assert_restores()
@@ -418,9 +419,9 @@ def test_retention_keeps_every_time_within_it(site: Site, manual_clock: ManualCl
         manual_clock.jump(1)
         history.append((now(), contents(site.store)))
         manual_clock.jump(DAY)
-    generations = [one.name for one in site.names("generations")]
+    generations = [generation.name for generation in site.names("generations")]
     assert len(generations) == 4
-    assert [one.parent.name for one in site.names("snapshots")] == generations
+    assert [snapshot.parent.name for snapshot in site.names("snapshots")] == generations
     assert site.names("log")[0].name == generations[0]
     assert [site.restored(time) for time, _ in history[3:]] == [expected for _, expected in history[3:]]
     for _ in range(2):
@@ -650,7 +651,9 @@ def test_a_damaged_commit_is_not_uploaded(site: Site) -> None:
     for value in (b"first", b"to be damaged", b"last"):
         site.store.topic("orders").append(value)
     files = site.store.path.glob("*.segment") if site.store.path.is_dir() else [site.store.path]
-    [(file, at)] = [(one, at) for one in files if (at := one.read_bytes().find(b"to be damaged")) >= 0]
+    [(file, at)] = [
+        (candidate, at) for candidate in files if (at := candidate.read_bytes().find(b"to be damaged")) >= 0
+    ]
     with damage.flip(file, at), pytest.raises(CorruptRecordError):
         uploader.sync()
     assert site.restored() == before

@@ -65,7 +65,7 @@ def wrong_clock(seconds: int) -> Iterator[None]:
     [
         (DAY, "ahead"),
         (-25, "behind"),
-        *(pytest.param(*one, marks=pytest.mark.full) for one in [(25, "ahead"), (-DAY, "behind")]),
+        *(pytest.param(*case, marks=pytest.mark.full) for case in [(25, "ahead"), (-DAY, "behind")]),
     ],
 )
 def test_a_restore_is_right_or_refused_after_a_clock_was_wrong(
@@ -112,7 +112,10 @@ def test_only_a_copy_of_the_current_history_takes_the_url(site: Site, open_store
     drill = copy_of(site, open_store, "drill")
     upload(site)
     chosen, spare = copy_of(site, open_store, "chosen"), copy_of(site, open_store, "spare")
-    assert len({one.store.admin.stats().era // archive.RESTORE_ERAS for one in (site, drill, chosen, spare)}) == 4
+    assert (
+        len({location.store.admin.stats().era // archive.RESTORE_ERAS for location in (site, drill, chosen, spare)})
+        == 4
+    )
     upload(chosen)
     upload(chosen)
     flip(site.names("log")[-1])  # the object before it has the token too
@@ -207,7 +210,7 @@ def test_a_server_that_overwrites_is_refused_at_startup(
     site: Site, monkeypatch: pytest.MonkeyPatch, is_replica: bool
 ) -> None:
     put = obstore.put
-    monkeypatch.setattr(obstore, "put", lambda *given, **named: put(*given, **named | {"mode": "overwrite"}))
+    monkeypatch.setattr(obstore, "put", lambda *arguments, **named: put(*arguments, **named | {"mode": "overwrite"}))
     monkeypatch.setattr("kafkalite.backup.uploader.START_SECONDS", 60)
     if is_replica:
         engine_of(site.store).set_replica(1, 0)
@@ -306,7 +309,12 @@ def test_a_malformed_object_is_reported_and_the_backup_continues(site: Site, mon
         {"pieces": [(2**32, b"no header")]}, {"pieces": [(at, bytes(32 << 20))]},
         {"pieces": [(at, bytes(1 << 18))] * 128},
     ]  # fmt: skip
-    for body in [b"", b"\xc1", b"\xdd\xff\xff\xff\xff", *(msgpack.packb(good._replace(**one)) for one in changes)]:
+    for body in [
+        b"",
+        b"\xc1",
+        b"\xdd\xff\xff\xff\xff",
+        *(msgpack.packb(good._replace(**change)) for change in changes),
+    ]:
         forge(site, name, body)
         tracemalloc.start()
         try:
