@@ -1,4 +1,4 @@
-"""Sets up Django in the process of the tests, with a backend on a store of the test's choice."""
+"""Sets up Django in the test process, with a backend on a store that the test chooses."""
 
 import contextlib
 from collections.abc import Iterator

@@ -47,8 +47,8 @@ HOUR = timedelta(hours=1)
 
 @pytest.fixture
 def local(store: kafkalite.Store) -> Iterator[Any]:
-    with configured(tasks_setting(store.path, MAX_ATTEMPTS=3, MAX_LOST_WORKERS=2)) as found:
-        yield found
+    with configured(tasks_setting(store.path, MAX_ATTEMPTS=3, MAX_LOST_WORKERS=2)) as file_backend:
+        yield file_backend
 
 
 @pytest.fixture(params=["local", pytest.param("served", marks=pytest.mark.real_time)])
@@ -58,9 +58,9 @@ def backend(request: pytest.FixtureRequest, store: kafkalite.Store) -> Iterator[
         return
     with (
         kafkalite.serve(store, port=0) as server,
-        configured(tasks_setting(f"kafka://{server.bootstrap}", MAX_ATTEMPTS=3, MAX_LOST_WORKERS=2)) as found,
+        configured(tasks_setting(f"kafka://{server.bootstrap}", MAX_ATTEMPTS=3, MAX_LOST_WORKERS=2)) as remote_backend,
     ):
-        yield found
+        yield remote_backend
 
 
 def work(backend: Any, *queues: str) -> None:
@@ -131,7 +131,7 @@ def test_a_task_is_ready_then_running_then_successful(backend: Any, signals: lis
     finished(backend, result)
     assert (result.status, result.return_value, result.errors) == ("SUCCESSFUL", [1, "RUNNING"], [])
     assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
-    assert [len(one) <= 64 for one in (result.id, *result.worker_ids)] == [True, True]
+    assert [len(identifier) <= 64 for identifier in (result.id, *result.worker_ids)] == [True, True]
     assert signals == [("enqueued", "READY"), ("started", "RUNNING"), ("finished", "SUCCESSFUL")]
 
 
@@ -168,7 +168,9 @@ def test_every_kind_of_failure_is_final_and_logged(
         assert (result.status, result.attempts, errors_of(result)) == ("FAILED", 1, [expected])
         assert expected.__name__ in result.errors[0].traceback
         assert result.finished_at is not None
-        assert [one.exc_info[0] for one in caplog.records if result.id in one.message and one.exc_info] == [expected]
+        assert [record.exc_info[0] for record in caplog.records if result.id in record.message and record.exc_info] == [
+            expected
+        ]
 
     errors = [ValueError("\ud800"), SystemExit(1), KeyboardInterrupt(), kafkalite.DoNotRetry("no")]
     values = [(object(), TypeError), (b"\xff", ValueError), ("x" * MAX_VALUE_BYTES, RecordTooLargeError)]
@@ -233,14 +235,14 @@ def test_a_malformed_state_affects_only_its_task(local: Any) -> None:
     first, second, last = (site.note.enqueue(number) for number in range(3))
     forge(local, first, status="RUNNING")
     forge(local, second, arguments=Raw(b"7"))
-    assert ([finished(local, one).status for one in (first, last)], site.calls) == (["FAILED", "SUCCESSFUL"], [2])
+    assert ([finished(local, result).status for result in (first, last)], site.calls) == (["FAILED", "SUCCESSFUL"], [2])
 
 
 def test_the_current_code_decides_whether_a_task_takes_the_context(local: Any) -> None:
     forge(local, gained := site.note.enqueue(7), name=site.scripted.module_path)
     forge(local, lost := site.scripted.enqueue(7), name=site.note.module_path)
     site.during.append(lambda context: context.task_result.args)
-    assert [finished(local, one).return_value for one in (gained, lost)] == [[7], [7, {}]]
+    assert [finished(local, result).return_value for result in (gained, lost)] == [[7], [7, {}]]
 
 
 def test_a_result_is_readable_after_its_queue_left_the_settings(local: Any, store: kafkalite.Store) -> None:
@@ -259,9 +261,9 @@ def test_results_expire_and_unfinished_tasks_do_not(store: kafkalite.Store, manu
         manual_clock.advance(3 * 3600)
         with pytest.raises(DoesNotExist):
             done.refresh()
-        assert [backend.get_result(one.id) for one in waiting] == waiting
+        assert [backend.get_result(result.id) for result in waiting] == waiting
         manual_clock.advance(2 * 3600)
-        assert [finished(backend, one).status for one in waiting] == ["SUCCESSFUL"] * 2
+        assert [finished(backend, result).status for result in waiting] == ["SUCCESSFUL"] * 2
         remove_idle_slots(backend.task_store.topics)  # A pool does this every minute.
         manual_clock.advance(2 * 3600)
         store.compact()
@@ -406,11 +408,19 @@ def test_the_system_check_and_the_pool_name_an_invalid_schedule(store: kafkalite
 
 
 def test_priorities_have_three_levels_across_queues(backend: Any) -> None:
-    given = [(-1, "default"), (0, "mail"), (1, "mail"), (-100, "mail"), (0, "default"), (100, "mail"), (5, "default")]
-    for priority, queue in given:
+    submissions = [
+        (-1, "default"),
+        (0, "mail"),
+        (1, "mail"),
+        (-100, "mail"),
+        (0, "default"),
+        (100, "mail"),
+        (5, "default"),
+    ]
+    for priority, queue in submissions:
         site.note.using(priority=priority, queue_name=queue).enqueue([priority, queue])
     work(backend, "default", "mail")
-    assert site.calls == [list(given[index]) for index in (6, 2, 5, 4, 1, 0, 3)]
+    assert site.calls == [list(submissions[index]) for index in (6, 2, 5, 4, 1, 0, 3)]
 
 
 @pytest.mark.parametrize("use_tz", [True, False])
@@ -497,7 +507,9 @@ def test_lost_workers_have_their_own_limit(local: Any, signals: list[Any], caplo
         forge(local, result, status="RUNNING", worker_ids=["lost"])
         deliver(local, result)
     assert (errors_of(finished(local, result)), signals[-1]) == ([WorkerLostError] * lost, ("finished", status))
-    assert [one.exc_info[0] for one in caplog.records if one.exc_info] == [WorkerLostError] * (status == "FAILED")
+    assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [WorkerLostError] * (
+        status == "FAILED"
+    )
 
 
 def test_retry_after_uses_an_attempt_and_defer_does_not(backend: Any) -> None:
@@ -523,7 +535,9 @@ def test_a_receiver_that_raises(local: Any, caplog: pytest.LogCaptureFixture) ->
             assert finished(local, site.note.enqueue()).status == status
         finally:
             signal.disconnect(receiver)
-        assert [one.exc_info[0] for one in caplog.records if one.levelno == logging.ERROR] == [ZeroDivisionError]
+        assert [record.exc_info[0] for record in caplog.records if record.levelno == logging.ERROR] == [
+            ZeroDivisionError
+        ]
 
 
 # Database transactions
@@ -686,7 +700,7 @@ def test_an_invalid_option_is_named() -> None:
 def test_the_system_check_warns_of_a_relative_path_and_opens_nothing(tmp_path: Path) -> None:
     for location in ("a.klite", tmp_path / "a.klite", "kafka://localhost:1", ":memory:"):
         with configured(tasks_setting(location)):
-            assert [one.id for one in checks.run_checks()] == ["kafkalite.W001"] * (location == "a.klite")
+            assert [message.id for message in checks.run_checks()] == ["kafkalite.W001"] * (location == "a.klite")
     assert not list(tmp_path.iterdir())
 
 
